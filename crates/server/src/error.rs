@@ -12,7 +12,7 @@ use crate::config::{ConfigError, Place};
 
 pub use command::{
     CommandError, CommandResult, LEADERLESS, LOADING, LONG_REPLY, LOST, NO_MEMORY, OUT_OF_MEMORY,
-    RESERVED, SCRIPT_NOT_RUN, WRONG_LENGTH, whole,
+    READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN, WRONG_LENGTH, whole,
 };
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -31,6 +31,7 @@ mod metrics;
 pub mod net;
 mod notify;
 mod os;
+mod replica;
 pub mod run;
 mod scripting;
 pub mod server;

@@ -64,6 +64,7 @@ use crate::net::{Message, WorkerHandle};
 use crate::notify::Notifier;
 use crate::os::service_manager::{Progress, notify};
 use crate::os::signals::Signal;
+use crate::replica::Replica;
 use crate::resp::{Args, Caller, Limits, OwnedRequest, Protocol, Reply};
 use crate::scripting::Scripting;
 use crate::session::{LoginState, Sender, Session};
@@ -130,6 +131,8 @@ pub struct Server {
     pub started: Duration,
     /// Set while the data of a Redis is loaded.
     pub loading: Loading,
+    /// The Redis that this server follows.
+    pub(crate) replica: Replica,
     /// Whether `SAVE` writes a dump file: not in a cluster, and not on a simulated disk.
     pub writes_dump_file: AtomicBool,
     /// Has a clone for each snapshot that is being sent to a client.

@@ -30,6 +30,7 @@ use crate::net::Message;
 use crate::net::listener::{Encryption, Listener};
 use crate::os::process;
 use crate::os::service_manager::{Progress, notify};
+use crate::replica;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::server::{eviction, removed_collections};
@@ -74,6 +75,7 @@ impl Running {
         self.server.wait_for_end();
         notify(Progress::Stopping);
         tracing::info!("stopping: finishing accepted requests");
+        self.server.replica.stop();
         let node = self.server.cluster.as_ref().and_then(|cluster| cluster.node.get());
         if let Some(node) = node {
             node.transfer_leaderships();
@@ -136,13 +138,30 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     if config.cluster == Switch::Yes {
-        return launch(disk, config, sources, start, None);
+        return launch(disk, config, sources, start, |_| ());
     }
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
-    let found = dump_files::find(&config, &directory).map_err(old_data)?;
-    let mut running = launch(disk, config, sources, start, found.as_ref())?;
+    let resumed =
+        replica::resumed(&config, &directory).map_err(|error| Error::OldData(error.to_string()))?;
+    // The data of a replica comes from its source.
+    let found = if resumed.is_some() {
+        None
+    } else {
+        dump_files::find(&config, &directory).map_err(old_data)?
+    };
+    let mut running = launch(disk, config, sources, start, |server| {
+        if let Some(found) = &found {
+            server.loading.begin(found.bytes());
+        }
+        if let Some(resumed) = &resumed {
+            resumed.prepare(server);
+        }
+    })?;
     let server = Arc::clone(&running.server);
     server.writes_dump_file.store(true, Ordering::Relaxed);
+    if let Some(resumed) = resumed {
+        resumed.follow(&server).map_err(Error::io("start a thread"))?;
+    }
     if let Some(found) = found {
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
         let load = thread.spawn(move || match dump_files::load(&server, &found) {
@@ -168,15 +187,16 @@ fn old_data(error: LoadError) -> Error {
 /// # Errors
 /// As [`start`].
 pub fn start_on(disk: Arc<dyn Disk>, config: Config, sources: &Sources) -> Result<Running> {
-    launch(disk, config, sources, Start::Resume, None)
+    launch(disk, config, sources, Start::Resume, |_| ())
 }
 
+/// Starts a server. `prepare` is called before clients are served.
 fn launch(
     disk: Arc<dyn Disk>,
     mut config: Config,
     sources: &Sources,
     start: Start,
-    old_data: Option<&Found>,
+    prepare: impl FnOnce(&Server),
 ) -> Result<Running> {
     if start != Start::Resume && config.cluster == Switch::No {
         let detail = "--init and --join are for a node of a cluster: say --cluster, too".to_owned();
@@ -195,9 +215,7 @@ fn launch(
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.set_addresses(ports);
-    if let Some(found) = old_data {
-        server.loading.begin(found.bytes());
-    }
+    prepare(&server);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {

@@ -73,6 +73,11 @@ impl<R: BufRead> Commands<R> {
         Commands { from, offset, transaction: None }
     }
 
+    /// What the commands are read from.
+    pub fn source(&mut self) -> &mut R {
+        &mut self.from
+    }
+
     /// Number of bytes before the next command.
     pub fn offset(&self) -> u64 {
         self.offset

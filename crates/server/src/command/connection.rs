@@ -257,7 +257,8 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let clustered = cx.server().cluster.is_some();
     reply.bulk(if clustered { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
-    reply.bulk(b"master");
+    let is_replica = cx.server().replica.refuses_writes();
+    reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.bulk(b"modules");
     reply.array(0);
     Ok(())

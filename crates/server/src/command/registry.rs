@@ -21,7 +21,7 @@ use super::list::{items, lpos, moves};
 use super::scripting::functions;
 use super::server::{
     acl, config, databases, debug, flush, followers, info, introspection, latency, lifecycle,
-    memory, modules, monitor, size, slowlog, sync,
+    memory, modules, monitor, replicaof, size, slowlog, sync,
 };
 use super::string::{compare, counters, lcs, substrings, whole};
 use super::{
@@ -108,6 +108,7 @@ const FAMILIES: &[Family] = &[
     family("server", "", latency::COMMANDS),
     family("server", "", modules::COMMANDS),
     family("server", "", followers::COMMANDS),
+    family("server", "", replicaof::COMMANDS),
     family("server", "", monitor::COMMANDS),
     family("server", "", lifecycle::COMMANDS),
     family("server", "", sync::COMMANDS),

@@ -20,11 +20,11 @@ use super::lookup::resolve;
 use super::server::databases;
 use crate::acl::Denial;
 use crate::data::context::{After, Context, Mode};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
-use crate::session::{Session, Transaction};
+use crate::session::{Sender, Session, Transaction};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandId, arg};
 use crate::write_path::{QueueGuard, State, WatchFlag};
@@ -147,6 +147,15 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
     cx.session.set_transaction(None);
+    // It was begun before the server became a replica.
+    let writes = |(spec, _): (&Command, _)| spec.flags.contains(Flags::WRITE);
+    if cx.server().replica.refuses_writes()
+        && cx.session.sender != Sender::Server
+        && commands(&transaction).any(writes)
+    {
+        forget_watched(cx);
+        return Err(READ_ONLY_REPLICA);
+    }
     if !transaction.has_errors && long::is_long(cx, &transaction) {
         return long::start(cx, transaction, reply);
     }

@@ -6,7 +6,6 @@
     reason = "the files belong to Redis, and are no part of the store"
 )]
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -14,18 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::cmd;
 
+use super::applier::{Applier, command_for};
 use super::found::Found;
-use super::own_connection::OwnConnection;
 use crate::clock;
 use crate::config::Switch;
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
-use crate::value::rdb::{self, Entry, Item, Snapshot, SnapshotError, is_snapshot};
+use crate::value::rdb::{Snapshot, SnapshotError, is_snapshot};
 
-/// Number of bytes of commands that are sent before their replies are read.
-const BATCH: usize = 1 << 20;
 /// Number of batches on their way.
 const BATCHES_IN_FLIGHT: usize = 2;
 /// Seconds between two lines of the log.
@@ -52,8 +49,6 @@ pub enum LoadError {
 /// Never start empty beside old data: the operator decides.
 const WAYS_OUT: &str = "to load what can be read, start once with the variable ARYAVARTH_SKIP_UNREADABLE=yes; to start \
                         without this file, move it to another directory";
-/// Codes of errors that a command gets again at the next start. Others are for a full disk and the like.
-const LASTING: [&str; 3] = ["ERR ", "EXECABORT ", "WRONGTYPE "];
 /// Maximum number of log lines about what was skipped.
 const MOST_REPORTED: u64 = 100;
 
@@ -62,15 +57,12 @@ const MOST_REPORTED: u64 = 100;
 /// # Errors
 /// [`LoadError`]. The server must stop then.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
-    let own = OwnConnection::open(server).map_err(|source| wrong(found.mark.path(), source))?;
+    let applier = Applier::open(server).map_err(|source| wrong(found.mark.path(), source))?;
     let mut loader = Loader {
         server,
-        connection: own,
+        applier,
         path: PathBuf::new(),
         before: 0,
-        batch: Vec::new(),
-        sent: VecDeque::new(),
-        offsets: Vec::new(),
         reported: clock::monotonic().as_secs(),
         skips: server.config.current().skip_unreadable == Switch::Yes,
         skipped: 0,
@@ -96,16 +88,11 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
 
 struct Loader<'s> {
     server: &'s Server,
-    connection: OwnConnection,
+    applier: Applier,
     /// The current file.
     path: PathBuf,
     /// Length of the files before it.
     before: u64,
-    batch: Vec<u8>,
-    /// Where each command of the batch is in the file.
-    offsets: Vec<u64>,
-    /// The same of the batches whose replies were not read yet.
-    sent: VecDeque<Vec<u64>>,
     /// When the progress was logged last, in seconds of the monotonic clock.
     reported: u64,
     /// Whether to go on after an error. Otherwise the first one ends the load.
@@ -143,34 +130,29 @@ impl Loader<'_> {
         };
         loop {
             let offset = snapshot.offset();
-            let command = match snapshot.read() {
+            match snapshot.read() {
                 Ok(None) => break,
-                Ok(Some(Item::Database(number))) => cmd("SELECT").number(number),
-                Ok(Some(Item::Library(code))) => {
-                    cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)
-                }
-                Ok(Some(Item::Entry(entry))) => match restore(entry) {
-                    Ok(command) => command,
-                    Err(detail) => {
-                        self.skip(self.refused(offset, detail))?;
-                        continue;
-                    }
+                Ok(Some(item)) => match command_for(item) {
+                    Ok(command) => self.applier.add(&command, offset),
+                    Err(detail) => self.skip(self.refused(offset, detail))?,
                 },
                 Err(error) => {
                     self.skip(failed(error))?;
-                    cmd("SELECT").number(0).pack_into(&mut self.batch);
-                    self.add(offset, 1)?;
+                    self.select_first(offset)?;
                     return Ok(None);
                 }
-            };
-            command.pack_into(&mut self.batch);
-            self.add(offset, 1)?;
+            }
+            self.send_if_full(offset)?;
         }
         // The next file begins with database 0.
-        cmd("SELECT").number(0).pack_into(&mut self.batch);
         let offset = snapshot.offset();
-        self.add(offset, 1)?;
+        self.select_first(offset)?;
         Ok(Some((snapshot.into_rest(), offset)))
+    }
+
+    fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {
+        self.applier.add(&cmd("SELECT").number(0), offset);
+        self.send_if_full(offset)
     }
 
     /// Reports `error` and goes on, if the operator has asked for that. A failed read of the disk may succeed later.
@@ -202,9 +184,9 @@ impl Loader<'_> {
         let mut commands = Commands::new(file, from);
         loop {
             let offset = commands.offset();
-            match commands.read(&mut self.batch) {
+            match self.applier.add_packed(offset, |batch| commands.read(batch)) {
                 Ok(0) => break,
-                Ok(count) => self.add(offset, count)?,
+                Ok(_) => self.send_if_full(offset)?,
                 Err(CommandsError::Truncated { offset }) if is_last => {
                     let file = self.path.display();
                     tracing::warn!(%file, offset, "the last command is truncated: ignored");
@@ -220,16 +202,13 @@ impl Loader<'_> {
             }
         }
         if commands.offset() > from {
-            cmd("SELECT").number(0).pack_into(&mut self.batch);
-            self.add(commands.offset(), 1)?;
+            self.select_first(commands.offset())?;
         }
         Ok(())
     }
 
-    /// Counts commands that were added to the batch, and sends it when it is full.
-    fn add(&mut self, offset: u64, commands: u64) -> Result<(), LoadError> {
-        self.offsets.extend((0..commands).map(|_| offset));
-        if self.batch.len() < BATCH {
+    fn send_if_full(&mut self, offset: u64) -> Result<(), LoadError> {
+        if !self.applier.is_full() {
             return Ok(());
         }
         self.flush(BATCHES_IN_FLIGHT - 1)?;
@@ -237,20 +216,12 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Sends the batch, and reads replies until at most `in_flight` batches have none.
     fn flush(&mut self, in_flight: usize) -> Result<(), LoadError> {
-        let path = self.path.clone();
-        self.connection.send(&self.batch).map_err(|source| wrong(&path, source))?;
-        self.batch.clear();
-        self.sent.push_back(std::mem::take(&mut self.offsets));
-        while self.sent.len() > in_flight {
-            for offset in self.sent.pop_front().unwrap_or_default() {
-                let reply = self.connection.reply().map_err(|source| wrong(&path, source))?;
-                let Some(error) = first_error(&reply) else { continue };
-                let is_lasting = LASTING.iter().any(|code| error.starts_with(code));
-                let refused = self.refused(offset, error);
-                if is_lasting { self.skip(refused)? } else { return Err(refused) }
-            }
+        let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
+        for command in refused {
+            let is_lasting = command.is_lasting();
+            let error = self.refused(command.offset, command.error);
+            if is_lasting { self.skip(error)? } else { return Err(error) }
         }
         Ok(())
     }
@@ -264,27 +235,5 @@ impl Loader<'_> {
             let percent = (loading.part() * 100.0) as u64;
             tracing::info!(percent, file = %self.path.display(), "loading the data of Redis");
         }
-    }
-}
-
-/// The command for a key of a snapshot, or why there is none.
-fn restore(entry: Entry) -> Result<Command, String> {
-    let Entry { key, value, expires_at } = entry;
-    let payload = match value {
-        rdb::Value::Object(object) => rdb::encode(&object),
-        rdb::Value::OfModule(name) => return Err(format!("a key has the type {name} of a module")),
-        rdb::Value::TooLong => return Err("a value is too long".to_owned()),
-        rdb::Value::Malformed => return Err("a value is corrupt".to_owned()),
-    };
-    let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);
-    Ok(restore.arg("REPLACE").arg("ABSTTL"))
-}
-
-/// The error in a reply, which may be that of a transaction.
-fn first_error(reply: &Value) -> Option<String> {
-    match reply {
-        Value::Error(error) => Some(error.to_string()),
-        Value::Array(replies) => replies.iter().find_map(first_error),
-        _ => None,
     }
 }

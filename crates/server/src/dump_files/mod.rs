@@ -15,12 +15,14 @@
 //! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
 //!   a start that finds it begins again with an empty store.
 
+mod applier;
 mod found;
 mod load;
 mod own_connection;
 mod save;
 mod transfer;
 
+pub(crate) use applier::{Applier, Refused, command_for};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load};
 pub(crate) use save::{Content, save};

@@ -93,6 +93,10 @@ pub const RESERVED: CommandError =
 pub const LOADING: CommandError =
     CommandError::retry("LOADING Redis is loading the dataset in memory");
 
+/// The reply to a command that writes, while the server follows a Redis.
+pub const READ_ONLY_REPLICA: CommandError =
+    CommandError::text("READONLY You can't write against a read only replica.");
+
 /// The reply of a command that stores something while the data exceeds `maxmemory`.
 pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");

@@ -27,6 +27,7 @@ use crate::error::{Error, Result};
 use crate::metrics::LogMetrics;
 use crate::notify::Notifier;
 use crate::os::process;
+use crate::replica::Replica;
 use crate::scripting::Scripting;
 use crate::spec::CommandList;
 use crate::stats::Stats;
@@ -102,6 +103,7 @@ pub(crate) fn build(
         logging: OnceLock::new(),
         started: clock::monotonic(),
         loading: Loading::default(),
+        replica: Replica::default(),
         writes_dump_file: AtomicBool::new(false),
         transfers: Arc::default(),
         checkpoints: Checkpoints::default(),

@@ -26,6 +26,7 @@ impl Loading {
     /// Refuses clients from now on.
     pub fn begin(&self, total_bytes: u64) {
         self.total_bytes.store(total_bytes, Ordering::Relaxed);
+        self.loaded_bytes.store(0, Ordering::Relaxed);
         self.began.store(clock::wall().as_secs(), Ordering::Relaxed);
         self.is_active.store(true, Ordering::Relaxed);
     }
@@ -51,8 +52,10 @@ impl Loading {
 
     /// The loaded part, from 0 to 1.
     pub fn part(&self) -> f64 {
-        let total = self.total_bytes.load(Ordering::Relaxed).max(1);
-        self.loaded_bytes.load(Ordering::Relaxed) as f64 / total as f64
+        let loaded = self.loaded_bytes.load(Ordering::Relaxed);
+        // A Redis may send a snapshot without saying its length.
+        let total = self.total_bytes.load(Ordering::Relaxed).max(loaded).max(1);
+        loaded as f64 / total as f64
     }
 
     /// Seconds since the load began.

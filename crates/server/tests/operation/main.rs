@@ -9,6 +9,7 @@ mod eviction;
 mod old_data;
 #[path = "../support/ports.rs"]
 mod ports;
+mod replica;
 mod service;
 mod settings;
 mod sockets;

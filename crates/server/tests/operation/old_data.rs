@@ -23,7 +23,7 @@ fn directory(names: &[&str]) -> tempfile::TempDir {
     directory
 }
 
-fn fixture(name: &str) -> PathBuf {
+pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis-7.0").join(name)
 }
 

@@ -2,7 +2,7 @@
 
 use super::rule::Rule;
 use super::rule::Rule::{
-    FileName, Near, NoMaster, Save, Scores, Size, Switch, Text, Whole, Word, Words,
+    FileName, Master, Near, Save, Scores, Size, Switch, Text, Whole, Word, Words,
 };
 
 /// An option of Redis.
@@ -75,6 +75,22 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
+        has_effect: true,
+        why: "as in Redis: the server is a replica of a Redis, until its clients move here",
+        options: &[
+            RedisOption {
+                name: "replicaof",
+                alias: Some("slaveof"),
+                rule: Master,
+                default: "",
+                is_live: false,
+            },
+            live("masterauth", Text, ""),
+            live("masteruser", Text, ""),
+            live("repl-timeout", Whole(1, INT), "60"),
+        ],
+    },
+    Group {
         has_effect: false,
         why: "the log is the database: each write is in it, whatever these say",
         options: &[
@@ -139,8 +155,6 @@ pub static GROUPS: &[Group] = &[
         has_effect: false,
         why: "only the nodes of a cluster replicate, and a majority of them has each write",
         options: &[
-            live("masterauth", Text, ""),
-            live("masteruser", Text, ""),
             both("min-replicas-max-lag", "min-slaves-max-lag", Whole(0, INT), "10"),
             both("min-replicas-to-write", "min-slaves-to-write", Whole(0, INT), "0"),
             live(
@@ -156,7 +170,6 @@ pub static GROUPS: &[Group] = &[
             live("repl-diskless-sync-delay", Whole(0, INT), "5"),
             live("repl-diskless-sync-max-replicas", Whole(0, INT), "0"),
             both("repl-ping-replica-period", "repl-ping-slave-period", Whole(1, INT), "10"),
-            live("repl-timeout", Whole(1, INT), "60"),
             both("replica-announce-ip", "slave-announce-ip", Text, ""),
             both("replica-announce-port", "slave-announce-port", Whole(0, 65_535), "0"),
             live("replica-announced", Switch, "yes"),
@@ -164,13 +177,6 @@ pub static GROUPS: &[Group] = &[
             both("replica-priority", "slave-priority", Whole(0, INT), "100"),
             both("replica-read-only", "slave-read-only", Switch, "yes"),
             both("replica-serve-stale-data", "slave-serve-stale-data", Switch, "yes"),
-            RedisOption {
-                name: "replicaof",
-                alias: Some("slaveof"),
-                rule: NoMaster,
-                default: "",
-                is_live: false,
-            },
         ],
     },
     Group {

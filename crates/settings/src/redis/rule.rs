@@ -26,8 +26,8 @@ pub enum Rule {
     Save,
     /// Three numbers from -2000 to 2000.
     Scores,
-    /// Empty, or `no one`: this server is no replica of another one.
-    NoMaster,
+    /// Empty or `no one`, or the host and the port of the Redis that this server follows.
+    Master,
 }
 
 const SAVE: Refusal = Refusal::Other(std::borrow::Cow::Borrowed("Invalid save parameters"));
@@ -35,7 +35,7 @@ const SAVE: Refusal = Refusal::Other(std::borrow::Cow::Borrowed("Invalid save pa
 impl Rule {
     /// Whether a line of the file may have several arguments.
     pub fn takes_several(self) -> bool {
-        matches!(self, Rule::Words(_) | Rule::Save | Rule::Scores | Rule::NoMaster)
+        matches!(self, Rule::Words(_) | Rule::Save | Rule::Scores | Rule::Master)
     }
 
     /// The value as `CONFIG GET` shows it.
@@ -66,18 +66,22 @@ impl Rule {
             Rule::FileName(_) => Ok(text.to_owned()),
             Rule::Save => save(text),
             Rule::Scores => scores(text),
-            Rule::NoMaster => {
-                let words: Vec<String> =
-                    text.split_whitespace().map(str::to_ascii_lowercase).collect();
-                if words.is_empty() || words == ["no", "one"] {
-                    return Ok(String::new());
-                }
-                Err(Refusal::other(
-                    "this server cannot be a replica of another one: copy the data with `aryavarth import --from`, or \
-                     create a cluster, which replicates by itself",
-                ))
-            }
+            Rule::Master => master(text),
         }
+    }
+}
+
+fn master(text: &str) -> Result<String, Refusal> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    match words[..] {
+        [] => Ok(String::new()),
+        [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {
+            Ok(String::new())
+        }
+        [host, port] if port.parse::<u16>().is_ok_and(|port| port > 0) => {
+            Ok(format!("{host} {port}"))
+        }
+        _ => Err(Refusal::other("Invalid master port")),
     }
 }
 

@@ -169,7 +169,7 @@ fn an_empty_word_names_no_file() {
 fn what_this_server_lacks_ends_the_start() {
     for (words, text) in [
         (&["--loadmodule", "/a.so"][..], "--loadmodule: loadmodule: modules cannot be loaded"),
-        (&["--replicaof", "host", "6379"], "this server cannot be a replica of another one"),
+        (&["--replicaof", "host", "x"], "Invalid master port"),
         (&["--sentinel"], "this server is no sentinel"),
         (&["--test-memory", "5"], "--test-memory is not supported"),
         (&["--redisbloom.error", "1"], "modules cannot be loaded"),
@@ -187,6 +187,7 @@ fn what_this_server_lacks_ends_the_start() {
         assert!(!error.contains("secret"), "{error}");
     }
     assert_eq!(shown(&started(&["--replicaof", "no", "one"]), "replicaof"), "");
+    assert_eq!(shown(&started(&["--slaveof", "host  6379"]), "replicaof"), "host 6379");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::cluster::reserved;
 use crate::command::{Command, registry};
 use crate::data::context::{Context, Mode};
 use crate::data::turn::Source;
-use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY, RESERVED};
+use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::offload::lock_records;
 use crate::scripting::running::Running;
@@ -128,6 +128,12 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let writes = spec.flags.contains(Flags::WRITE);
         if self.rights.is_readonly && (writes || spec.flags.contains(Flags::PUBSUB)) {
             return Err(READ_ONLY);
+        }
+        if writes
+            && self.cx.server().replica.refuses_writes()
+            && self.cx.session.sender != Sender::Server
+        {
+            return Err(READ_ONLY_REPLICA);
         }
         if writes && !self.has_written {
             let grows = spec.flags.contains(Flags::DENYOOM);

@@ -1,5 +1,5 @@
-//! The followers of the shards that this node leads, and their progress: for `ROLE`, `REPLICAOF`, `INFO`
-//! and `WAIT`.
+//! The followers of the shards that this node leads, and their progress: for `ROLE`, `INFO` and
+//! `WAIT`.
 //!
 //! ```text
 //!  shard 2 (led here): 1 has 40 entries, 3 has 38   ─┐     node 1: 40 + 12
@@ -18,52 +18,34 @@ use aryavarth_topology::{Address, META_GROUP, NodeId, Reachability, ShardId};
 use crate::cluster::Clustered;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
+use crate::replica::LinkState;
 use crate::resp::{Args, Reply};
-use crate::spec::arg;
 
-pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("role", role)
-        .arity(1)
-        .fast()
-        .flags("noscript loading stale")
-        .categories("admin dangerous")
-        .docs("Return the role of the instance in the context of replication", "2.8.12", "O(1)"),
-    Command::new("replicaof", replica_of)
-        .arity(3)
-        .flags("admin noscript stale no_async_loading")
-        .docs(
-            "Configures a server as replica of another, or promotes it to a master",
-            "5.0.0",
-            "O(1)",
-        )
-        .arguments(&[arg::string("host"), arg::integer("port")]),
-    Command::new("slaveof", replica_of)
-        .arity(3)
-        .flags("admin noscript stale no_async_loading")
-        .docs("Sets a server as a replica of another, or promotes it to a master", "1.0.0", "O(1)")
-        .deprecated("5.0.0", "`REPLICAOF`")
-        .arguments(&[arg::string("host"), arg::integer("port")]),
-];
+pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
+    .arity(1)
+    .fast()
+    .flags("noscript loading stale")
+    .categories("admin dangerous")
+    .docs("Return the role of the instance in the context of replication", "2.8.12", "O(1)")];
 
-/// `REPLICAOF NO ONE`, as scripts for a failover send it to the new master.
-fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.server().cluster.is_some() {
-        return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
-    }
-    if !args.is(1, "NO") || !args.is(2, "ONE") {
-        return Err(CommandError::text(
-            "ERR this server does not support replication: copy the data with `aryavarth import --from redis://HOST:PORT`, \
-             or create a cluster, whose nodes replicate",
-        ));
-    }
-    reply.ok();
-    Ok(())
-}
-
-/// `ROLE`: always master. In a cluster, its replicas are the followers of the shards that this node
-/// leads.
+/// `ROLE`: master, unless the server follows a Redis. In a cluster, its replicas are the followers of the
+/// shards that this node leads.
 fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if let Some(followed) = cx.server().replica.following() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(followed.source.host.as_bytes());
+        reply.integer(followed.source.port.into());
+        reply.bulk(match followed.link() {
+            LinkState::Broken => b"connect",
+            LinkState::Connecting => b"connecting",
+            LinkState::Loading => b"sync",
+            LinkState::Connected => b"connected",
+        });
+        reply.integer(followed.offset().map_or(-1, |offset| offset as i64));
+        return Ok(());
+    }
     let following = cx.server().cluster.as_ref().map(Following::of).unwrap_or_default();
     reply.array(3);
     reply.bulk(b"master");

@@ -9,6 +9,7 @@ use super::Page;
 use super::process::percentile;
 use crate::cluster::Standings;
 use crate::command::server::followers::Following;
+use crate::replica::{self, LinkState};
 use crate::server::Server;
 use crate::server::scope::Scope;
 
@@ -83,7 +84,10 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 pub(super) fn replication(page: &mut Page, server: &Server) {
     let following = server.cluster.as_ref().map(Following::of).unwrap_or_default();
     page.heading("Replication");
-    page.line("role", "master");
+    match server.replica.following() {
+        None => page.line("role", "master"),
+        Some(followed) => source(page, server, &followed),
+    }
     page.line("connected_slaves", following.followers.len());
     for (number, follower) in following.followers.iter().enumerate() {
         let state = match follower.sight {
@@ -106,6 +110,32 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
     page.line("repl_backlog_size", 0);
     page.line("repl_backlog_first_byte_offset", 0);
     page.line("repl_backlog_histlen", 0);
+}
+
+/// The Redis that the server follows.
+fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
+    let (link, offset) = (followed.link(), followed.offset().unwrap_or(0));
+    let is_up = link == LinkState::Connected;
+    page.line("role", "slave");
+    page.line("master_host", &followed.source.host);
+    page.line("master_port", followed.source.port);
+    page.line("master_link_status", if is_up { "up" } else { "down" });
+    let silence = followed.silence().as_secs();
+    page.line("master_last_io_seconds_ago", if is_up { silence as i64 } else { -1 });
+    page.line("master_sync_in_progress", u8::from(link == LinkState::Loading));
+    page.line("slave_read_repl_offset", offset);
+    page.line("slave_repl_offset", offset);
+    if link == LinkState::Loading {
+        let (total, read) = (&server.loading.total_bytes, &server.loading.loaded_bytes);
+        page.line("master_sync_total_bytes", total.load(Ordering::Relaxed));
+        page.line("master_sync_read_bytes", read.load(Ordering::Relaxed));
+    }
+    if !is_up {
+        page.line("master_link_down_since_seconds", followed.link_age().as_secs());
+    }
+    page.line("slave_priority", 100);
+    page.line("slave_read_only", 1);
+    page.line("replica_announced", 1);
 }
 
 /// `# Cluster`

@@ -1,0 +1,59 @@
+//! `REPLICAOF`: follows a Redis until its clients move here.
+
+use crate::command::definition::Command;
+use crate::data::context::{Context, Mode};
+use crate::error::{CommandError, CommandResult};
+use crate::replica::{self, Source};
+use crate::resp::{Args, Reply};
+use crate::spec::arg;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("replicaof", replica_of)
+        .arity(3)
+        .flags("admin noscript stale no_async_loading loading")
+        .docs(
+            "Configures a server as replica of another, or promotes it to a master",
+            "5.0.0",
+            "O(1)",
+        )
+        .arguments(&[arg::string("host"), arg::integer("port")]),
+    Command::new("slaveof", replica_of)
+        .arity(3)
+        .flags("admin noscript stale no_async_loading loading")
+        .docs("Sets a server as a replica of another, or promotes it to a master", "1.0.0", "O(1)")
+        .deprecated("5.0.0", "`REPLICAOF`")
+        .arguments(&[arg::string("host"), arg::integer("port")]),
+];
+
+/// `REPLICAOF host port` or `REPLICAOF NO ONE`
+fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let server = cx.server();
+    if server.cluster.is_some() {
+        return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
+    }
+    let is_end = args.is(1, "NO") && args.is(2, "ONE");
+    if is_end && server.replica.following().is_none() {
+        reply.ok();
+        return Ok(());
+    }
+    if cx.mode == Mode::Transaction {
+        // It waits for writes, which wait for the transaction.
+        return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+    }
+    let source = if is_end { None } else { Some(parse(&args)?) };
+    cx.offload(reply, move |server, reply| {
+        match source {
+            Some(source) => replica::follow(server, source)?,
+            None => replica::make_independent(server)?,
+        }
+        reply.ok();
+        Ok(())
+    })
+}
+
+fn parse(args: &Args<'_>) -> Result<Source, CommandError> {
+    let host = std::str::from_utf8(&args[1]).ok().filter(|host| !host.contains([' ', '\n']));
+    let port = std::str::from_utf8(&args[2]).ok();
+    let source = host.zip(port).and_then(|(host, port)| Source::parse(&format!("{host} {port}")));
+    source.ok_or(CommandError::text("ERR Invalid master port"))
+}

@@ -1,0 +1,254 @@
+//! The connection to the source, as a replica of Redis has it.
+//!
+//! ```text
+//!  PING, AUTH, REPLCONF …    ─▶
+//!  PSYNC id offset           ─▶
+//!                            ◀─  +FULLRESYNC id offset, $length, snapshot     or  +CONTINUE [id]
+//!                            ◀─  commands
+//!  REPLCONF ACK offset       ─▶  each second, and when the source asks
+//! ```
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_resp::{Command, cmd};
+
+use super::follow::Failure;
+use super::{Following, LinkState};
+use crate::clock;
+use crate::config::{Config, redis_option};
+
+/// Maximum time for one attempt to connect. An end of the thread waits for it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between signs of life.
+const BEAT: Duration = Duration::from_secs(1);
+/// Longest line before a snapshot, in bytes.
+const MAX_LINE: u64 = 4096;
+const BUFFER: usize = 256 << 10;
+
+/// What the link sends each second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Beat {
+    Nothing,
+    /// An empty line, while the snapshot is loaded.
+    Line,
+    /// The number of bytes of the stream that were applied.
+    Offset(u64),
+}
+
+pub(super) type Input = BufReader<Link>;
+
+pub(super) struct Link {
+    stream: TcpStream,
+    following: Arc<Following>,
+    /// Time after which a silent source counts as unreachable.
+    patience: Duration,
+    last_read: Duration,
+    last_beat: Duration,
+    beat: Beat,
+}
+
+/// What the source sends after `PSYNC`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// A snapshot, and then the stream from `offset` on.
+    Snapshot { id: String, offset: u64 },
+    /// The rest of the stream. The source may have a new id.
+    Rest { id: Option<String> },
+}
+
+/// The length of a snapshot.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Length {
+    Bytes(u64),
+    /// These bytes follow it.
+    Until(Vec<u8>),
+}
+
+impl Link {
+    /// Connects and logs in.
+    pub fn open(following: &Arc<Following>, config: &Config) -> Result<Input, Failure> {
+        following.set_link(LinkState::Connecting);
+        let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
+        let source = &following.source;
+        let addresses = (source.host.as_str(), source.port).to_socket_addrs()?;
+        let mut connected = Err(io::Error::new(ErrorKind::NotFound, "the host has no address"));
+        for address in addresses {
+            connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
+            if connected.is_ok() || following.must_end() {
+                break;
+            }
+        }
+        let stream = connected?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(BEAT))?;
+        following.status.lock().socket = Some(stream.try_clone()?);
+        let now = clock::monotonic();
+        let link = Link {
+            stream,
+            following: Arc::clone(following),
+            patience: Duration::from_secs(option("repl-timeout").parse().unwrap_or(60)),
+            last_read: now,
+            last_beat: now,
+            beat: Beat::Nothing,
+        };
+        let mut input = BufReader::with_capacity(BUFFER, link);
+        input.greet(option("masteruser"), option("masterauth"), config.port)?;
+        Ok(input)
+    }
+
+    pub fn set_beat(&mut self, beat: Beat) {
+        self.beat = beat;
+    }
+
+    /// Sends a sign of life now.
+    pub fn send_beat(&mut self) -> io::Result<()> {
+        self.last_beat = clock::monotonic();
+        match self.beat {
+            Beat::Nothing => Ok(()),
+            Beat::Line => self.stream.write_all(b"\n"),
+            Beat::Offset(offset) => {
+                self.stream.write_all(&cmd("REPLCONF").arg("ACK").number(offset).packed())
+            }
+        }
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let now = clock::monotonic();
+            if now.saturating_sub(self.last_beat) >= BEAT {
+                self.send_beat()?;
+            }
+            match self.stream.read(into) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    if self.following.must_end() {
+                        return Ok(0);
+                    }
+                    if clock::monotonic().saturating_sub(self.last_read) > self.patience {
+                        return Err(io::Error::new(ErrorKind::TimedOut, "the source is silent"));
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => {
+                    self.last_read = clock::monotonic();
+                    self.following.status.lock().last_read = self.last_read;
+                    return read;
+                }
+            }
+        }
+    }
+}
+
+/// The conversation before the stream.
+pub(super) trait Conversation {
+    fn greet(&mut self, user: &str, password: &str, port: u16) -> Result<(), Failure>;
+
+    /// Asks for the stream behind `position`: the source's id and the number of bytes that are here.
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
+
+    /// The header of a snapshot.
+    fn snapshot_length(&mut self) -> Result<Length, Failure>;
+}
+
+impl Conversation for Input {
+    fn greet(&mut self, user: &str, password: &str, port: u16) -> Result<(), Failure> {
+        let pong = ask(self, &cmd("PING"))?;
+        if !password.is_empty() {
+            let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
+            let reply = ask(self, &login.arg(password))?;
+            if reply.starts_with('-') {
+                return Err(refused(&reply));
+            }
+        } else if pong.starts_with("-NOAUTH") {
+            return Err(Failure::Broken("it needs a password: set `masterauth`".to_owned()));
+        } else if pong.starts_with('-') {
+            return Err(refused(&pong));
+        }
+        // Old releases may not know these.
+        ask(self, &cmd("REPLCONF").arg("listening-port").number(port.into()))?;
+        ask(self, &cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
+        Ok(())
+    }
+
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure> {
+        let psync = match position {
+            Some((id, offset)) => cmd("PSYNC").arg(id).number(offset + 1),
+            None => cmd("PSYNC").arg("?").arg("-1"),
+        };
+        let reply = ask(self, &psync)?;
+        answer(&reply).ok_or_else(|| refused(&reply))
+    }
+
+    fn snapshot_length(&mut self) -> Result<Length, Failure> {
+        let header = line(self)?;
+        length(&header).ok_or_else(|| refused(&header))
+    }
+}
+
+fn answer(reply: &str) -> Option<Answer> {
+    let mut words = reply.split(' ');
+    match words.next()? {
+        "+FULLRESYNC" => {
+            let id = words.next()?.to_owned();
+            Some(Answer::Snapshot { id, offset: words.next()?.parse().ok()? })
+        }
+        "+CONTINUE" => Some(Answer::Rest { id: words.next().map(str::to_owned) }),
+        _ => None,
+    }
+}
+
+fn length(header: &str) -> Option<Length> {
+    let header = header.strip_prefix('$')?;
+    match header.strip_prefix("EOF:") {
+        Some(end) => Some(Length::Until(end.as_bytes().to_vec())),
+        None => header.parse().ok().map(Length::Bytes),
+    }
+}
+
+fn refused(reply: &str) -> Failure {
+    Failure::Broken(format!("it answers: {}", reply.trim_start_matches('-')))
+}
+
+fn ask(input: &mut Input, command: &Command) -> Result<String, Failure> {
+    input.get_mut().stream.write_all(&command.packed())?;
+    Ok(line(input)?)
+}
+
+/// The next line that is not empty. Empty ones are signs of life.
+fn line(input: &mut Input) -> io::Result<String> {
+    loop {
+        let mut line = Vec::new();
+        if input.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let line = line.trim_ascii();
+        if !line.is_empty() {
+            return Ok(String::from_utf8_lossy(line).into_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_all_releases_are_understood() {
+        let snapshot = Answer::Snapshot { id: "ab".to_owned(), offset: 14 };
+        assert_eq!(answer("+FULLRESYNC ab 14"), Some(snapshot));
+        assert_eq!(answer("+CONTINUE"), Some(Answer::Rest { id: None }));
+        assert_eq!(answer("+CONTINUE cd"), Some(Answer::Rest { id: Some("cd".to_owned()) }));
+        for other in ["-NOMASTERLINK Can't SYNC", "-LOADING …", "+FULLRESYNC ab", "+OK"] {
+            assert_eq!(answer(other), None);
+        }
+        assert_eq!(length("$12"), Some(Length::Bytes(12)));
+        assert_eq!(length("$EOF:abc"), Some(Length::Until(b"abc".to_vec())));
+        assert_eq!(length("-ERR"), None);
+    }
+}

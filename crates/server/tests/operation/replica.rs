@@ -1,0 +1,185 @@
+//! The server follows a Redis, which these tests play.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use redis::{Commands, Connection};
+
+use super::old_data::fixture;
+use super::service::{Service, eventually};
+
+const ID: &str = "8de1787ba490483314a4d30f1c628bc5025eb761";
+const SET_A: &str = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
+const SET_B: &str = "*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n";
+const GETACK: &str = "*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
+
+/// A connection of the server to its source.
+struct Replica(BufReader<TcpStream>);
+
+impl Replica {
+    /// Waits for a connection, and for the `PSYNC` that ends the greeting. Returns its arguments.
+    fn accept(listener: &TcpListener) -> (Replica, String) {
+        let mut replica = Replica(BufReader::new(listener.accept().unwrap().0));
+        loop {
+            let request = replica.request();
+            if let Some(arguments) = request.strip_prefix("PSYNC ") {
+                return (replica, arguments.to_owned());
+            }
+            replica.send(if request == "PING" { "+PONG\r\n" } else { "+OK\r\n" });
+        }
+    }
+
+    fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        self.0.get_mut().write_all(bytes.as_ref()).unwrap();
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        line.trim_end().to_owned()
+    }
+
+    /// The next request, with spaces between its words. Empty lines are signs of life.
+    fn request(&mut self) -> String {
+        let header = std::iter::repeat_with(|| self.line()).find(|line| !line.is_empty()).unwrap();
+        let count = header.strip_prefix('*').unwrap().parse().unwrap();
+        let mut words = Vec::new();
+        for _ in 0..count {
+            let length: usize = self.line().strip_prefix('$').unwrap().parse().unwrap();
+            let mut word = vec![0; length + 2];
+            self.0.read_exact(&mut word).unwrap();
+            words.push(String::from_utf8(word[..length].to_vec()).unwrap());
+        }
+        words.join(" ")
+    }
+
+    /// Waits until the server says that it has applied `offset` bytes.
+    fn await_offset(&mut self, offset: usize) {
+        while self.request() != format!("REPLCONF ACK {offset}") {}
+    }
+}
+
+fn snapshot() -> Vec<u8> {
+    std::fs::read(fixture("dump.rdb")).unwrap()
+}
+
+fn source() -> (TcpListener, u16) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+fn client(service: &Service) -> Connection {
+    let url = format!("redis://127.0.0.1:{}/", service.port);
+    redis::Client::open(url).unwrap().get_connection().unwrap()
+}
+
+fn run(client: &mut Connection, line: &str) -> Result<String, String> {
+    let mut words = line.split(' ');
+    let mut command = redis::cmd(words.next().unwrap());
+    let reply = command.arg(words.collect::<Vec<_>>()).query::<redis::Value>(client);
+    reply.map(|reply| format!("{reply:?}")).map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_redis_is_followed_until_its_clients_move_here() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let (listener, port) = source();
+    let mut user = client(&service);
+    run(&mut user, "SET old 1").unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+
+    let (mut replica, position) = Replica::accept(&listener);
+    assert_eq!(position, "? -1");
+    assert!(user.exists::<_, bool>("old").unwrap(), "removed before there is a snapshot");
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 100\r\n\n\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot);
+    let transaction = format!("*1\r\n$5\r\nMULTI\r\n{SET_B}*1\r\n$4\r\nEXEC\r\n");
+    let stream = format!("*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n{SET_A}{transaction}{GETACK}");
+    replica.send(&stream);
+    let offset = 100 + stream.len();
+    replica.await_offset(offset);
+    assert!(!user.exists::<_, bool>("old").unwrap());
+    assert_eq!(run(&mut user, "GET string").unwrap(), "bulk-string('\"value\"')");
+    let refused = run(&mut user, "SET c 1").unwrap_err();
+    assert!(refused.to_lowercase().contains("read"), "{refused}");
+    let refused = run(&mut user, "EVAL return{redis.call('SET','c',1)} 0").unwrap_err();
+    assert!(refused.to_lowercase().contains("read"), "{refused}");
+    let role = run(&mut user, "ROLE").unwrap();
+    assert!(role.contains("slave") && role.contains("connected"), "{role}");
+
+    // The connection breaks within a transaction, and the stream goes on in the same database.
+    replica.send(&transaction[..transaction.len() - 9]);
+    drop(replica);
+    let (mut replica, position) = Replica::accept(&listener);
+    assert_eq!(position, format!("{ID} {}", offset + 1));
+    replica.send(format!("+CONTINUE\r\n{}", SET_A.replace("a\r\n", "c\r\n")));
+    replica.await_offset(offset + SET_A.len());
+
+    run(&mut user, "REPLICAOF NO ONE").unwrap();
+    run(&mut user, "SELECT 3").unwrap();
+    run(&mut user, "SET d 1").unwrap();
+    service.end().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut user = client(&service);
+    run(&mut user, "SELECT 3").unwrap();
+    assert_eq!(run(&mut user, "MGET a b c d").unwrap().matches("bulk").count(), 4);
+}
+
+#[test]
+fn a_snapshot_that_was_interrupted_is_never_served() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let (listener, port) = source();
+    run(&mut client(&service), &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let (snapshot, mark) = (snapshot(), "x".repeat(40));
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n$EOF:{mark}\r\n"));
+    replica.send(&snapshot[..snapshot.len() - 20]);
+    eventually("the snapshot begins", || service.server().loading.is_active());
+    drop(replica);
+    service.end().unwrap();
+
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut user = client(&service);
+    assert!(run(&mut user, "DBSIZE").unwrap_err().to_lowercase().contains("load"));
+    // It begins again by itself.
+    let (mut replica, position) = Replica::accept(&listener);
+    assert_eq!(position, "? -1");
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n$EOF:{mark}\r\n"));
+    replica.send(&snapshot);
+    replica.send(&mark);
+    replica.await_offset(0);
+    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(11)");
+
+    // What a part of a snapshot has is removed if the server becomes independent.
+    drop(replica);
+    let (mut replica, _) = Replica::accept(&listener);
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot[..snapshot.len() / 2]);
+    eventually("the snapshot begins", || service.server().loading.is_active());
+    run(&mut user, "REPLICAOF NO ONE").unwrap();
+    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(0)");
+    run(&mut user, "SET a 1").unwrap();
+}
+
+#[test]
+fn a_refused_command_leads_to_a_new_snapshot() {
+    let service = Service::start(&[("databases", "16")]);
+    let (listener, port) = source();
+    run(&mut client(&service), &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let snapshot = snapshot();
+    for stream in ["*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n", SET_A] {
+        let (mut replica, position) = Replica::accept(&listener);
+        assert_eq!(position, "? -1");
+        replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+        replica.send(&snapshot);
+        replica.send(stream);
+        if stream == SET_A {
+            replica.await_offset(SET_A.len());
+        }
+    }
+    assert_eq!(run(&mut client(&service), "GET a").unwrap(), "bulk-string('\"1\"')");
+}
