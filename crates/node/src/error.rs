@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aryavarth_topology::{NodeId, ShardId};
+use aryavarth_topology::{Mode, NodeId, ShardId};
 
 use crate::home::Home;
 
@@ -45,7 +45,7 @@ pub enum NodeError {
     Contradicted { node: NodeId, shard: ShardId, index: u64, directory: PathBuf },
     /// The directory belongs to a node of a cluster.
     #[error(
-        "{directory} belongs to a node of a cluster: start it with `serve --cluster`, or talk to the node \
+        "{directory} belongs to a node of a cluster: start it with `serve --cluster` or `--replicated`, or talk to the node \
          that runs (--addr). If it is a backup, bring its keys elsewhere with `aryavarth export` and `import`"
     )]
     OfCluster { directory: PathBuf },
@@ -90,6 +90,19 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// The node was started for another mode than that of its cluster.
+    pub(crate) fn other_mode(of_cluster: Mode) -> NodeError {
+        let why = match of_cluster {
+            Mode::Sharded => {
+                "the cluster is sharded: start this node with --cluster, not --replicated"
+            }
+            Mode::Replicated => {
+                "the cluster is a replicated server: start this node with --replicated"
+            }
+        };
+        NodeError::Refused(why.to_owned())
+    }
+
     /// The store waits to be replaced, and the settings do not allow it.
     pub(crate) fn awaits_replacement(home: &Home) -> NodeError {
         NodeError::NotNow {

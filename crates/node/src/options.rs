@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_replication::{Secret, Timing, Tls};
 use aryavarth_settings::{Config, OnDamage, warn_if_public};
-use aryavarth_topology::{Address, Zone};
+use aryavarth_topology::{Address, Mode, Zone};
 
 use crate::error::NodeError;
 use crate::home::Home;
@@ -22,6 +22,8 @@ pub struct ClusterOptions {
     pub peer: SocketAddr,
     /// The address where clients reach it.
     pub client: Address,
+    /// How its clients see the cluster.
+    pub mode: Mode,
     /// The failure domain. Replicas of a shard are spread over zones.
     pub zone: Option<Zone>,
     /// The secret of the cluster.
@@ -90,6 +92,7 @@ impl ClusterOptions {
             home,
             peer,
             client,
+            mode: config.mode(),
             zone: config.zone.clone(),
             secret: Secret::new(secret),
             tls,

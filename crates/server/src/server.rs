@@ -32,6 +32,7 @@ mod reconfigure;
 mod relay;
 pub(crate) mod removed_collections;
 mod removed_groups;
+pub(crate) mod replicated;
 pub(crate) mod scope;
 pub(crate) mod users;
 
@@ -50,6 +51,7 @@ use self::jobs::Jobs;
 use self::loading::Loading;
 use self::pause::Pause;
 use self::relay::Relay;
+use self::replicated::Replicated;
 use crate::acl::AclStore;
 use crate::clients::memory::{Charge, ClientMemory};
 use crate::clients::{Client, Clients, Origin, UnblockReply};
@@ -93,6 +95,8 @@ pub struct Server {
     pub write_queues: WriteQueues,
     /// `None` for a single server.
     pub cluster: Option<Clustered>,
+    /// Set if the cluster is a replicated server.
+    pub(crate) replicated: Option<Replicated>,
     pub durability: Arc<DurabilityPolicy>,
     /// Batches that wait for a sync.
     pub sync_queue: Arc<SyncQueue>,
@@ -249,6 +253,12 @@ impl Server {
             }
             Durability::Os => "os: a power cut loses what the system had not written".to_owned(),
         }
+    }
+
+    /// Whether the server is a node of a sharded cluster, whose clients know slots.
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.cluster.is_some() && self.replicated.is_none()
     }
 
     /// Whether the node of a cluster has not started yet. Clients are answered `-LOADING` until then.

@@ -1,6 +1,7 @@
 //! The state of a connection between commands.
 
 pub mod fieldsets;
+pub mod handover;
 pub mod key_wait;
 pub mod waiting;
 pub mod watched_keys;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth::Term;
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
@@ -21,6 +23,7 @@ use crate::clients::{Client, Receiver};
 use crate::cluster::ShardBackup;
 use crate::error::{CommandResult, LONG_REPLY};
 use crate::net::Transfer;
+use crate::net::tunnel::Tunnel;
 use crate::resp::{OwnedRequest, Protocol};
 use crate::stats::Awaited;
 use crate::write_path::WatchFlag;
@@ -86,6 +89,30 @@ pub enum ReadFrom {
     },
 }
 
+/// What binds a client of a replicated server to a leadership of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Tie {
+    #[default]
+    None,
+    /// The client has only sent commands that every node answers. It may have seen that this node leads.
+    Greeted(Term),
+    /// The client has used the leader.
+    Served(Term),
+    /// The client operates the cluster, and stays connected when the leader changes.
+    Operator,
+}
+
+impl Tie {
+    /// The term at whose end the connection is closed.
+    #[inline]
+    pub fn term(self) -> Option<Term> {
+        match self {
+            Tie::Greeted(term) | Tie::Served(term) => Some(term),
+            Tie::None | Tie::Operator => None,
+        }
+    }
+}
+
 /// What a client has announced by `REPLCONF`, before it asks for a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Announced {
@@ -141,6 +168,11 @@ pub struct Session {
     pub announced: Announced,
     /// The snapshot that the client receives: its last reply.
     pub transfer: Option<Transfer>,
+    pub tie: Tie,
+    /// On a follower: the tunnel to the leader, which serves the client from now on.
+    pub tunnel: Option<Tunnel>,
+    /// On the leader: whether the client is connected to a follower.
+    pub is_tunnelled: bool,
     /// Whether to close the connection after its last reply.
     pub closing: bool,
     /// Whether a reply exceeded the output limit and was cut off. The connection is closed at once.
@@ -176,6 +208,9 @@ impl Session {
             key_wait: None,
             announced: Announced::default(),
             transfer: None,
+            tie: Tie::None,
+            tunnel: None,
+            is_tunnelled: false,
             closing: false,
             overflows: false,
         }
@@ -216,7 +251,9 @@ impl Session {
         let received = self.receiver.as_ref().map_or(0, |receiver| receiver.memory());
         let names = self.client.names_memory.load(Ordering::Relaxed);
         let awaited = self.key_wait.as_ref().map_or(0, |key_wait| key_wait.memory);
-        queued + self.watched.memory() + received + self.fieldsets.memory() + names + awaited
+        let tunnelled = self.tunnel.as_ref().map_or(0, Tunnel::memory);
+        let kept = self.watched.memory() + self.fieldsets.memory();
+        queued + kept + received + names + awaited + tunnelled
     }
 
     /// Called after a command whose reply was too long, and was removed. The effects of the command

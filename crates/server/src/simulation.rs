@@ -81,6 +81,7 @@ impl SimServer {
             home,
             peer,
             client,
+            mode: config.mode(),
             zone: None,
             secret: Secret::new("simulation"),
             tls: None,
@@ -91,7 +92,8 @@ impl SimServer {
         let tls = Tls::new(tls::load(&config)?);
         let (shards, views) = (Arc::new(LocalShards::default()), Arc::new(Views::default()));
         let log_metrics = Arc::new(LogMetrics::default());
-        let (write_queues, completion_task) = create_write_queues(&shards, &log_metrics);
+        let (write_queues, completion_task) =
+            create_write_queues(options.mode, &shards, &log_metrics);
         let clustered = Clustered {
             node: OnceLock::new(),
             shards: Arc::clone(&shards),

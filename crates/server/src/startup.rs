@@ -9,12 +9,14 @@ pub(crate) mod clustered;
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
+use aryavarth_topology::{Mode, Sharding};
 
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
@@ -137,10 +139,13 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 /// As [`start`].
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
+    let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
+    if config.mode() == Mode::Replicated {
+        refuse_old_data(&config, &directory)?;
+    }
     if config.cluster == Switch::Yes {
         return launch(disk, config, sources, start, |_| ());
     }
-    let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     let resumed =
         replica::resumed(&config, &directory).map_err(|error| Error::OldData(error.to_string()))?;
     // The data of a replica comes from its source.
@@ -178,6 +183,17 @@ pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Run
     Ok(running)
 }
 
+/// Fails if the directory has the data of a Redis and no store: a node would start empty beside it.
+fn refuse_old_data(config: &Config, directory: &Path) -> Result<()> {
+    let Some(found) = dump_files::find(config, directory).map_err(old_data)? else { return Ok(()) };
+    found.abandon().map_err(old_data)?;
+    Err(Error::OldData(format!(
+        "{} has the data of a Redis, which only a single server loads. On the first node, start the server \
+         once without `replicated`; on other nodes, move the files away",
+        directory.display()
+    )))
+}
+
 fn old_data(error: LoadError) -> Error {
     Error::OldData(error.to_string())
 }
@@ -199,8 +215,16 @@ fn launch(
     prepare: impl FnOnce(&Server),
 ) -> Result<Running> {
     if start != Start::Resume && config.cluster == Switch::No {
-        let detail = "--init and --join are for a node of a cluster: say --cluster, too".to_owned();
+        let detail =
+            "--init and --join are for a node of a cluster: say --replicated or --cluster, too"
+                .to_owned();
         return Err(NodeError::Setting { setting: "cluster", detail }.into());
+    }
+    if config.mode() == Mode::Replicated
+        && matches!(start, Start::Found { shards: Sharding::Fixed(_), .. })
+    {
+        let detail = "a replicated server has no shards: remove --shards".to_owned();
+        return Err(NodeError::Setting { setting: "replicated", detail }.into());
     }
     process::fit_clients(&mut config);
     let start_admin = match config.place_of("admin-address") {

@@ -34,6 +34,7 @@ mod subscriptions;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod tests;
+mod tunnel;
 mod waits;
 
 #[cfg(feature = "simulation")]
@@ -365,6 +366,10 @@ impl Worker {
     /// Reads requests, and evaluates those that are complete.
     fn serve(&mut self, token: usize, now: Duration) {
         let connection = &mut self.connections[token];
+        if connection.blocked_on == BlockedOn::Tunnel {
+            let received = connection.pass_requests(&mut self.scratch);
+            return self.note_received(token, received, now);
+        }
         if connection.is_orphaned() {
             connection.close_after_replies();
         }
@@ -406,6 +411,14 @@ impl Worker {
             }
             connection.input = input;
         }
+        self.note_received(token, received, now);
+        self.update_memory(token);
+        self.after_serving(token);
+    }
+
+    /// Counts the bytes that were read from a connection.
+    fn note_received(&self, token: usize, received: usize, now: Duration) {
+        let connection = &self.connections[token];
         let client = connection.client();
         if received > 0 {
             client.touch(now);
@@ -413,8 +426,6 @@ impl Worker {
             self.server.stats.worker(self.number).received(received as u64);
         }
         client.input.store(connection.input.len(), Ordering::Relaxed);
-        self.update_memory(token);
-        self.after_serving(token);
     }
 
     /// Adds the connection to the lists on which it belongs.
@@ -435,6 +446,7 @@ impl Worker {
                 self.blocked.push(token)
             }
             BlockedOn::Keys(Some(moment)) => _ = self.key_deadlines.insert((moment, token)),
+            BlockedOn::Tunnel => self.list(token),
             // An incomplete request waits for an event.
             BlockedOn::Nothing
                 if connection.readable && !connection.session.closing && !connection.ended =>
@@ -669,6 +681,7 @@ impl From<Wait> for BlockedOn {
             Wait::Pause(moment) => BlockedOn::Pause(moment),
             Wait::Keys(until) => BlockedOn::Keys(until),
             Wait::Leader => BlockedOn::Leader,
+            Wait::Tunnel => BlockedOn::Tunnel,
         }
     }
 }

@@ -72,8 +72,11 @@ pub const ALIASES: [Alias; 9] = [
     Alias {
         name: "cluster-enabled",
         of: "cluster",
-        help: "the same",
-        show: |config| config.cluster.word().to_owned(),
+        help: "the same, but no on a replicated server",
+        show: |config| match config.replicated {
+            Switch::Yes => Switch::No.word().to_owned(),
+            Switch::No => config.cluster.word().to_owned(),
+        },
         amend: |config, text| {
             config.cluster = Switch::from_word(&text.to_ascii_lowercase())
                 .ok_or(Refusal::NotOneOf(&["yes", "no"]))?;

@@ -61,7 +61,7 @@ fn own_flags() -> impl Iterator<Item = Flag> {
 fn argument(flag: Flag) -> Arg {
     let help = format!("{} [default: {}]", flag.help, flag.default);
     let argument = Arg::new(flag.name).long(flag.name).help(help);
-    if flag.name == "cluster" {
+    if matches!(flag.name, "cluster" | "replicated") {
         return argument
             .num_args(0..=1)
             .require_equals(true)

@@ -9,6 +9,8 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
+use aryavarth_topology::Mode;
+
 use super::check::check;
 use super::disk;
 use super::error::{ConfigError, Place, Problem};
@@ -70,6 +72,9 @@ impl Config {
         if let Some(arguments) = &sources.redis {
             problems.extend(redis::load(&mut config, arguments));
         }
+        if config.replicated == Switch::Yes {
+            config.cluster = Switch::Yes;
+        }
         // Conflicts may be caused by invalid values, so they are checked only if there are none.
         if problems.is_empty() {
             problems =
@@ -90,6 +95,14 @@ impl Config {
         let is_free = self.place_of("checkpoint-interval") == Place::Default;
         if self.cluster == Switch::Yes && is_free {
             self.checkpoint_interval = CHECKPOINT_INTERVAL_IN_CLUSTER;
+        }
+    }
+
+    /// How clients see the cluster, if the server is a node of one.
+    pub fn mode(&self) -> Mode {
+        match self.replicated {
+            Switch::Yes => Mode::Replicated,
+            Switch::No => Mode::Sharded,
         }
     }
 

@@ -19,7 +19,8 @@ use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode, HostName,
     KeyEvents, LogFormat, LogLevel, Microseconds, Milliseconds, OnDamage, OutputLimits,
-    Percentiles, Reads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion, UserLine,
+    Percentiles, Reads, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion,
+    UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -151,6 +152,9 @@ settings! {
     Cluster {
         /// Whether the server is a node of a cluster
         "cluster" cluster: Switch = Switch::No, Restart;
+        /// Whether the server is a node of a replicated server: nodes that behave as one Redis, without
+        /// slots; implies `cluster`
+        "replicated" replicated: Switch = Switch::No, Restart;
         /// Address at which other nodes reach this node, and from which it connects to them;
         /// `--peer-addr` is the same
         "peer-address" peer_address: Option<SocketAddr> = None, Restart;
@@ -173,6 +177,9 @@ settings! {
         /// How a leader makes sure that it still leads before it answers a read: lease (relies on
         /// clocks that run at about the same rate), read-index (asks a majority)
         "reads" reads: Reads = Reads::Lease, Live;
+        /// Which node of a replicated server answers reads that reach a follower: leader, local (the
+        /// follower, until the client writes; its data may be as old as `replica-max-staleness`)
+        "replica-reads" replica_reads: ReplicaReads = ReplicaReads::Leader, Live;
         /// Maximum age of data that a follower returns after `READONLY`, unless the client sets
         /// another limit
         "replica-max-staleness" replica_max_staleness: Span =

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 #[derive(Debug, Parser)]
 #[command(name = "aryavarth-sim")]
 struct Arguments {
-    /// The seeds to run, as FIRST..END.
+    /// The seeds to run, as FIRST..END. From 1000000 on, the nodes are a replicated server.
     #[arg(long, value_parser = range, default_value = "0..100", conflicts_with = "seed")]
     seeds: Range<u64>,
     /// One seed.

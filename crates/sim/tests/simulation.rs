@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use aryavarth::planted::Planted;
-use aryavarth_sim::simulation::{Events, Outcome, run};
+use aryavarth_sim::simulation::{Events, FIRST_REPLICATED_SEED, Outcome, run};
 
 /// The tests below run each seed before this one without a bug. `.ci/run` runs those from here on.
 const CLEAN_SEEDS: u64 = 24;
@@ -29,6 +29,15 @@ fn a_seed_gives_the_same_events_each_time() {
 #[test]
 fn what_must_hold_holds() {
     (5..CLEAN_SEEDS).for_each(|seed| drop(clean(seed)));
+}
+
+#[test]
+fn a_replicated_server_is_linearizable_through_every_node() {
+    let first = clean(FIRST_REPLICATED_SEED);
+    assert_eq!(first.trace, clean(FIRST_REPLICATED_SEED).trace);
+    for seed in FIRST_REPLICATED_SEED + 1..FIRST_REPLICATED_SEED + 5 {
+        assert!(clean(seed).calls.1 > 10, "seed {seed}");
+    }
 }
 
 /// Seeds within which a bug must be found.

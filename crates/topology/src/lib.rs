@@ -63,6 +63,7 @@ mod database;
 pub mod effects;
 mod encoding;
 mod error;
+mod mode;
 mod network;
 mod node;
 mod placement;
@@ -83,6 +84,7 @@ pub use clocks::{CLOCK_TOLERANCE, majority_time};
 pub use database::{CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace};
 pub use encoding::VERSION;
 pub use error::{Error, Result};
+pub use mode::Mode;
 pub use network::network_of;
 pub use node::{Address, ClusterId, Incarnation, Node, NodeId, NodeName, NodeSet, NodeState, Zone};
 pub use placement::{

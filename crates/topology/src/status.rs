@@ -103,6 +103,8 @@ pub struct ClusterStatus {
     pub epoch: u64,
     #[serde(flatten)]
     pub summary: Summary,
+    #[serde(default)]
+    pub mode: crate::Mode,
     pub replication_factor: u8,
     pub meta_leader: Option<u64>,
     pub nodes: Vec<NodeStatus>,

@@ -32,10 +32,13 @@ pub enum ClusterCommand {
     Remove(Remove),
     /// Spread the leaders over the nodes again, and cancel transfers
     Rebalance,
-    /// Make a node lead a shard, or all shards of which it has a replica
+    /// Make a node the leader: of one shard, or of all shards of which it has a replica
+    #[command(allow_missing_positional = true)]
     Transfer(Transfer),
     /// Set the number of replicas of each shard
     ReplicationFactor(Factor),
+    /// Make a replicated server a sharded cluster, for good
+    EnableSharding,
     /// Copy the cluster to a new directory on this machine; clients can read and write meanwhile
     #[command(after_help = examples::CLUSTER_BACKUP)]
     Backup(ClusterBackup),
@@ -53,6 +56,9 @@ pub struct Start {
     /// have none]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
+    /// Run a replicated server, which clients see as one Redis, instead of a sharded cluster
+    #[arg(long, conflicts_with = "shards")]
+    pub replicated: bool,
     /// Client port of the first node; the other nodes use the ports after it. The port for other
     /// nodes is 10,000 higher, and that of the admin endpoint (/status, /metrics) 20,000 higher
     #[arg(long, default_value = "7001", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=45_000))]
@@ -109,6 +115,7 @@ pub struct Remove {
 #[derive(Debug, Args)]
 pub struct Transfer {
     /// The number of the shard, or `all`
+    #[arg(default_value = "all")]
     pub shard: String,
     /// The node: its id, the beginning of its name, or its client address
     pub node: String,

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerKind {
-    /// A node of a cluster of Aryavarth.
+    /// A node of a cluster of Aryavarth, sharded or replicated.
     Cluster,
     /// A standalone server of Aryavarth.
     Standalone,
@@ -42,6 +42,7 @@ impl ServerKind {
         match (field("aryavarth_version:"), field("redis_mode:").map(str::trim)) {
             (None, _) => ServerKind::Redis,
             (Some(_), Some("cluster")) => ServerKind::Cluster,
+            (Some(_), _) if field("aryavarth_mode:").is_some() => ServerKind::Cluster,
             (Some(_), _) => ServerKind::Standalone,
         }
     }

@@ -78,6 +78,7 @@ impl<'n> Report<'n> {
             cluster: topology.cluster().to_string(),
             epoch: topology.epoch().0,
             summary: self.evidence.summary(),
+            mode: topology.mode(),
             replication_factor: topology.replication_factor().get(),
             meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
             nodes: topology.nodes().map(|node| self.node(node)).collect(),

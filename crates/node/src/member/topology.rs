@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::{Basis, EntryIndex, Error, Group, Roster};
 use aryavarth_topology::reserved::FUNCTIONS_SETTING;
-use aryavarth_topology::{Applied, Change, META_GROUP, NodeId, Topology};
+use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Topology};
 use tokio::time::Instant;
 
 use super::Member;
@@ -66,6 +66,10 @@ impl Member {
         }
         self.epoch.send_replace(topology.epoch().0);
         self.reconcile_now.notify_one();
+        // The other way round is the first step towards a sharded cluster.
+        if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
+            self.context.host.end(NodeError::other_mode(Mode::Sharded));
+        }
         if topology.node(self.id()).is_none() && topology.next_node() > self.id() {
             let why =
                 "this node was removed from the cluster: empty the directory and let it join again";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_topology::reserved::FUNCTIONS_SETTING;
 use aryavarth_topology::{
-    Change, META_GROUP, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
+    Change, META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
 };
 use tokio::time::Instant;
 
@@ -81,6 +81,7 @@ impl Member {
                 let factor = ReplicationFactor::new(factor)?;
                 self.log(&Change::SetReplicationFactor(factor)).await
             }
+            AdminRequest::EnableSharding => self.log(&Mode::Sharded.change()).await,
             AdminRequest::Functions { old, new } => {
                 let replace = |topology: &Topology| {
                     if topology.settings().get(FUNCTIONS_SETTING) != old.as_ref() {

@@ -49,6 +49,9 @@ impl Member {
             topology.nodes().find(|node| node.incarnation == incarnation).cloned()
         };
         let newcomer = |topology: &Topology| {
+            if applicant.mode != topology.mode() {
+                return Err(NodeError::other_mode(topology.mode()));
+            }
             let known = find(topology);
             if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
                 return Err(NodeError::Refused(format!(

@@ -16,7 +16,10 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::{Basis, Identity};
-use aryavarth_topology::{META_GROUP, NewNode, NodeId, ShardId, Topology};
+use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
+use aryavarth_topology::{Change, META_GROUP, NewNode, NodeId, ShardId, Topology};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::error::NodeError;
 use crate::member::{Member, stored_topology};
@@ -66,7 +69,13 @@ impl Member {
                 peer: options.peer.to_string().parse()?,
                 zone: options.zone.clone(),
             };
-            let topology = Topology::found(cluster, shards, factor, first);
+            let mut topology = Topology::found(cluster, shards, factor, first);
+            topology.apply(&options.mode.change())?;
+            // A single server has used the store.
+            if let Some(functions) = member.context.store.get(FUNCTIONS)? {
+                let (name, value) = (FUNCTIONS_SETTING.to_owned(), Some(BASE64.encode(functions)));
+                topology.apply(&Change::SetSetting { name, value })?;
+            }
             member.write_first(topology).await?;
         }
         tracing::info!(%cluster, ?shards, "cluster founded");

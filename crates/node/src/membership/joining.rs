@@ -133,6 +133,7 @@ async fn ask_once(
         zone: options.zone.as_ref().map(Zone::to_string),
         replaces,
         listens,
+        mode: options.mode,
     };
     let body = encode(&PeerRequest::Join(applicant));
     let answer = say(options, incarnation, member, body).await?;

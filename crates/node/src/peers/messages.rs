@@ -110,6 +110,9 @@ pub struct Applicant {
     /// Whether it accepts connections at `peer` already, so that a member can check that.
     #[serde(default)]
     pub listens: bool,
+    /// How its clients see the cluster.
+    #[serde(default)]
+    pub mode: aryavarth_topology::Mode,
 }
 
 /// A corrupt node that is replaced by a new one.
@@ -386,6 +389,8 @@ pub enum AdminRequest {
     Rebalance,
     /// Sets the number of copies of each shard.
     ReplicationFactor(u8),
+    /// Makes a replicated server a sharded cluster.
+    EnableSharding,
     /// Replaces the libraries of functions, if they are the old ones still.
     Functions { old: Option<String>, new: Option<String> },
 }

@@ -105,6 +105,7 @@ impl Place {
 
     pub fn options(&self) -> ClusterOptions {
         ClusterOptions {
+            mode: aryavarth_topology::Mode::Sharded,
             home: self.home(),
             peer: self.peer,
             client: self.client.to_string().parse().unwrap(),

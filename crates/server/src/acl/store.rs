@@ -209,13 +209,17 @@ impl AclStore {
 
     /// Logs in. Takes as long for an unknown user.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Result<Login, WrongPassword> {
+        self.log_in(name, PasswordDigest::of(password))
+    }
+
+    /// As [`authenticate`](AclStore::authenticate), with the digest of the password.
+    pub fn log_in(&self, name: &[u8], digest: PasswordDigest) -> Result<Login, WrongPassword> {
         let generation = self.generation();
         let user = self.get(name);
-        let digest = PasswordDigest::of(password);
         let right = user.as_deref().unwrap_or(&self.nobody).has_password(&digest);
         match user {
             Some(user) if user.is_enabled() && (right || user.needs_no_password()) => {
-                Ok(Login { user, generation })
+                Ok(Login { user, generation, password: Some(digest) })
             }
             _ => Err(WrongPassword),
         }
@@ -224,13 +228,14 @@ impl AclStore {
     /// The login of a user whose password another node has checked.
     pub fn login_verified(&self, name: &[u8]) -> Option<Login> {
         let generation = self.generation();
-        Some(Login { user: self.get(name)?, generation })
+        Some(Login { user: self.get(name)?, generation, password: None })
     }
 
     /// The user `default`, as whom every connection begins.
     pub fn default_login(&self) -> Login {
         let generation = self.generation();
-        Login { user: self.get(DEFAULT).expect("there is always a default"), generation }
+        let user = self.get(DEFAULT).expect("there is always a default");
+        Login { user, generation, password: None }
     }
 
     pub fn log(&self) -> MutexGuard<'_, AclLog> {
@@ -275,6 +280,8 @@ fn default_user(commands: CommandList) -> User {
 pub struct Login {
     user: Arc<User>,
     generation: u64,
+    /// The password that the client has sent.
+    password: Option<PasswordDigest>,
 }
 
 impl Login {
@@ -293,11 +300,15 @@ impl Login {
         &self.user
     }
 
+    pub fn password(&self) -> Option<&PasswordDigest> {
+        self.password.as_ref()
+    }
+
     fn renew(&mut self, store: &AclStore) -> bool {
         let generation = store.generation();
         match store.get(self.user.name()) {
             Some(user) if user.id == self.user.id => {
-                *self = Login { user, generation };
+                (self.user, self.generation) = (user, generation);
                 true
             }
             _ => false,

@@ -21,8 +21,9 @@ use crate::clock;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
+use crate::server::Server;
 use crate::session::{LoginState, ReadFrom, ReplyMode};
-use crate::spec::arg;
+use crate::spec::{CommandId, arg};
 use crate::value::integer;
 use crate::version::REDIS_VERSION;
 
@@ -180,6 +181,17 @@ fn log_in(
     }
 }
 
+/// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
+pub(crate) fn is_wrong_login(server: &Server, spec: &Command, args: Args<'_>) -> bool {
+    let login = match (spec.id, args.len()) {
+        (CommandId::HELLO, _) => parse_greeting(args).ok().and_then(|greeting| greeting.login),
+        (_, 2) if server.acl.default_login().last_seen().needs_no_password() => return true,
+        (_, 2) => Some((&b"default"[..], &args[1])),
+        _ => args.get(1).zip(args.get(2)),
+    };
+    login.is_some_and(|(name, password)| server.acl.authenticate(name, password).is_err())
+}
+
 /// What `HELLO` asks for.
 #[derive(Default)]
 struct Greeting<'a> {
@@ -254,10 +266,10 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     reply.bulk(b"id");
     reply.integer(cx.session.client.id.0 as i64);
     reply.bulk(b"mode");
-    let clustered = cx.server().cluster.is_some();
-    reply.bulk(if clustered { b"cluster" } else { b"standalone" });
+    reply.bulk(if cx.server().is_sharded() { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
-    let is_replica = cx.server().replica.refuses_writes();
+    let followed = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session));
+    let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.bulk(b"modules");
     reply.array(0);

@@ -279,7 +279,7 @@ fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     let server = cx.server();
     let mut message = server.notifier.registry.address(Kind::Channel, &args[1], &args[2]);
     // Another node sends its messages to each node itself.
-    if server.cluster.is_some() && cx.session.sender != Sender::Node {
+    if server.is_sharded() && cx.session.sender != Sender::Node {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     send(cx, message, reply);

@@ -19,6 +19,7 @@
 //! | `all_keys`, `uncommitted` | scans all keys in short steps; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `element_reads` | what fits into a batch, and what a worker may read |
+//! | `swap` | `SWAPDB` on a replicated server |
 //! | `awaited_keys` | what a command waits for |
 //!
 //! Behind the handles:
@@ -55,6 +56,7 @@ pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod stored_size;
 pub(crate) mod string;
+pub(crate) mod swap;
 pub(crate) mod turn;
 pub(crate) mod uncommitted;
 pub(crate) mod write;

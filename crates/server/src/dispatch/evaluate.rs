@@ -58,6 +58,8 @@ pub enum Wait {
     Keys(Option<Duration>),
     /// The leader of its keys' shard, where the command may wait for a write.
     Leader,
+    /// The end of the tunnel through which the leader serves the connection from now on.
+    Tunnel,
 }
 
 /// Delay before retrying when too many writes are in flight.

@@ -23,6 +23,7 @@ mod follower_reads;
 mod forward;
 pub(crate) mod node_host;
 mod permit;
+mod replicated;
 mod route;
 mod waiters;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::cluster::{Host, Later, NodeError, Policy};
 use crate::config::Config;
 use crate::resp::Protocol;
-use crate::server::Server;
 use crate::server::leader_client::{ForwardedRequests, Harm, answer_peer_requests, forward};
+use crate::server::{Server, replicated};
 use crate::write_path::QueueId;
 
 pub(crate) struct ServerHost(pub Weak<Server>);
@@ -31,7 +31,11 @@ impl Host for ServerHost {
         let server = self.0.upgrade();
         Box::pin(async move {
             let Some(server) = server else { return Bytes::new() };
-            answer_peer_requests(&server, from, &requests).await
+            if !replicated::is_call(&requests) {
+                return answer_peer_requests(&server, from, &requests).await;
+            }
+            let Some(replicated) = &server.replicated else { return Bytes::new() };
+            replicated.from_followers.answer(&server, from, &requests).await.unwrap_or_default()
         })
     }
 

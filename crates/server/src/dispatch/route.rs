@@ -16,6 +16,7 @@ use aryavarth_topology::{NodeId, ShardId, Slot};
 
 use super::evaluate::Wait;
 use super::forward::{Part, parts};
+use super::replicated::{self, Router};
 use crate::clock;
 use crate::cluster::{Authority, reserved};
 use crate::command::cluster::without_cluster;
@@ -48,13 +49,15 @@ pub(crate) enum Route {
 }
 
 /// Where the keys of a command are.
-enum KeyLocation {
+pub(super) enum KeyLocation {
     /// The command has no keys.
     Nowhere,
     /// All keys are in this slot, or at least in this shard.
     Slot(ShardId, Slot),
     /// The keys are in several shards, and the command can be split.
     Shards(Vec<Part>),
+    /// The route does not depend on the keys.
+    Decided(Route),
 }
 
 impl Turn<'_> {
@@ -85,6 +88,7 @@ impl Turn<'_> {
         let splits = self.splits();
         let route = match self.slot_of(session, spec, args) {
             Err(error) => Route::Refused(error),
+            Ok(KeyLocation::Decided(route)) => route,
             Ok(KeyLocation::Nowhere) if self.misses_keys(session, spec) => wait(session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(parts),
@@ -107,12 +111,26 @@ impl Turn<'_> {
                 }
             }
         };
+        let route = match route {
+            Route::Refused(CommandError::Retry(why))
+                if why.starts_with("CLUSTERDOWN No leader") && self.router(session).is_some() =>
+            {
+                replicated::without_leader(session)
+            }
+            route => route,
+        };
         if !matches!(route, Route::Later(_)) {
             session.waiting.since = None;
         }
         #[cfg(feature = "simulated-cluster")]
         let route = self.delay_read(session, spec, route);
         route
+    }
+
+    /// The router of a replicated server, for its clients. Requests of nodes are routed as in any cluster.
+    #[inline]
+    fn router(&self, session: &Session) -> Option<Router<'_>> {
+        Router::of(self.server).filter(|_| session.sender == Sender::Client)
     }
 
     /// Number of splits of shards, as far as this node knows.
@@ -139,13 +157,16 @@ impl Turn<'_> {
 
     fn slot_of(
         &self,
-        session: &Session,
+        session: &mut Session,
         spec: &'static Command,
         args: Args<'_>,
     ) -> Result<KeyLocation, CommandError> {
         let Some(cluster) = &self.server.cluster else { return Ok(KeyLocation::Nowhere) };
         if spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
             return Err(RESERVED);
+        }
+        if let Some(router) = self.router(session) {
+            return Ok(router.locate(session, spec, args));
         }
         let map = cluster.shards.slots();
         if map.most().is_none() {
@@ -199,7 +220,9 @@ impl Turn<'_> {
 
     /// Whether commands of this session are forwarded.
     fn forwards(&self, session: &Session) -> bool {
-        self.server.config.hot().routing() == Routing::Forward && session.sender == Sender::Client
+        self.server.config.hot().routing() == Routing::Forward
+            && session.sender == Sender::Client
+            && self.server.replicated.is_none()
     }
 
     /// Whether a command is only queued, as its transaction is forwarded as a whole.
@@ -283,6 +306,9 @@ impl Turn<'_> {
         (shard, slot): (ShardId, Slot),
         node: NodeId,
     ) -> Route {
+        if let Some(router) = self.router(session) {
+            return router.pass_on(session, node);
+        }
         let Some(cluster) = &self.server.cluster else { return wait(session) };
         let view = cluster.views.newest();
         let Some(address) = view.client_address(node) else { return wait(session) };

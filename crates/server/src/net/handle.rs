@@ -1,6 +1,7 @@
 //! How other threads reach a worker: a queue of messages, and a waker.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 use aryavarth_topology::{Database, NodeId};
@@ -8,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::peer_requests::PeerRequests;
 use super::socket::Socket;
+use super::tunnel::Tunnel;
 use crate::acl::Login;
 use crate::clients::{ClientId, Delivery, Origin, UnblockReply};
 use crate::resp::Protocol;
@@ -26,6 +28,10 @@ pub enum Message {
         protocol: Protocol,
         database: Database,
     },
+    /// Serve a connection that a follower passes on, whose session has this state.
+    Tunnel(Tunnel, Vec<u8>),
+    /// The tunnels of these clients can be read or written.
+    TunnelsReady(Vec<ClientId>),
     /// A job of a connection has finished, or a command that has waited for its keys.
     Done(JobDone),
     /// Answer this client, whose wait for keys was ended by `CLIENT UNBLOCK`.
@@ -62,7 +68,7 @@ pub enum Waker {
     Event(mio::Waker),
     /// A notification of its task, in a simulation.
     #[cfg(feature = "simulated-cluster")]
-    Task(std::sync::Arc<tokio::sync::Notify>),
+    Task(Arc<tokio::sync::Notify>),
 }
 
 pub struct WorkerHandle {
@@ -82,6 +88,12 @@ impl WorkerHandle {
             wakes_on_completion: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
         }
+    }
+
+    /// The running worker with the fewest connections.
+    pub fn least_busy(workers: &[Arc<WorkerHandle>]) -> Option<&Arc<WorkerHandle>> {
+        let running = workers.iter().filter(|worker| !worker.has_ended());
+        running.min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
     }
 
     /// Sends a message. If the worker has stopped, the message is dropped. That closes a new

@@ -16,6 +16,7 @@ mod shared_parts;
 pub(crate) mod socket;
 mod tls_socket;
 mod transfer;
+pub mod tunnel;
 mod waits;
 #[cfg(feature = "simulated-cluster")]
 mod wire;

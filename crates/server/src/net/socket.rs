@@ -9,6 +9,7 @@ use mio::{Interest, Registry, Token};
 
 use super::peer_requests::PeerRequests;
 use super::tls_socket::TlsSocket;
+use super::tunnel::Tunnel;
 #[cfg(feature = "simulated-cluster")]
 use super::wire::Wire;
 
@@ -19,6 +20,8 @@ pub enum Socket {
     Tls(Box<TlsSocket>),
     /// Requests that another node forwards.
     PeerRequests(Box<PeerRequests>),
+    /// A connection that a follower passes on.
+    Tunnel(Tunnel),
     /// A client in a simulation.
     #[cfg(feature = "simulated-cluster")]
     Wire(Wire),
@@ -58,6 +61,7 @@ impl Socket {
             Socket::Unix(stream) => stream.read(into),
             Socket::Tls(stream) => stream.read(into),
             Socket::PeerRequests(peer_requests) => Ok(peer_requests.read(into)),
+            Socket::Tunnel(tunnel) => tunnel.read(into),
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(wire) => wire.read(into),
         }
@@ -65,7 +69,7 @@ impl Socket {
 
     pub fn short_read(&self) -> ShortRead {
         match self {
-            Socket::Tcp(_) | Socket::Unix(_) => ShortRead::Drained,
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::Tunnel(_) => ShortRead::Drained,
             Socket::Tls(_) | Socket::PeerRequests(_) => ShortRead::MayHaveMore,
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => ShortRead::Drained,
@@ -82,6 +86,7 @@ impl Socket {
             Socket::Unix(stream) => stream.write(bytes),
             Socket::Tls(stream) => stream.write(bytes),
             Socket::PeerRequests(peer_requests) => peer_requests.write(bytes),
+            Socket::Tunnel(tunnel) => tunnel.write(bytes),
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(wire) => wire.write(bytes),
         }
@@ -90,7 +95,9 @@ impl Socket {
     /// Sends bytes that the socket has buffered itself. Returns whether that buffer is empty.
     pub fn flush(&mut self) -> io::Result<bool> {
         match self {
-            Socket::Tcp(_) | Socket::Unix(_) | Socket::PeerRequests(_) => Ok(true),
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::PeerRequests(_) | Socket::Tunnel(_) => {
+                Ok(true)
+            }
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => Ok(true),
             Socket::Tls(stream) => stream.send(),
@@ -104,7 +111,7 @@ impl Socket {
     /// Whether the socket has buffered bytes itself; `None` if it never does.
     pub fn holds_back(&self) -> Option<bool> {
         match self {
-            Socket::Tcp(_) | Socket::Unix(_) | Socket::PeerRequests(_) => None,
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::PeerRequests(_) | Socket::Tunnel(_) => None,
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => None,
             Socket::Tls(stream) => Some(stream.holds_back()),
@@ -120,6 +127,7 @@ impl Socket {
     pub fn memory(&self) -> usize {
         match self {
             Socket::PeerRequests(peer_requests) => peer_requests.memory(),
+            Socket::Tunnel(tunnel) => tunnel.memory(),
             _ => 0,
         }
     }
@@ -148,6 +156,8 @@ impl Socket {
             Socket::Tls(stream) => stream.tcp().register(registry, token, interest),
             // All requests are in memory.
             Socket::PeerRequests(_) => Ok(()),
+            // Its link wakes the worker.
+            Socket::Tunnel(_) => Ok(()),
             // The worker polls it.
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => Ok(()),
@@ -160,7 +170,7 @@ impl Socket {
             Socket::Tcp(stream) => stream.as_raw_fd(),
             Socket::Unix(stream) => stream.as_raw_fd(),
             Socket::Tls(stream) => stream.as_raw_fd(),
-            Socket::PeerRequests(_) => -1,
+            Socket::PeerRequests(_) | Socket::Tunnel(_) => -1,
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => -1,
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::KvStore;
+use aryavarth_topology::Mode;
 use parking_lot::{Condvar, Mutex};
 
 use super::Server;
@@ -15,6 +16,7 @@ use super::jobs::Jobs;
 use super::loading::Loading;
 use super::pause::Pause;
 use super::relay::Relay;
+use super::replicated::Replicated;
 use super::users;
 use crate::acl::AclStore;
 use crate::clients::Clients;
@@ -75,12 +77,15 @@ pub(crate) fn build(
     notifier.set_events(config.notify_keyspace_events);
     let eviction = Eviction::default();
     eviction.follow(config.maxmemory, config.maxmemory_policy, &store);
+    let replicated =
+        cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
     Ok(Arc::new(Server {
         config: LiveConfig::new(config, sources),
         store,
         databases,
         write_queues,
         cluster,
+        replicated,
         durability,
         sync_queue,
         committer: OnceLock::new(),

@@ -20,7 +20,7 @@ use super::{Server, peer_replies};
 use crate::cluster::{
     CLIENT_REQUESTS, Member, NodeError, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
 };
-use crate::net::{Message, PeerReplies, PeerRequests};
+use crate::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
 use crate::resp::Protocol;
 
 /// How long to look for a leader.
@@ -261,12 +261,9 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
         },
     };
     let (peer_requests, replies) = PeerRequests::new(requests.to_vec());
-    let workers = server.workers();
-    let fewest = workers
-        .iter()
-        .filter(|worker| !worker.has_ended())
-        .min_by_key(|worker| worker.connections().load(std::sync::atomic::Ordering::Relaxed));
-    let Some(worker) = fewest else { return response(PeerReplies::unread(), understands_retry) };
+    let Some(worker) = WorkerHandle::least_busy(server.workers()) else {
+        return response(PeerReplies::unread(), understands_retry);
+    };
     worker.send(Message::PeerRequests { requests: peer_requests, from, login, protocol, database });
     let response = replies.await.map(|replies| response(replies, understands_retry));
     peer_replies::count(server, response.unwrap_or_default())

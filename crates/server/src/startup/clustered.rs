@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_topology::{ShardCount, ShardId};
+use aryavarth_topology::{Mode, ShardCount, ShardId};
 use tokio::runtime::Runtime;
 
 use crate::cluster::{
@@ -28,7 +28,7 @@ impl NodeBuilder {
         metrics: &Arc<LogMetrics>,
     ) -> (NodeBuilder, WriteQueues, Clustered) {
         let shards = Arc::new(LocalShards::default());
-        let (write_queues, completion_task) = create_write_queues(&shards, metrics);
+        let (write_queues, completion_task) = create_write_queues(options.mode, &shards, metrics);
         let clustered = Clustered {
             node: OnceLock::new(),
             shards,
@@ -63,6 +63,7 @@ pub(crate) fn complete_batches(
 
 /// A write queue for each possible shard, and the task that completes their batches.
 pub(crate) fn create_write_queues(
+    mode: Mode,
     shards: &Arc<LocalShards>,
     metrics: &Arc<LogMetrics>,
 ) -> (WriteQueues, CompletionTask) {
@@ -73,5 +74,9 @@ pub(crate) fn create_write_queues(
         Arc::new(log) as Arc<dyn Log>
     };
     let logs = ShardCount::MAX.shards().map(log);
-    (WriteQueues::new(Routing::Slots(Arc::clone(shards)), logs), completion_task)
+    let routing = match mode {
+        Mode::Sharded => Routing::Slots(Arc::clone(shards)),
+        Mode::Replicated => Routing::FirstShard,
+    };
+    (WriteQueues::new(routing, logs), completion_task)
 }

@@ -8,10 +8,13 @@ use mio::Token;
 use super::Worker;
 use super::connection::Connection;
 use crate::clients::Origin;
+use crate::config::ReplicaReads;
 use crate::net::handle::{Message, WorkerHandle};
 use crate::net::socket::Socket;
+use crate::net::tunnel::{Owner, Tunnel};
 use crate::resp::Reply;
-use crate::session::Session;
+use crate::session::handover::Handover;
+use crate::session::{ReadFrom, Session, Tie};
 
 /// Maximum number of connections accepted at once.
 const ACCEPTED_AT_ONCE: usize = 256;
@@ -44,11 +47,7 @@ impl Worker {
     /// Gives a new connection to the worker with the fewest.
     pub(super) fn place(&mut self, mut socket: Socket, origin: Origin) {
         if let Err(refusal) = self.server.admit(&origin) {
-            tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
-            let mut reply = Vec::new();
-            Reply::new(&mut reply, crate::resp::Protocol::Two).error(&refusal);
-            let _ = socket.write(&reply);
-            return;
+            return refuse(&mut socket, &origin, &refusal);
         }
         let workers = self.server.workers();
         let count = |worker: &Arc<WorkerHandle>| worker.connections().load(Ordering::Relaxed);
@@ -59,6 +58,32 @@ impl Worker {
         } else {
             workers[chosen].send(Message::Connection(socket, origin));
         }
+    }
+
+    /// Serves a connection that a follower passes on.
+    pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
+        let mut socket = Socket::Tunnel(tunnel);
+        let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
+        let admitted = term.zip(Handover::decode(session)).filter(|(_, handover)| {
+            let admitted = match self.server.databases.find(handover.database.0.into()) {
+                Some(_) => self.server.admit(&handover.origin),
+                None => Err("ERR DB index is out of range".to_owned()),
+            };
+            admitted.map_err(|refusal| refuse(&mut socket, &handover.origin, &refusal)).is_ok()
+        });
+        let Some((term, handover)) = admitted else {
+            self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+            return;
+        };
+        let Some(token) = self.adopt(socket, handover.origin.clone()) else { return };
+        let Connection { socket, session, .. } = &mut self.connections[token];
+        handover.apply(session, &self.server.acl);
+        (session.tie, session.reads) = (Tie::Served(term), ReadFrom::Leader);
+        let owner = Owner::of(&session.client);
+        if let Socket::Tunnel(tunnel) = socket {
+            tunnel.set_owner(owner);
+        }
+        self.note_tunnel(owner.client);
     }
 
     pub(super) fn adopt(&mut self, mut socket: Socket, origin: Origin) -> Option<usize> {
@@ -77,6 +102,12 @@ impl Worker {
         if matches!(session.client.origin, Origin::Server) {
             session.serve_server();
         }
+        if self.server.replicated.is_some()
+            && self.server.config.current().replica_reads == ReplicaReads::Local
+            && !matches!(session.client.origin, Origin::Node(_))
+        {
+            session.reads = ReadFrom::Replicas { max_staleness: None };
+        }
         self.tokens.insert(session.client.id, token);
         let entry = self.connections.insert(Connection::new(socket, session));
         assert_eq!(entry, token, "nothing was inserted in between");
@@ -84,4 +115,12 @@ impl Worker {
         self.list(token);
         Some(token)
     }
+}
+
+/// Sends the error for a connection that is not served.
+fn refuse(socket: &mut Socket, origin: &Origin, refusal: &str) {
+    tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
+    let mut reply = Vec::new();
+    Reply::new(&mut reply, crate::resp::Protocol::Two).error(refusal);
+    let _ = socket.write(&reply);
 }

@@ -12,7 +12,12 @@ impl Worker {
         let tokens: Vec<usize> = self.connections.iter().map(|(token, _)| token).collect();
         let timeout = self.server.config.hot().timeout();
         let auth_timeout = self.server.config.current().auth_timeout.above_zero();
+        let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         for token in tokens {
+            if self.connections[token].session.tie.term().is_some_and(|tied| Some(tied) != term) {
+                self.connections[token].leave_leader();
+                self.list(token);
+            }
             self.connections[token].output.shrink_if_idle();
             self.update_memory(token);
             let connection = &mut self.connections[token];

@@ -42,6 +42,8 @@ pub(super) enum BlockedOn {
     Keys(Option<Duration>),
     /// The reply of another node, where its command may wait for a write.
     Leader,
+    /// The end of its tunnel: the leader evaluates its requests.
+    Tunnel,
     /// The client, which must read some of its replies.
     Output,
 }
@@ -216,8 +218,22 @@ impl Connection {
         arrived
     }
 
+    /// Appends more of the leader's replies, if the client has read most of the last ones.
+    fn refill_from_tunnel(&mut self) {
+        while let Some(tunnel) = &self.session.tunnel
+            && self.output.pending() < REFILLED_BELOW
+        {
+            match tunnel.take() {
+                Next::Piece(piece) => self.output.append(piece),
+                Next::Later => return,
+                Next::End => (self.session.tunnel, self.session.closing) = (None, true),
+            }
+        }
+    }
+
     /// Appends more of the snapshot that the client receives, if it has read most of the last part.
     pub fn refill(&mut self) {
+        self.refill_from_tunnel();
         let Some(transfer) = &self.session.transfer else { return };
         while self.output.pending() < REFILLED_BELOW {
             match transfer.next() {
@@ -377,6 +393,13 @@ impl Connection {
         }
     }
 
+    /// Closes the connection after its last reply, as this node no longer leads the replicated server.
+    pub fn leave_leader(&mut self) {
+        self.stop_waiting();
+        self.session.closing = true;
+        self.end_reason.get_or_insert("leader deposed");
+    }
+
     /// Whether all replies were sent and no more requests will follow.
     pub fn is_finished(&self) -> bool {
         let all_answered =
@@ -385,6 +408,7 @@ impl Connection {
         let closes = self.session.closing && !is_awaited;
         (closes || all_answered)
             && self.session.transfer.is_none()
+            && self.session.tunnel.is_none()
             && self.output.pending() == 0
             && self.socket.holds_back() != Some(true)
     }

@@ -30,6 +30,10 @@ impl Worker {
                         connection.session.serve_node(login, protocol, database);
                     }
                 }
+                Message::Tunnel(tunnel, session) => self.adopt_tunnel(tunnel, &session),
+                Message::TunnelsReady(clients) => {
+                    clients.into_iter().for_each(|client| self.note_tunnel(client));
+                }
                 Message::Done(done) => self.finish_job(done),
                 Message::Unblock(client, reply) => self.unblock(client, reply),
                 Message::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
@@ -48,6 +52,17 @@ impl Worker {
             }
         }
         self.deliver();
+    }
+
+    /// Serves a connection whose tunnel can be read or written.
+    pub(super) fn note_tunnel(&mut self, client: ClientId) {
+        let Some(token) = self.token_of(client) else { return };
+        let connection = &mut self.connections[token];
+        if let Socket::Tunnel(tunnel) = &connection.socket {
+            connection.peer_closed = tunnel.has_peer_finished();
+            (connection.readable, connection.writable) = (true, true);
+        }
+        self.list(token);
     }
 
     pub(super) fn token_of(&self, client: ClientId) -> Option<usize> {

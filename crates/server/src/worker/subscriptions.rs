@@ -45,7 +45,7 @@ impl Worker {
         let generation = self.server.acl.generation();
         let has_new_rules = self.subscription_check.generation != generation;
         let has_shard_channels =
-            self.server.cluster.is_some() && self.server.notifier.registry.len(Kind::Shard) > 0;
+            self.server.is_sharded() && self.server.notifier.registry.len(Kind::Shard) > 0;
         let is_due = has_shard_channels && self.subscription_check.is_finished();
         if !has_new_rules && !is_due {
             return;
@@ -125,7 +125,9 @@ fn may_receive(
 }
 
 fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
-    let Some(cluster) = &server.cluster else { return false };
+    let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_sharded()) else {
+        return false;
+    };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };
     matches!(cluster.shards.of(shard).authority(), Authority::Elsewhere(_) | Authority::Absent)
 }

@@ -105,6 +105,8 @@ pub enum Routing {
     /// Each shard of a cluster has a queue, and a key's slot determines its shard. Until the number
     /// of shards is known, only the first queue is used.
     Slots(Arc<LocalShards>),
+    /// A replicated server uses only the queue of the first shard.
+    FirstShard,
     /// By the first byte of the key, for tests with several queues.
     #[cfg(test)]
     FirstByte { count: u16 },
@@ -113,7 +115,7 @@ pub enum Routing {
 impl Routing {
     fn count(&self) -> u16 {
         match self {
-            Routing::One => 1,
+            Routing::One | Routing::FirstShard => 1,
             Routing::Slots(shards) => shards.slots().most().map_or(1, ShardCount::get),
             #[cfg(test)]
             Routing::FirstByte { count } => *count,
@@ -123,7 +125,7 @@ impl Routing {
     /// The maximum number of queues, now or later.
     fn most(&self) -> u16 {
         match self {
-            Routing::Slots(_) => ShardCount::MAX.get(),
+            Routing::Slots(_) | Routing::FirstShard => ShardCount::MAX.get(),
             fixed => fixed.count(),
         }
     }
@@ -133,7 +135,7 @@ impl Routing {
     #[inline]
     fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         match self {
-            Routing::One => {
+            Routing::One | Routing::FirstShard => {
                 let _ = key;
                 QueueId::FIRST
             }
@@ -204,7 +206,7 @@ impl WriteQueues {
 
     #[inline]
     pub fn are_several(&self) -> bool {
-        self.all.len() > 1
+        self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
     }
 
     /// Proposes the open batches of all queues.

@@ -171,6 +171,7 @@ impl Client {
                         address = error.rsplit(' ').next().unwrap().to_owned();
                         continue;
                     }
+                    "MASTERDOWN" => (self.connection, address) = (None, self.another()),
                     "MOVED" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MISCONF" | "IOERR" => {
                         address = self.another();
                     }

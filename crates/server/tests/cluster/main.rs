@@ -31,6 +31,7 @@ mod partitions;
 mod ports;
 mod proxies;
 mod random_faults;
+mod replicated;
 mod rolled_back_disks;
 mod rolling_restarts;
 mod transactions;

@@ -208,6 +208,18 @@ impl Cluster {
         self.sites[node].process = Some(process.unwrap());
     }
 
+    /// Starts a single server with the directory and the address of a node. Returns once it listens.
+    pub fn start_single(&self, node: usize) -> Child {
+        let mut command = self.command(node, &["serve", "--admin-address", "", "--dir"]);
+        let child = command.arg(self.store(node)).stderr(Stdio::null()).spawn().unwrap();
+        let begun = Instant::now();
+        while Connection::open(self.address(node)).is_err() {
+            assert!(begun.elapsed() < TIMEOUT, "the server does not listen");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        child
+    }
+
     /// Starts one more node on this machine; its number.
     pub fn add(&mut self) -> usize {
         self.settle();

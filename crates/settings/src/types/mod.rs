@@ -18,5 +18,5 @@ pub use percentiles::Percentiles;
 pub use secrets::{Secret, UserLine};
 pub use words::{
     ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, LogFormat, LogLevel, OnDamage, Reads,
-    Routing, Switch, TlsVersion,
+    ReplicaReads, Routing, Switch, TlsVersion,
 };

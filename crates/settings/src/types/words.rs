@@ -59,6 +59,16 @@ words! {
 }
 
 words! {
+    /// Which node of a replicated server answers reads that reach a follower.
+    pub enum ReplicaReads {
+        /// The leader, so that a client reads all acknowledged writes.
+        Leader = "leader",
+        /// The follower, as a replica of Redis does.
+        Local = "local",
+    }
+}
+
+words! {
     /// What a node does if its store has corruption that cannot be repaired in place.
     pub enum OnDamage {
         /// A new node replaces it, in the same directory.
@@ -123,6 +133,7 @@ kinds_of_words!(
     LogFormat,
     OnDamage,
     Reads,
+    ReplicaReads,
     Routing
 );
 

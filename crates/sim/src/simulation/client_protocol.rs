@@ -396,9 +396,8 @@ pub fn refusal(text: &str) -> Refused {
     let text = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
     match text.split(' ').next().unwrap_or_default() {
         "MOVED" => named(text).map_or(Refused::Wrong(text.to_owned()), Refused::Elsewhere),
-        "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MISCONF" | "OOM" | "READONLY" | "IOERR" => {
-            Refused::NotNow
-        }
+        "TRYAGAIN" | "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "MISCONF" | "OOM" | "READONLY"
+        | "IOERR" => Refused::NotNow,
         "UNKNOWN" => Refused::Unknown,
         // Of a node that passes requests on: it does not this one, and names who leads.
         "ERR" if text.contains(" is not passed on: ") => {

@@ -95,6 +95,8 @@ pub struct Settings {
     pub log_keep: u32,
     /// Seconds between two reads of all records to look for corruption; 0 for never.
     pub scrub_period: u64,
+    /// Whether the nodes are a replicated server.
+    pub replicated: Switch,
     /// What becomes of requests that another node has to answer.
     pub routing: Routing,
     /// What a node does about corruption that cannot be repaired.
@@ -114,6 +116,7 @@ impl Settings {
                 OnDamage::Stop => &[0, 1, 4],
                 OnDamage::Replace => &[1, 1, 4],
             }),
+            replicated: Switch::No,
             routing: *random.pick(&[Routing::Redirect, Routing::Redirect, Routing::Forward]),
             on_damage,
             lost_after: *random.pick(&[0, 0, 0, 2_500, 4_000]),
@@ -125,6 +128,7 @@ impl Settings {
         Settings {
             log_keep: 10_000,
             scrub_period: 0,
+            replicated: Switch::No,
             routing: Routing::Redirect,
             on_damage: OnDamage::Stop,
             lost_after: 0,
@@ -139,6 +143,7 @@ impl Settings {
         config.scrub_period = Span(Duration::from_secs(self.scrub_period));
         config.on_damage = self.on_damage;
         config.node_lost_after = Span(Duration::from_millis(self.lost_after));
+        config.replicated = self.replicated;
         config.routing = self.routing;
         config
     }

@@ -59,6 +59,7 @@ use aryavarth::planted::{Planted, plant};
 pub use machine::MachineId;
 pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
 pub use trace::Events;
+pub use world::FIRST_REPLICATED_SEED;
 use world::World;
 
 /// The result of a seed.

@@ -11,6 +11,7 @@ use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth_replication::simulation::SimNetwork;
 use aryavarth_replication::{NodeId, ShardId, Timing};
 use aryavarth_server::cluster::Start;
+use aryavarth_server::config::Switch;
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -33,6 +34,9 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 /// How long replicas may take to be where they are to be: an order of which the answer was lost, when all was not well
 /// yet, is waited for.
 pub(super) const LONG: Duration = Duration::from_secs(60);
+
+/// From this seed on, the nodes are a replicated server.
+pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
 
 /// The state of a run.
 pub struct World {
@@ -78,7 +82,9 @@ impl World {
         let faulty_network =
             FaultyNetwork::new(random.fork(), trace.clone(), node_locations.clone());
         let network = SimNetwork::new(Arc::new(faulty_network.clone()));
-        let shards = ShardCount::new(*random.pick(&[1, 2, 3])).expect("few shards are allowed");
+        let is_replicated = seed >= FIRST_REPLICATED_SEED;
+        let counts: &[u16] = if is_replicated { &[1] } else { &[1, 2, 3] };
+        let shards = ShardCount::new(*random.pick(counts)).expect("few shards are allowed");
         let raft_checker = RaftChecker::new(trace.clone(), shards);
         // A third of the clusters grow. The others are the same as before this option existed.
         let sharding = match seed % 3 {
@@ -93,7 +99,10 @@ impl World {
             node_locations,
             timing: Timing::quick(),
             sharding,
-            settings: Settings::any(&mut random),
+            settings: Settings {
+                replicated: if is_replicated { Switch::Yes } else { Switch::No },
+                ..Settings::any(&mut random)
+            },
         };
         let (machines, factor) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
         World {

@@ -10,11 +10,12 @@
 //! of several machines. Nodes on one host share its processors, so more shards there would only add
 //! cost. There are at least two shards, because tools for Redis Cluster expect several masters, and
 //! enough that each node has a replica. With fewer nodes than the replication factor, everything is
-//! on the first node anyway. Shards are never merged.
+//! on the first node anyway. Shards are never merged. A replicated server has one shard.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use crate::mode::Mode;
 use crate::node::NodeState;
 use crate::reconcile::{Membership, ShardObservation, Step, View};
 use crate::shards::{META_GROUP, ShardId};
@@ -64,7 +65,7 @@ impl View<'_> {
         let active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
         let hosts: Vec<&str> = active.map(|node| node.peer.host()).collect();
         let copies = usize::from(self.topology.replication_factor().get());
-        if hosts.len() < copies {
+        if hosts.len() < copies || self.topology.mode() == Mode::Replicated {
             return 1;
         }
         let for_each_node = hosts.len().div_ceil(copies);

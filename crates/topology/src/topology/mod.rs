@@ -36,6 +36,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::error::{Error, Result};
+use crate::mode::{Mode, REPLICATED_SETTING};
 use crate::node::{ClusterId, Node, NodeId, NodeSet, NodeState};
 use crate::shard_map::ShardMap;
 use crate::shards::{META_GROUP, ShardId};
@@ -235,6 +236,14 @@ impl Topology {
         self.groups()
             .filter(move |(_, group)| group.holders().any(|holder| holder == node))
             .map(|(shard, _)| shard)
+    }
+
+    /// How clients see the cluster.
+    pub fn mode(&self) -> Mode {
+        match self.settings.contains_key(REPLICATED_SETTING) {
+            true => Mode::Replicated,
+            false => Mode::Sharded,
+        }
     }
 
     /// The settings that all nodes share.

@@ -120,6 +120,14 @@ pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     output.result(&json!({"done": true}), "leaders are spread over the nodes again")
 }
 
+/// `cluster enable-sharding`
+pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<()> {
+    let mut link = connect(context)?;
+    link.ask(&cmd("CLUSTER").arg("ENABLE-SHARDING"), Effect::Writes)?;
+    output
+        .result(&json!({"done": true}), "the cluster is sharded: it has a shard for each host soon")
+}
+
 /// `cluster transfer`
 pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;

@@ -36,6 +36,7 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
         ClusterCommand::Rebalance => members::rebalance(context, output),
         ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
         ClusterCommand::ReplicationFactor(factor) => members::factor(factor, context, output),
+        ClusterCommand::EnableSharding => members::enable_sharding(context, output),
         ClusterCommand::Backup(backup) => backup::run(backup, context, output),
         ClusterCommand::Restore(restore) => restore::run(restore, context, output),
     }

@@ -241,7 +241,7 @@ fn start(
     let log = log.map_err(|error| io(&log_path, &error))?;
     let mut command = Command::new(serve::program());
     command
-        .args(["--cluster", "--admin-address"])
+        .args([mode_option(arguments), "--admin-address"])
         .arg(format!("127.0.0.1:{}", client + PAGES_ABOVE))
         .arg("--dir")
         .arg(&own)
@@ -341,6 +341,10 @@ fn await_whole(
     false
 }
 
+fn mode_option(arguments: &Start) -> &'static str {
+    if arguments.replicated { "--replicated" } else { "--cluster" }
+}
+
 fn endpoint(port: u16) -> Endpoint {
     let mut address = Address::local();
     "127.0.0.1".clone_into(&mut address.host);
@@ -352,7 +356,11 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let running: Vec<u16> =
         nodes.iter().filter(|node| !node.told).map(|node| node.number).collect();
     let Some(first) = running.first().map(|number| port(arguments, *number)) else { return };
-    let mut text = format!("\nA cluster of {} nodes is running:\n", running.len());
+    let (mode, what, follow) = match arguments.replicated {
+        true => (mode_option(arguments), "replicated server", ""),
+        false => (mode_option(arguments), "cluster", " -c"),
+    };
+    let mut text = format!("\nA {what} of {} nodes is running:\n", running.len());
     for number in running {
         let client = port(arguments, number);
         text.push_str(&format!(
@@ -362,7 +370,7 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
         ));
     }
     text.push_str(&format!(
-        "Try:\n  redis-cli -c -p {first} set user:1 alice\n  aryavarth cluster status --addr 127.0.0.1:{first}\n"
+        "Try:\n  redis-cli{follow} -p {first} set user:1 alice\n  aryavarth cluster status --addr 127.0.0.1:{first}\n"
     ));
     let is_free = |number: &u16| !arguments.directory(directory, *number).exists();
     let next = (1..=Start::MAX_NODES).find(is_free).unwrap_or(Start::MAX_NODES + 1);
@@ -371,7 +379,7 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let (own, secret) = (quoted(own), quoted(secret));
     let client = port(arguments, next);
     text.push_str(&format!(
-        "To add a node:\n  aryavarth serve --cluster --dir {own} --addr 127.0.0.1:{client} --peer-addr \
+        "To add a node:\n  aryavarth serve {mode} --dir {own} --addr 127.0.0.1:{client} --peer-addr \
          127.0.0.1:{} --join 127.0.0.1:{} --cluster-secret-file {secret}\n\
          Ctrl-C stops the cluster; the same command starts it again with its data in {all}.",
         client + PEERS_ABOVE,

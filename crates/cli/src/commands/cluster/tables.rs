@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use aryavarth_topology::Mode;
 use aryavarth_topology::status::{ClusterStatus, NodeStatus, ShardStatus};
 use indicatif::{HumanBytes, HumanCount};
 
@@ -39,20 +40,32 @@ impl Table {
 pub(super) fn show(status: &ClusterStatus) -> String {
     let mut text = summary(status);
     text.push('\n');
-    nodes(status, &mut text);
-    text.push('\n');
-    shards(status, &mut text);
+    match status.mode {
+        Mode::Sharded => {
+            nodes(status, &mut text);
+            text.push('\n');
+            shards(status, &mut text);
+        }
+        Mode::Replicated => roles(status, &mut text),
+    }
     moves(status, &mut text);
     text
 }
 
 fn summary(status: &ClusterStatus) -> String {
-    let mut text = format!("cluster {}: {}\n", status.cluster, status.summary);
+    let what = match status.mode {
+        Mode::Sharded => "cluster",
+        Mode::Replicated => "replicated server",
+    };
+    let mut text = format!("{what} {}: {}\n", status.cluster, status.summary);
     for problem in &status.summary.problems {
         let _ = writeln!(text, "  {}", problem.what);
         if let Some(action) = &problem.action {
             let _ = writeln!(text, "    -> {action}");
         }
+    }
+    if status.mode == Mode::Replicated {
+        return text;
     }
     let meta = status.meta_leader.map_or("no node".to_owned(), |node| format!("node {node}"));
     let _ = writeln!(
@@ -87,6 +100,36 @@ fn nodes(status: &ClusterStatus, text: &mut String) {
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             node.index_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
+            node.version.clone().unwrap_or_else(unknown),
+        ]);
+    }
+    table.show(text);
+}
+
+/// The nodes of a replicated server.
+fn roles(status: &ClusterStatus, text: &mut String) {
+    let mut table = Table::new(&[
+        "NODE", "ROLE", "STATE", "CLIENTS", "NODES", "ZONE", "BEHIND", "KEYS", "DISK", "VERSION",
+    ]);
+    let Some(data) = status.shards.last() else { return };
+    for node in &status.nodes {
+        let role = match data.leader == Some(node.id) {
+            true if data.pinned.is_some() => "leader (pinned)",
+            true => "leader",
+            false if data.voters.contains(&node.id) => "follower",
+            false if data.learners.contains(&node.id) => "copying",
+            false => "no copy",
+        };
+        table.row(vec![
+            format!("{}{}", node.id, if node.myself { "*" } else { "" }),
+            role.to_owned(),
+            state(node),
+            node.client.clone(),
+            node.peer.clone(),
+            node.zone.clone().unwrap_or_else(unknown),
+            data.lag.get(&node.id).map_or_else(unknown, ToString::to_string),
+            node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
+            node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             node.version.clone().unwrap_or_else(unknown),
         ]);
     }

@@ -1,5 +1,5 @@
-//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER MEET REPLICATION-FACTOR`: commands for
-//! operators.
+//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER MEET REPLICATION-FACTOR ENABLE-SHARDING`:
+//! commands for operators.
 //!
 //! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
 //! meta group, so that it survives failures. `CLUSTER STATUS` shows the resulting moves.
@@ -95,6 +95,21 @@ pub(in crate::command) fn rebalance(
 ) -> CommandResult {
     cluster(cx)?;
     grant(cx, AdminRequest::Rebalance, reply)
+}
+
+/// `CLUSTER ENABLE-SHARDING`
+pub(in crate::command) fn enable_sharding(
+    cx: &mut Context<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cluster(cx)?;
+    if !cx.server().is_sharded() {
+        return Err(CommandError::text(
+            "ERR first restart all nodes, one by one, with --cluster instead of --replicated",
+        ));
+    }
+    grant(cx, AdminRequest::EnableSharding, reply)
 }
 
 /// `CLUSTER TRANSFER shard|ALL id`

@@ -30,7 +30,9 @@ use crate::server::Server;
 use crate::session::ReadFrom;
 use crate::spec::arg;
 
-use admin::{drain, meet, rebalance, remove, replication_factor, transfer, undrain};
+use admin::{
+    drain, enable_sharding, meet, rebalance, remove, replication_factor, transfer, undrain,
+};
 use backup::backup;
 use slots::{count_keys_in_slot, get_keys_in_slot};
 use text::help;
@@ -234,6 +236,10 @@ const SUBCOMMANDS: &[Command] = &[
             "O(1); the moves take as long as copying the data",
         )
         .arguments(&[arg::integer("nodes")]),
+    Command::new("cluster|enable-sharding", enable_sharding)
+        .arity(2)
+        .flags("admin noscript stale no_multi")
+        .docs("Make a replicated server a sharded cluster, for good", "7.2.0", "O(1)"),
     Command::new("cluster|backup", backup)
         .arity(-3)
         .flags("admin noscript stale no_multi")
@@ -269,6 +275,11 @@ fn cluster<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
     cx.server().cluster.as_ref().ok_or(DISABLED)
 }
 
+/// The cluster, unless this is a single or a replicated server: their clients know no slots.
+fn sharded<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
+    if cx.server().is_sharded() { cluster(cx) } else { Err(DISABLED) }
+}
+
 /// Why this node knows no cluster: it is starting, or belongs to none.
 pub(crate) fn without_cluster(server: &Server) -> CommandError {
     if server.is_starting() { LOADING } else { HOMELESS }
@@ -279,7 +290,7 @@ fn answer(
     cx: &Context<'_, '_>,
     write: impl FnOnce(&RedisView<'_>) -> CommandResult,
 ) -> CommandResult {
-    let view = cluster(cx)?.views.newest();
+    let view = sharded(cx)?.views.newest();
     write(&view.for_clients().ok_or_else(|| without_cluster(cx.server()))?)
 }
 
@@ -325,7 +336,7 @@ fn nodes(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 
 /// `CLUSTER INFO`
 fn info(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let view = cluster(cx)?.views.newest();
+    let view = sharded(cx)?.views.newest();
     reply.verbatim(&info_text(&view));
     Ok(())
 }
@@ -411,7 +422,7 @@ fn read_write(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `ASKING`: has no effect, as every slot belongs to a single node.
 fn asking(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cluster(cx)?;
+    sharded(cx)?;
     reply.ok();
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use aryavarth_topology::Slot;
 
-use super::cluster;
+use super::sharded;
 use crate::cluster::Clustered;
 use crate::data::all_keys::{Asker, each_entry};
 use crate::data::context::Context;
@@ -23,7 +23,7 @@ pub(in crate::command) fn count_keys_in_slot(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let cluster = cluster(cx)?;
+    let cluster = sharded(cx)?;
     let number = whole(&args[2])?;
     let slot = slot(number).ok_or(CommandError::text("ERR Invalid slot"))?;
     if !is_here(cluster, slot) {
@@ -48,7 +48,7 @@ pub(in crate::command) fn get_keys_in_slot(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let cluster = cluster(cx)?;
+    let cluster = sharded(cx)?;
     let number = whole(&args[2])?;
     let most = whole(&args[3])?;
     let (Some(slot), Ok(most)) = (slot(number), usize::try_from(most)) else {

@@ -53,6 +53,8 @@ pub(in crate::command) fn help(
             "DRAIN <node-id> [FORCE]",
             "    Move replicas and leaderships of <node-id> to other nodes. FORCE: though shards then",
             "    have fewer copies.",
+            "ENABLE-SHARDING",
+            "    Make a replicated server a sharded cluster, for good.",
             "GETKEYSINSLOT <slot> <count>",
             "    Return key names stored by current node in a slot.",
             "INFO",

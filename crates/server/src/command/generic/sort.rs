@@ -171,7 +171,7 @@ impl<'a> Options<'a> {
 
 /// Refuses options that read any key. In a cluster, these keys may be on other nodes.
 fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
-    let reason = if cx.server().cluster.is_some() {
+    let reason = if cx.server().is_sharded() {
         "in Cluster mode."
     } else if !cx.session.login.last_seen().permits_reading_all_keys(cx.spec, &args) {
         "due to insufficient ACL permissions."

@@ -169,7 +169,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if reserved::is_reserved(key) {
             return Err(RESERVED);
         }
-        if server.cluster.is_none() {
+        if !server.is_sharded() {
             return Ok(());
         }
         if !self.rights.has_keys || server.write_queues.queue_of(key) != self.cx.queue_id {

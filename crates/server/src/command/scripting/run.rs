@@ -85,7 +85,7 @@ impl Program {
     /// Checks what the program declares.
     fn check(&self, cx: &Context<'_, '_>) -> CommandResult {
         let Some(flags) = self.flags() else { return Ok(()) };
-        if flags.contains(Flags::NO_CLUSTER) && cx.server().cluster.is_some() {
+        if flags.contains(Flags::NO_CLUSTER) && cx.server().is_sharded() {
             return Err(NO_CLUSTER);
         }
         let is_readonly = cx.spec.flags.contains(CommandFlags::READONLY);

@@ -6,6 +6,7 @@ use aryavarth_topology::Database;
 
 use crate::command::definition::Command;
 use crate::data::context::Context;
+use crate::data::swap::swap_keys;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -37,10 +38,10 @@ pub(crate) fn parse(server: &Server, word: &[u8]) -> Result<Database, CommandErr
     server.databases.find(number).ok_or(OUT_OF_RANGE)
 }
 
-/// `SWAPDB index1 index2`. A cluster refuses it: each node would exchange them at another moment.
+/// `SWAPDB index1 index2`. A sharded cluster refuses it: each node would exchange them at another moment.
 fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    if server.cluster.is_some() {
+    if server.is_sharded() {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
     let number = |place: usize, refusal| {
@@ -56,7 +57,10 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if one != other {
             // Clients that cache keys forget them.
             server.exclusively(server.write_queues.queue_ids(), || {
-                server.notifier.flush(|| exchange(server, one, other))
+                server.notifier.flush(|| match server.replicated {
+                    Some(_) => swap_keys(server, one, other),
+                    None => exchange(server, one, other),
+                })
             })?;
         }
         reply.ok();

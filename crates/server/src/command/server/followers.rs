@@ -29,7 +29,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
     .categories("admin dangerous")
     .docs("Return the role of the instance in the context of replication", "2.8.12", "O(1)")];
 
-/// `ROLE`: master, unless the server follows a Redis. In a cluster, its replicas are the followers of the
+/// `ROLE`: master, unless the server follows a Redis or the leader of a replicated server.
+/// In a cluster, its replicas are the followers of the
 /// shards that this node leads.
 fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if let Some(followed) = cx.server().replica.following() {
@@ -44,6 +45,16 @@ fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
             LinkState::Connected => b"connected",
         });
         reply.integer(followed.offset().map_or(-1, |offset| offset as i64));
+        return Ok(());
+    }
+    if let Some(followed) = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session)) {
+        let (host, port) = followed.host_and_port();
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(host.as_bytes());
+        reply.integer(port.into());
+        reply.bulk(if followed.leader.is_some() { b"connected" } else { b"connect" });
+        reply.integer(followed.offset as i64);
         return Ok(());
     }
     let following = cx.server().cluster.as_ref().map(Following::of).unwrap_or_default();

@@ -19,6 +19,7 @@ use crate::data::context::Context;
 use crate::error::{CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
+use crate::server::replicated::Followed;
 use crate::spec::arg;
 use crate::version::VERSION;
 use crate::write_path::BatchError;
@@ -47,6 +48,8 @@ struct Page {
     refused: Option<BatchError>,
     /// Number of keys that commands wait for. Determined before, for the same reason.
     awaited_keys: usize,
+    /// Set if the client is connected to a follower of a replicated server.
+    followed: Option<Followed>,
 }
 
 impl Page {
@@ -148,8 +151,9 @@ fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let (server, refused, awaited_keys) = (cx.server(), cx.refusal(), cx.awaited_keys());
     let samples_keys = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && server.store.may_expire();
+    let followed = server.replicated.as_ref().and_then(|it| it.followed(cx.session));
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
-        let page = Page { text: String::new(), refused, awaited_keys };
+        let page = Page { text: String::new(), refused, awaited_keys, followed };
         reply.verbatim(&filled(page, server, &names));
         Ok(())
     };

@@ -21,8 +21,11 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.line("redis_git_sha1", "00000000");
     page.line("redis_git_dirty", 0);
     page.line("redis_build_id", 0);
-    let mode = if server.cluster.is_some() { "cluster" } else { "standalone" };
+    let mode = if server.is_sharded() { "cluster" } else { "standalone" };
     page.line("redis_mode", mode);
+    if server.replicated.is_some() {
+        page.line("aryavarth_mode", "replicated");
+    }
     page.line("os", system::name());
     page.line("arch_bits", usize::BITS);
     page.line("monotonic_clock", "POSIX clock_gettime");

@@ -11,6 +11,7 @@ use crate::cluster::Standings;
 use crate::command::server::followers::Following;
 use crate::replica::{self, LinkState};
 use crate::server::Server;
+use crate::server::replicated::Followed;
 use crate::server::scope::Scope;
 
 /// `# Persistence`
@@ -82,11 +83,15 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 
 /// `# Replication`: in a cluster, the followers of the shards that this node leads.
 pub(super) fn replication(page: &mut Page, server: &Server) {
-    let following = server.cluster.as_ref().map(Following::of).unwrap_or_default();
+    let mut following = server.cluster.as_ref().map(Following::of).unwrap_or_default();
     page.heading("Replication");
-    match server.replica.following() {
-        None => page.line("role", "master"),
-        Some(followed) => source(page, server, &followed),
+    match (server.replica.following(), page.followed.take()) {
+        (None, None) => page.line("role", "master"),
+        (Some(followed), _) => source(page, server, &followed),
+        (None, Some(followed)) => {
+            leader(page, &followed);
+            following = Following { offset: followed.offset, followers: Vec::new() };
+        }
     }
     page.line("connected_slaves", following.followers.len());
     for (number, follower) in following.followers.iter().enumerate() {
@@ -110,6 +115,23 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
     page.line("repl_backlog_size", 0);
     page.line("repl_backlog_first_byte_offset", 0);
     page.line("repl_backlog_histlen", 0);
+}
+
+/// The leader of the replicated server that this node follows.
+fn leader(page: &mut Page, followed: &Followed) {
+    let ((host, port), is_up) = (followed.host_and_port(), followed.leader.is_some());
+    page.line("role", "slave");
+    page.line("master_host", host);
+    page.line("master_port", port);
+    page.line("master_link_status", if is_up { "up" } else { "down" });
+    page.line("master_last_io_seconds_ago", if is_up { 0 } else { -1 });
+    page.line("master_sync_in_progress", 0);
+    page.line("slave_read_repl_offset", followed.offset);
+    page.line("slave_repl_offset", followed.offset);
+    page.line("slave_priority", 100);
+    // Writes are passed on to the leader.
+    page.line("slave_read_only", 0);
+    page.line("replica_announced", 1);
 }
 
 /// The Redis that the server follows.
@@ -141,7 +163,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
 /// `# Cluster`
 pub(super) fn cluster(page: &mut Page, server: &Server) {
     page.heading("Cluster");
-    page.line("cluster_enabled", u8::from(server.cluster.is_some()));
+    page.line("cluster_enabled", u8::from(server.is_sharded()));
     let Some(cluster) = &server.cluster else { return };
     let view = cluster.views.newest();
     let Standings { led, followed, leaderless } = cluster.standings();

@@ -1,0 +1,95 @@
+//! `SWAPDB` on a replicated server: one batch moves the keys of two databases.
+//!
+//! A single server only exchanges two names. Log entries name keyspaces by their numbers, so nodes
+//! cannot do that. Of a large collection, only the root and its owner are written.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
+use aryavarth_topology::{Database, ELEMENTS, is_root};
+
+use crate::config::MAX_CLUSTERED_VALUE;
+use crate::error::{CommandError, CommandResult, LOST};
+use crate::server::Server;
+use crate::server::scope::Scope;
+use crate::value::elements::{CollectionId, Part, owner};
+use crate::write_path::{QueueId, State};
+
+/// Keys of one step of the scan.
+const STEP: usize = 1024;
+/// Bytes of a record besides its key and value, at most.
+const RECORD_OVERHEAD: u64 = 48;
+
+const TOO_LARGE: CommandError = CommandError::text(
+    "ERR SWAPDB of a replicated server writes both databases as one entry of at most 64 MiB; nothing \
+     was changed",
+);
+
+/// Exchanges the keys of two databases. The caller must have exclusive access.
+///
+/// # Errors
+/// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
+/// written then.
+pub(crate) fn swap_keys(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
+    let queue = server.write_queues.of(QueueId::FIRST);
+    let led_in = |state: &mut State| server.leads(state).then(|| state.term());
+    let term = led_in(&mut queue.lock()).ok_or(LOST)?;
+    let [one, other] = [one, other].map(|database| server.databases.keyspace(database));
+    let mut batch = WriteBatch::new();
+    let of_one = copy_all(one, other.number(), &mut batch)?;
+    let of_other = copy_all(other, one.number(), &mut batch)?;
+    for (keyspace, own, copied) in [(one, &of_one, &of_other), (other, &of_other, &of_one)] {
+        for key in own.difference(copied) {
+            batch.in_keyspace(keyspace.number()).remove(key);
+        }
+    }
+    check_size(&batch)?;
+    if batch.is_empty() {
+        return Ok(());
+    }
+    let mut state = queue.lock();
+    // Another leader may have written since the scan began.
+    if led_in(&mut state) != Some(term) {
+        return Err(LOST);
+    }
+    let proposed = state.propose(batch);
+    drop(state);
+    Ok(server.await_commit(proposed)?)
+}
+
+/// Adds a copy of each key to `batch`. Returns the keys.
+fn copy_all(
+    from: &Keyspace,
+    to: KeyspaceNumber,
+    batch: &mut WriteBatch,
+) -> Result<BTreeSet<Vec<u8>>, CommandError> {
+    let (mut keys, mut position) = (BTreeSet::new(), Some(ScanPosition::START));
+    while let Some(at) = position {
+        let scanned = from.scan(at, STEP, |entry| {
+            if Scope::All.has(entry.key)
+                && check_size(batch).is_ok()
+                && keys.insert(entry.key.to_vec())
+            {
+                copy(&entry, to, batch);
+            }
+        })?;
+        scanned.corruption.map_or(Ok(()), Err)?;
+        check_size(batch)?;
+        position = scanned.next;
+    }
+    Ok(keys)
+}
+
+fn copy(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
+    let EntryRef { key, value, tag, expires_at, .. } = *entry;
+    batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
+    if let Some(id) = CollectionId::of_root(value).filter(|_| is_root(tag)) {
+        batch.in_keyspace(ELEMENTS.number).set(id.key(Part::Owner, &[]), owner(to, key));
+    }
+}
+
+fn check_size(batch: &WriteBatch) -> CommandResult {
+    let size = batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD;
+    if size <= MAX_CLUSTERED_VALUE { Ok(()) } else { Err(TOO_LARGE) }
+}

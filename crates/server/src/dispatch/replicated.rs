@@ -1,0 +1,194 @@
+//! Decides where the command of a client runs on a replicated server.
+//!
+//! ```text
+//!  PING AUTH HELLO SELECT INFO ROLE CLUSTER …  ─▶ on this node, also without a leader
+//!  all others ─▶ on the leader: here, or the whole connection goes through a tunnel from now on
+//! ```
+//!
+//! After `READONLY`, reads and administrative commands stay on this node.
+//!
+//! # Invariant
+//! - A connection is served by one leader in one term. It is closed when that term ends, as its
+//!   watched keys, subscriptions and cached values would be wrong at the next leader.
+
+use std::time::Duration;
+
+use aryavarth_topology::{Mode, NodeId, Slot};
+
+use super::evaluate::Wait;
+use super::route::{KeyLocation, POLL_INTERVAL, Route, wait};
+use crate::clock;
+use crate::cluster::Clustered;
+use crate::command::Command;
+use crate::command::cluster::without_cluster;
+use crate::command::connection::is_wrong_login;
+use crate::error::CommandError;
+use crate::net::tunnel::Owner;
+use crate::resp::Args;
+use crate::server::Server;
+use crate::server::replicated::{Replicated, SHARD};
+use crate::session::handover::Handover;
+use crate::session::{ReadFrom, Session, Tie};
+use crate::spec::CommandId;
+use crate::spec::flags::Flags;
+
+/// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_LEADER: CommandError =
+    CommandError::retry("MASTERDOWN No leader: this node cannot reach a majority of the nodes");
+const NOT_REPLICATED: CommandError =
+    CommandError::text("ERR This node belongs to a sharded cluster: start it with --cluster");
+const SHUTDOWN_IN_TUNNEL: CommandError = CommandError::text(
+    "ERR This connection is passed on to the leader: send SHUTDOWN on a new connection",
+);
+
+/// What a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// Only the node of its connection.
+    Node,
+    /// The same, for an operator of the cluster.
+    Operation,
+    /// The state of the leader: channels, scripts, clients, settings.
+    Leader,
+    /// The keys.
+    Data,
+}
+
+fn need(session: &Session, spec: &Command) -> Need {
+    if !spec.key_specs.is_empty() || spec.is_about_all_keys {
+        return Need::Data;
+    }
+    match spec.full_name {
+        "exec" if session.transaction.as_ref().is_some_and(|it| !it.has_errors) => Need::Data,
+        "swapdb" => Need::Data,
+        "cluster|backup" => Need::Leader,
+        name if name.starts_with("cluster|") => Need::Operation,
+        "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
+        | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"
+        | "shutdown" => Need::Node,
+        _ if session.reads != ReadFrom::Leader && spec.flags.contains(Flags::ADMIN) => Need::Node,
+        _ => Need::Leader,
+    }
+}
+
+/// A node of a replicated server, as the router of one command.
+pub(super) struct Router<'s> {
+    pub server: &'s Server,
+    pub cluster: &'s Clustered,
+    pub replicated: &'s Replicated,
+}
+
+impl<'s> Router<'s> {
+    /// `None` unless the server is replicated.
+    #[inline]
+    pub fn of(server: &'s Server) -> Option<Router<'s>> {
+        let (replicated, cluster) = (server.replicated.as_ref()?, server.cluster.as_ref()?);
+        Some(Router { server, cluster, replicated })
+    }
+
+    /// Where a command runs. All keys count as keys of one slot.
+    pub fn locate(&self, session: &mut Session, spec: &Command, args: Args<'_>) -> KeyLocation {
+        let leadership = &self.replicated.leadership;
+        if session.tie.term().is_some_and(|term| !leadership.continues(term)) {
+            return KeyLocation::Decided(close(session));
+        }
+        let need = need(session, spec);
+        if matches!(need, Need::Node | Need::Operation) {
+            return self.locate_on_node(session, spec, args, need);
+        }
+        if let Err(error) = self.check_mode(session) {
+            return KeyLocation::Decided(Route::Refused(error));
+        }
+        if !matches!(session.tie, Tie::Served(_))
+            && let Some(term) = leadership.term()
+        {
+            session.tie = Tie::Served(term);
+        }
+        match (need, session.tie) {
+            (Need::Data, _) => KeyLocation::Slot(SHARD, Slot::of(b"")),
+            (_, Tie::Served(_)) => KeyLocation::Nowhere,
+            _ => KeyLocation::Decided(match leadership.other_leader() {
+                Some(leader) => self.pass_on(session, leader),
+                None => wait(session),
+            }),
+        }
+    }
+
+    fn locate_on_node(
+        &self,
+        session: &mut Session,
+        spec: &Command,
+        args: Args<'_>,
+        need: Need,
+    ) -> KeyLocation {
+        let leadership = &self.replicated.leadership;
+        if session.is_tunnelled && spec.full_name == "shutdown" {
+            return KeyLocation::Decided(Route::Refused(SHUTDOWN_IN_TUNNEL));
+        }
+        session.tie = match (session.tie, need) {
+            (Tie::None | Tie::Greeted(_), Need::Operation) => Tie::Operator,
+            (Tie::None, _) => leadership.term().map_or(Tie::None, Tie::Greeted),
+            (tie, _) => tie,
+        };
+        // `ACL SETUSER` and `CONFIG SET` may have given the leader users that this node lacks.
+        if matches!(spec.id, CommandId::AUTH | CommandId::HELLO)
+            && let Some(leader) = leadership.other_leader()
+            && is_wrong_login(self.server, spec, args)
+        {
+            let route = self.pass_on(session, leader);
+            if session.tunnel.is_some() {
+                let address = session.client.origin.address();
+                self.server.acl.failed_logins.add(address, clock::monotonic());
+            }
+            return KeyLocation::Decided(route);
+        }
+        KeyLocation::Nowhere
+    }
+
+    /// Fails unless one shard has all keys. The node is about to stop if the cluster is sharded.
+    fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
+        if matches!(session.tie, Tie::Served(_)) && self.cluster.shards.slots().splits() == 0 {
+            return Ok(());
+        }
+        match self.cluster.views.newest().topology.as_ref().map(|topology| topology.mode()) {
+            Some(Mode::Replicated) if self.cluster.shards.slots().splits() == 0 => Ok(()),
+            Some(_) => Err(NOT_REPLICATED),
+            None => Err(without_cluster(self.server)),
+        }
+    }
+
+    /// Passes the connection on to the leader, from the current request on.
+    pub fn pass_on(&self, session: &mut Session, leader: NodeId) -> Route {
+        // The leader would not get this state.
+        let has_state = session.receiver.is_some()
+            || session.transaction.is_some()
+            || !session.watched.is_empty();
+        if has_state || session.tie.term().is_some() {
+            return close(session);
+        }
+        let link = self.replicated.to_leader.link(self.server, leader);
+        let owner = Owner::of(&session.client);
+        session.tunnel = link.and_then(|link| link.open(owner, &Handover::encode(session)));
+        if session.tunnel.is_some() { Route::Later(Wait::Tunnel) } else { wait(session) }
+    }
+}
+
+/// The route of a command that has found no leader so far. In the end, its connection is closed, so
+/// that the client looks for another node.
+pub(super) fn without_leader(session: &mut Session) -> Route {
+    let now = clock::monotonic();
+    if session.waiting.since.is_some_and(|since| now.saturating_sub(since) < LEADER_TIMEOUT) {
+        return Route::Later(Wait::Until(now + POLL_INTERVAL));
+    }
+    session.closing = true;
+    Route::Refused(NO_LEADER)
+}
+
+/// Closes a connection without running its request. Clients of Sentinel then look for the new leader;
+/// some of them repeat an error for ever.
+fn close(session: &mut Session) -> Route {
+    session.closing = true;
+    Route::Later(Wait::Until(clock::monotonic()))
+}

@@ -1,0 +1,299 @@
+//! Tunnels: connections that a follower of a replicated server passes to the leader, as bytes. One
+//! link between the two nodes carries all of them.
+//!
+//! ```text
+//!            follower                                      leader
+//!  client ═ connection ─ Tunnel ─┐                 ┌─ Tunnel, the socket of a connection
+//!  client ═ connection ─ Tunnel ─┴ Link ═ frames ═ Link ┴─ Tunnel
+//! ```
+//!
+//! `server/replicated` moves the frames between the nodes.
+//!
+//! # Invariants
+//! - Bytes arrive in order and at most once. Nothing is sent again: if a link fails, its tunnels end.
+//! - Each direction of a tunnel has at most [`WINDOW`] unread bytes. So a slow client delays no other.
+
+mod frames;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::frames::{Frame, TunnelId};
+use super::transfer::Next;
+use crate::clients::{Client, ClientId};
+
+/// Maximum number of bytes that were written to a tunnel and not read at its other end.
+const WINDOW: usize = 256 << 10;
+/// Bytes that are read before the writer gets credit for them.
+const CREDITED_FROM: usize = WINDOW / 4;
+/// Length from which a message takes no further frames.
+const MESSAGE: usize = 1 << 20;
+
+/// One node's end of a link.
+#[derive(Debug, Default)]
+pub struct Link {
+    state: Mutex<LinkState>,
+    has_frames: Notify,
+}
+
+#[derive(Debug, Default)]
+struct LinkState {
+    tunnels: BTreeMap<TunnelId, TunnelState>,
+    newest: TunnelId,
+    /// Messages of frames for the other node.
+    outgoing: VecDeque<Vec<u8>>,
+    is_closed: bool,
+}
+
+#[derive(Debug, Default)]
+struct TunnelState {
+    /// `None` until a worker serves the tunnel.
+    owner: Option<Owner>,
+    received: VecDeque<u8>,
+    /// Bytes that were read, and for which the other end has no credit yet.
+    uncredited: usize,
+    /// Bytes that were written, and for which this end has no credit yet.
+    in_flight: usize,
+    other_end: OtherEnd,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum OtherEnd {
+    #[default]
+    Open,
+    /// It writes no more.
+    Finished,
+    Closed,
+}
+
+/// The connection that uses a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    pub worker: usize,
+    pub client: ClientId,
+}
+
+impl Owner {
+    pub fn of(client: &Client) -> Owner {
+        Owner { worker: client.worker, client: client.id }
+    }
+}
+
+/// The result of a message.
+#[derive(Debug, Default)]
+pub struct Received {
+    /// New tunnels, each with the state of its client's session.
+    pub opened: Vec<(Tunnel, Vec<u8>)>,
+    /// The connections that can continue.
+    pub ready: Vec<Owner>,
+}
+
+/// One end of a tunnel. Dropping it closes the tunnel.
+#[derive(Debug)]
+pub struct Tunnel {
+    link: Arc<Link>,
+    id: TunnelId,
+    is_finished: bool,
+}
+
+impl Link {
+    /// Opens a tunnel for a client, whose session has this state.
+    pub fn open(self: &Arc<Link>, owner: Owner, session: &[u8]) -> Option<Tunnel> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return None;
+        }
+        state.newest.0 += 1;
+        let id = state.newest;
+        state.tunnels.insert(id, TunnelState { owner: Some(owner), ..TunnelState::default() });
+        self.send(&mut state, id, Frame::Open(session));
+        Some(Tunnel { link: Arc::clone(self), id, is_finished: false })
+    }
+
+    /// Waits for the next message for the other node.
+    pub async fn next_message(&self) -> Vec<u8> {
+        loop {
+            if let Some(message) = self.state.lock().outgoing.pop_front() {
+                return message;
+            }
+            self.has_frames.notified().await;
+        }
+    }
+
+    /// Handles a message of the other node. `None` if it is malformed, or the link is closed.
+    pub fn receive(self: &Arc<Link>, mut message: &[u8]) -> Option<Received> {
+        // Declared before the lock is taken: a tunnel takes the lock when it is dropped.
+        let mut received = Received::default();
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return None;
+        }
+        while !message.is_empty() {
+            let (id, frame) = Frame::take(&mut message)?;
+            if let Frame::Open(session) = frame {
+                (id > state.newest).then_some(())?;
+                state.newest = id;
+                state.tunnels.insert(id, TunnelState::default());
+                let tunnel = Tunnel { link: Arc::clone(self), id, is_finished: false };
+                received.opened.push((tunnel, session.to_vec()));
+            } else if let Some(tunnel) = state.tunnels.get_mut(&id) {
+                tunnel.receive(frame)?;
+                received.ready.extend(tunnel.owner);
+            }
+        }
+        Some(received)
+    }
+
+    /// Ends all tunnels. Returns their connections, which have to notice that.
+    pub fn close(&self) -> Vec<Owner> {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.outgoing.clear();
+        state.tunnels.values_mut().for_each(|tunnel| tunnel.other_end = OtherEnd::Closed);
+        state.tunnels.values().filter_map(|tunnel| tunnel.owner).collect()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
+    fn send(&self, state: &mut LinkState, id: TunnelId, frame: Frame<'_>) {
+        if state.is_closed {
+            return;
+        }
+        match state.outgoing.back_mut().filter(|message| message.len() < MESSAGE) {
+            Some(message) => frame.encode(id, message),
+            None => {
+                let mut message = Vec::new();
+                frame.encode(id, &mut message);
+                state.outgoing.push_back(message);
+                self.has_frames.notify_one();
+            }
+        }
+    }
+}
+
+impl TunnelState {
+    /// `None` if the other end has exceeded its window.
+    fn receive(&mut self, frame: Frame<'_>) -> Option<()> {
+        match frame {
+            Frame::Data(bytes) if self.received.len() + bytes.len() <= WINDOW => {
+                self.received.extend(bytes);
+            }
+            Frame::Credit(bytes) => self.in_flight = self.in_flight.checked_sub(bytes as usize)?,
+            Frame::Finish => self.other_end = OtherEnd::Finished,
+            Frame::Close => self.other_end = OtherEnd::Closed,
+            Frame::Data(_) | Frame::Open(_) => return None,
+        }
+        Some(())
+    }
+}
+
+impl Tunnel {
+    /// Runs `change` on the state of the tunnel, and sends the frame that it returns.
+    fn with<'b, R>(&self, change: impl FnOnce(&mut TunnelState) -> (R, Option<Frame<'b>>)) -> R {
+        let mut state = self.link.state.lock();
+        let tunnel = state.tunnels.get_mut(&self.id).expect("only `drop` removes the state");
+        let (result, mut frame) = change(tunnel);
+        if frame.is_none() && tunnel.uncredited >= CREDITED_FROM {
+            frame = Some(Frame::Credit(std::mem::take(&mut tunnel.uncredited) as u32));
+        }
+        if let Some(frame) = frame {
+            self.link.send(&mut state, self.id, frame);
+        }
+        result
+    }
+
+    /// Names the connection to wake when the tunnel can be read or written.
+    pub fn set_owner(&self, owner: Owner) {
+        self.with(|tunnel| (tunnel.owner = Some(owner), None));
+    }
+
+    /// Reads available bytes. Returns 0 at the end.
+    ///
+    /// # Errors
+    /// `WouldBlock` if there are none.
+    pub fn read(&self, into: &mut [u8]) -> io::Result<usize> {
+        self.with(|tunnel| {
+            if tunnel.received.is_empty() && tunnel.other_end == OtherEnd::Open {
+                return (Err(io::ErrorKind::WouldBlock.into()), None);
+            }
+            let count = tunnel.received.len().min(into.len());
+            let read = io::Read::read_exact(&mut tunnel.received, &mut into[..count]);
+            tunnel.uncredited += count;
+            if tunnel.received.is_empty() {
+                tunnel.received = VecDeque::new();
+            }
+            (read.map(|()| count), None)
+        })
+    }
+
+    /// Takes all available bytes.
+    pub fn take(&self) -> Next {
+        self.with(|tunnel| {
+            tunnel.uncredited += tunnel.received.len();
+            let next = match (tunnel.received.is_empty(), tunnel.other_end) {
+                (false, _) => Next::Piece(std::mem::take(&mut tunnel.received).into()),
+                (true, OtherEnd::Open) => Next::Later,
+                (true, OtherEnd::Finished | OtherEnd::Closed) => Next::End,
+            };
+            (next, None)
+        })
+    }
+
+    /// Number of bytes that can be written now.
+    pub fn room(&self) -> usize {
+        self.with(|tunnel| (WINDOW - tunnel.in_flight, None))
+    }
+
+    /// Sends bytes. Returns how many were accepted.
+    ///
+    /// # Errors
+    /// `WouldBlock` if none were, `BrokenPipe` if the other end is closed.
+    pub fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.with(|tunnel| {
+            let count = bytes.len().min(WINDOW - tunnel.in_flight);
+            match tunnel.other_end {
+                OtherEnd::Closed => (Err(io::ErrorKind::BrokenPipe.into()), None),
+                _ if count == 0 => (Err(io::ErrorKind::WouldBlock.into()), None),
+                _ => {
+                    tunnel.in_flight += count;
+                    (Ok(count), Some(Frame::Data(&bytes[..count])))
+                }
+            }
+        })
+    }
+
+    /// Notifies the other end that no more bytes follow.
+    pub fn finish(&mut self) {
+        if !std::mem::replace(&mut self.is_finished, true) {
+            self.with(|_| ((), Some(Frame::Finish)));
+        }
+    }
+
+    /// Whether the other end writes no more. Some of its bytes may be unread.
+    pub fn has_peer_finished(&self) -> bool {
+        self.with(|tunnel| (tunnel.other_end != OtherEnd::Open, None))
+    }
+
+    /// Memory of the bytes that wait on this node, at most.
+    pub fn memory(&self) -> usize {
+        self.with(|tunnel| {
+            (tunnel.received.capacity() + tunnel.in_flight.saturating_sub(CREDITED_FROM), None)
+        })
+    }
+}
+
+impl Drop for Tunnel {
+    fn drop(&mut self) {
+        let mut state = self.link.state.lock();
+        state.tunnels.remove(&self.id);
+        self.link.send(&mut state, self.id, Frame::Close);
+    }
+}

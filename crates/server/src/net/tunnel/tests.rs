@@ -1,0 +1,72 @@
+//! Two ends of a link, whose messages the test carries.
+
+use super::*;
+
+const OWNER: Owner = Owner { worker: 0, client: ClientId(7) };
+
+fn carry(from: &Link, to: &Arc<Link>) -> Received {
+    let messages: Vec<Vec<u8>> = from.state.lock().outgoing.drain(..).collect();
+    to.receive(&messages.concat()).unwrap()
+}
+
+/// The links of a follower and a leader, and both ends of a tunnel.
+fn connected() -> (Arc<Link>, Arc<Link>, Tunnel, Tunnel) {
+    let (follower, leader) = (Arc::<Link>::default(), Arc::<Link>::default());
+    let near = follower.open(OWNER, b"session").unwrap();
+    let (far, session) = carry(&follower, &leader).opened.pop().unwrap();
+    assert_eq!(session, b"session");
+    (follower, leader, near, far)
+}
+
+#[test]
+fn a_writer_waits_until_the_other_end_has_read() {
+    let (follower, leader, near, far) = connected();
+    let bytes: Vec<u8> = (0..WINDOW + 10).map(|at| (at % 251) as u8).collect();
+    assert_eq!(near.write(&bytes).unwrap(), WINDOW);
+    assert_eq!(near.write(&bytes[WINDOW..]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    carry(&follower, &leader);
+    let mut read = vec![0; bytes.len()];
+    assert_eq!(far.read(&mut read).unwrap(), WINDOW);
+    assert_eq!(carry(&leader, &follower).ready, [OWNER]);
+    assert_eq!(near.write(&bytes[WINDOW..]).unwrap(), 10);
+    carry(&follower, &leader);
+    assert_eq!(far.read(&mut read[WINDOW..]).unwrap(), 10);
+    assert_eq!(read, bytes);
+}
+
+#[test]
+fn the_last_replies_arrive_after_both_ends_have_finished() {
+    let (follower, leader, mut near, far) = connected();
+    near.finish();
+    carry(&follower, &leader);
+    assert_eq!((far.has_peer_finished(), far.read(&mut [0; 4]).unwrap()), (true, 0));
+    far.write(b"+OK").unwrap();
+    drop(far);
+    carry(&leader, &follower);
+    assert!(matches!(near.take(), Next::Piece(piece) if piece == b"+OK"));
+    assert!(matches!(near.take(), Next::End));
+}
+
+#[test]
+fn a_closed_link_ends_its_tunnels_and_opens_none() {
+    let (follower, _, near, _) = connected();
+    assert_eq!(follower.close(), [OWNER]);
+    assert!(matches!(near.take(), Next::End));
+    assert_eq!(near.write(b"x").unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+    assert!(follower.open(OWNER, b"").is_none());
+}
+
+#[test]
+fn frames_that_break_the_rules_are_refused() {
+    let too_much = vec![0; WINDOW + 1];
+    for frame in [Frame::Data(&too_much), Frame::Credit(1), Frame::Open(b"again")] {
+        let (_, leader, _near, _far) = connected();
+        let mut message = Vec::new();
+        frame.encode(TunnelId(1), &mut message);
+        assert!(leader.receive(&message).is_none());
+    }
+    let mut cut = Vec::new();
+    Frame::Open(b"a").encode(TunnelId(1), &mut cut);
+    Frame::Data(b"abc").encode(TunnelId(1), &mut cut);
+    assert!(Arc::<Link>::default().receive(&cut[..cut.len() - 1]).is_none());
+}

@@ -1,0 +1,33 @@
+//! The connection of a follower whose client is served by the leader: the worker only copies bytes.
+
+use super::connection::{Arrived, Connection};
+
+impl Connection {
+    /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
+    /// were read from the socket.
+    pub(super) fn pass_requests(&mut self, scratch: &mut [u8]) -> usize {
+        let Some(mut tunnel) = self.session.tunnel.take() else { return 0 };
+        // If the tunnel is closed, `refill` finds its end.
+        if let Ok(sent) = tunnel.write(&self.input) {
+            self.input = self.input.split_off(sent);
+        }
+        let mut received = 0;
+        let mut room = tunnel.room();
+        while room > 0 && self.input.is_empty() && self.readable && !self.session.closing {
+            let most = room.min(scratch.len());
+            match self.read(&mut scratch[..most]) {
+                Arrived::Bytes(bytes) if tunnel.write(&scratch[..bytes]).is_ok() => {
+                    (received, room) = (received + bytes, room - bytes);
+                }
+                Arrived::Nothing => {}
+                Arrived::Bytes(_) | Arrived::End => break,
+            }
+        }
+        if self.session.closing || (self.half_closed && self.input.is_empty()) {
+            // The leader answers what it has received, and then closes the tunnel.
+            tunnel.finish();
+        }
+        self.session.tunnel = Some(tunnel);
+        received
+    }
+}

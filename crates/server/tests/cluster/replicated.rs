@@ -1,0 +1,283 @@
+//! The replicated server: each of its nodes behaves as one Redis.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
+
+use crate::client::{Connection, Reply};
+use crate::load::Load;
+use crate::nodes::{Cluster, TIMEOUT};
+
+const REPLICATED: &[&str] = &["--replicated"];
+
+fn start() -> Cluster {
+    Cluster::plan(3, None).with(REPLICATED).begun()
+}
+
+fn connect(cluster: &Cluster, node: usize) -> Connection {
+    Connection::open(cluster.address(node)).unwrap().patient(TIMEOUT).unwrap()
+}
+
+/// A reply in one line.
+fn shown(reply: &Reply) -> String {
+    match reply {
+        Reply::Text(text) | Reply::Error(text) => text.clone(),
+        Reply::Number(number) => number.to_string(),
+        Reply::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::None => "nil".to_owned(),
+        Reply::List(items) => {
+            format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" "))
+        }
+    }
+}
+
+/// Sends a command whose words are separated by spaces.
+fn ask(connection: &mut Connection, line: &str) -> String {
+    shown(&connection.ask(&line.split(' ').collect::<Vec<_>>()).unwrap())
+}
+
+#[track_caller]
+fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
+    for (line, expected) in steps {
+        assert_eq!(ask(connection, line), *expected, "{line}");
+    }
+}
+
+fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_true() {
+        assert!(begun.elapsed() < TIMEOUT, "{what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// The node whose `ROLE` is master, and the two others.
+fn roles(cluster: &Cluster) -> [usize; 3] {
+    let leads = |node: &usize| ask(&mut connect(cluster, *node), "ROLE").starts_with("[master");
+    let mut leader = None;
+    await_that("no node leads", || {
+        leader = (0..3).find(leads);
+        leader.is_some()
+    });
+    [0, 1, 2].map(|next| (leader.unwrap() + next) % 3)
+}
+
+#[track_caller]
+fn assert_closed(connection: &mut Connection) {
+    let error = connection.reply().unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
+}
+
+#[test]
+fn each_node_takes_the_commands_of_a_single_server() {
+    let cluster = start();
+    let [leader, ..] = roles(&cluster);
+    for node in 0..3 {
+        let (mut one, mut other) = (connect(&cluster, node), connect(&cluster, (node + 1) % 3));
+        use_any_keys(&mut one, &mut other);
+        use_databases(&mut one);
+        wait_and_subscribe(&mut one, &mut other);
+        let (role, host_and_port) =
+            (ask(&mut one, "ROLE"), cluster.address(leader).replace(':', " "));
+        let expected =
+            if node == leader { "[master".into() } else { format!("[slave {host_and_port} ") };
+        assert!(role.starts_with(&expected), "{role}");
+        assert_eq!(ask(&mut one, "INFO replication").contains("role:master"), node == leader);
+        assert!(ask(&mut one, "INFO cluster").contains("cluster_enabled:0"));
+        expect(&mut one, &[("CLUSTER SLOTS", "ERR This instance has cluster support disabled")]);
+    }
+    assert_eq!(cluster.status(0).unwrap()["shards"].as_array().unwrap().len(), 2);
+}
+
+fn use_any_keys(one: &mut Connection, other: &mut Connection) {
+    expect(
+        one,
+        &[
+            ("MSET a 1 b 2 weight:x 2 weight:y 1", "OK"),
+            ("RENAME b c", "OK"),
+            ("RPUSH list x y", "2"),
+            ("SORT list BY weight:* GET # GET weight:*", "[y 1 x 2]"),
+            ("EVAL return(redis.call('incrby','a',redis.call('get','c'))) 0", "3"),
+            ("DBSIZE", "5"),
+            ("SCAN 0 MATCH l* COUNT 1000", "[0 [list]]"),
+            ("WATCH a c", "OK"),
+        ],
+    );
+    expect(other, &[("INCR c", "3")]);
+    expect(one, &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "nil")]);
+    let flush =
+        [("MULTI", "OK"), ("FLUSHALL", "QUEUED"), ("SET d 4", "QUEUED"), ("EXEC", "[OK OK]")];
+    expect(one, &flush);
+    expect(other, &[("KEYS *", "[d]")]);
+}
+
+fn use_databases(one: &mut Connection) {
+    let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
+    expect(
+        one,
+        &[
+            ("SELECT 3", "OK"),
+            (&format!("HSET large{fields}"), "2000"),
+            ("SET d 5 EX 1000", "OK"),
+            ("SWAPDB 0 3", "OK"),
+            ("KEYS *", "[d]"),
+            ("MGET d large", "[4 nil]"),
+            ("SELECT 0", "OK"),
+            ("PERSIST d", "1"),
+            ("HINCRBY large field:1999 1", "2000"),
+            ("FLUSHALL", "OK"),
+        ],
+    );
+}
+
+fn wait_and_subscribe(one: &mut Connection, other: &mut Connection) {
+    other.send(&["BLPOP", "first", "second", "0"]).unwrap();
+    expect(one, &[("RPUSH second job", "1")]);
+    assert_eq!(shown(&other.reply().unwrap()), "[second job]");
+    expect(other, &[("SUBSCRIBE news", "[subscribe news 1]")]);
+    expect(one, &[("PUBLISH news hello", "1"), ("PUBSUB NUMSUB news", "[news 1]")]);
+    assert_eq!(shown(&other.reply().unwrap()), "[message news hello]");
+    expect(other, &[("UNSUBSCRIBE", "[unsubscribe news 0]")]);
+}
+
+#[test]
+fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
+    let cluster = start();
+    let [leader, follower, _] = roles(&cluster);
+    let (mut direct, mut passed) = (connect(&cluster, leader), connect(&cluster, follower));
+    expect(&mut passed, &[("CLIENT SETNAME ann", "OK"), ("SELECT 2", "OK"), ("SET a 1", "OK")]);
+    assert!(ask(&mut direct, "CLIENT LIST").contains("name=ann"));
+    assert!(ask(&mut passed, "SHUTDOWN").contains("on a new connection"));
+
+    // Only the leader knows this user.
+    expect(
+        &mut direct,
+        &[("SELECT 2", "OK"), ("GET a", "1"), ("ACL SETUSER bob on >pw +acl", "OK")],
+    );
+    expect(&mut connect(&cluster, follower), &[("AUTH bob pw", "OK"), ("ACL WHOAMI", "bob")]);
+
+    let long = "v".repeat(3 << 20);
+    expect(&mut passed, &[(&format!("SET long {long}"), "OK")]);
+    let mut stalled = connect(&cluster, follower);
+    stalled.send_all(&[vec![vec!["SELECT", "2"]], vec![vec!["GET", "long"]; 10]].concat()).unwrap();
+    assert!(ask(&mut passed, "GET long") == long);
+    stalled.reply().unwrap();
+    assert!((0..10).all(|_| shown(&stalled.reply().unwrap()) == long));
+
+    // A client that closes its side gets all replies.
+    let mut raw = TcpStream::connect(cluster.address(follower)).unwrap();
+    raw.write_all(b"INCR n\r\nINCR n\r\n").and_then(|()| raw.shutdown(Shutdown::Write)).unwrap();
+    let mut replies = String::new();
+    raw.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, ":1\r\n:2\r\n");
+
+    // A client that has left gets no element.
+    passed.send(&["BLPOP", "jobs", "0"]).unwrap();
+    let mut are_blocked =
+        |count| ask(&mut direct, "INFO clients").contains(&format!("blocked_clients:{count}"));
+    await_that("the client does not wait", || are_blocked(1));
+    drop(passed);
+    await_that("the client still waits", || are_blocked(0));
+
+    // The leader checks the password again.
+    expect(&mut direct, &[("CONFIG SET requirepass new", "OK")]);
+    expect(&mut connect(&cluster, follower), &[("GET n", "NOAUTH Authentication required.")]);
+    expect(&mut connect(&cluster, follower), &[("AUTH new", "OK"), ("GET n", "2")]);
+}
+
+#[test]
+fn a_deposed_leader_closes_the_connections_of_its_clients() {
+    let cluster = start();
+    let [leader, follower, next] = roles(&cluster);
+    let mut clients = [leader, leader, leader, follower].map(|node| connect(&cluster, node));
+    expect(&mut clients[0], &[("PING", "PONG")]);
+    expect(&mut clients[1], &[("SUBSCRIBE news", "[subscribe news 1]")]);
+    expect(&mut clients[2], &[("SET a 1", "OK")]);
+    clients[2].send(&["BLPOP", "jobs", "0"]).unwrap();
+    expect(&mut clients[3], &[("WATCH a", "OK")]);
+    let (code, said) = cluster.operate(leader, &["transfer", cluster.address(next)]);
+    assert_eq!(code, Some(0), "{said}");
+    clients.iter_mut().for_each(assert_closed);
+    assert_eq!(roles(&cluster)[0], next);
+    expect(&mut connect(&cluster, leader), &[("INCR a", "2")]);
+}
+
+#[test]
+fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
+    let mut cluster = start();
+    let load = Load::start(&cluster);
+    load.await_more(200);
+    let [leader, ..] = roles(&cluster);
+    cluster.kill(leader);
+    load.await_more(200);
+    cluster.run(leader);
+    cluster.await_whole();
+    let [leader, ..] = roles(&cluster);
+    cluster.signal(leader, "-STOP");
+    load.await_all_written(TIMEOUT);
+    cluster.signal(leader, "-CONT");
+    load.await_more(200);
+    load.judge(&cluster);
+}
+
+#[test]
+fn a_follower_reads_its_own_copy_until_the_client_writes() {
+    let settings = &["--replicated", "--replica-reads", "local", "--replica-max-staleness", "0s"];
+    let cluster = Cluster::plan(3, None).with(settings).begun();
+    let [leader, follower, _] = roles(&cluster);
+    let (mut direct, mut local) = (connect(&cluster, leader), connect(&cluster, follower));
+    expect(&mut direct, &[("MSET a 1 b 2", "OK")]);
+    expect(&mut local, &[("MGET a b", "[1 2]"), ("DBSIZE", "2")]);
+    assert!(!ask(&mut direct, "INFO commandstats").contains("mget"));
+    expect(&mut local, &[("INCR a", "2"), ("MGET a b", "[2 2]")]);
+    assert!(ask(&mut direct, "INFO commandstats").contains("mget"));
+}
+
+#[test]
+fn a_single_server_becomes_replicated_and_then_sharded() {
+    let mut cluster = Cluster::plan(3, None).with(REPLICATED);
+    let mut single = cluster.start_single(0);
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    let mut connection = connect(&cluster, 0);
+    connection.ask(&["FUNCTION", "LOAD", library]).unwrap();
+    expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
+    single.kill().and_then(|()| single.wait()).unwrap();
+
+    cluster = cluster.begun();
+    expect(&mut connect(&cluster, 2), &[("MGET a b", "[1 2]"), ("FCALL one 0", "1")]);
+    let (code, said) = cluster.operate(0, &["enable-sharding"]);
+    assert!(code != Some(0) && said.contains("with --cluster instead"), "{said}");
+
+    cluster = cluster.with(&[]);
+    for node in 0..3 {
+        assert_eq!(cluster.stop(node), Some(0));
+        cluster.run(node);
+        cluster.await_whole();
+    }
+    assert_eq!(cluster.operate(0, &["enable-sharding"]).0, Some(0));
+    cluster.await_status(0, "no split", |status| status["shards"].as_array().unwrap().len() == 4);
+    cluster.await_whole();
+    assert_eq!(cluster.command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
+
+    cluster = cluster.with(REPLICATED);
+    cluster.kill(2);
+    cluster.start_process(2);
+    assert_ne!(cluster.await_end(2), Some(0));
+    assert!(cluster.has_said(2, "the cluster is sharded: start this node with --cluster") > 0);
+}
+
+#[test]
+fn a_backup_is_made_and_restored_through_a_follower() {
+    let cluster = start();
+    let [_, follower, _] = roles(&cluster);
+    let mut connection = connect(&cluster, follower);
+    expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup").display().to_string();
+    let (code, said) = cluster.operate(follower, &["backup", &backup]);
+    assert_eq!(code, Some(0), "{said}");
+    expect(&mut connection, &[("MSET a 3 c 4", "OK")]);
+    let (code, said) = cluster.operate(follower, &["restore", "--replace", &backup]);
+    assert_eq!(code, Some(0), "{said}");
+    expect(&mut connection, &[("MGET a b c", "[1 2 nil]")]);
+}
