@@ -54,6 +54,8 @@ pub(super) struct Connection {
     pub decoder: Decoder,
     /// Received bytes that are not evaluated yet.
     pub input: Vec<u8>,
+    /// Bytes of `input` that were sent through the tunnel.
+    pub input_passed: usize,
     /// Whether `input` may contain whole requests. Nothing more is read before they are evaluated.
     pub is_behind: bool,
     pub output: Output,
@@ -107,6 +109,7 @@ impl Connection {
             session,
             decoder: Decoder::default(),
             input: Vec::new(),
+            input_passed: 0,
             is_behind: false,
             output: Output::default(),
             blocked_on: BlockedOn::Nothing,
@@ -324,7 +327,9 @@ impl Connection {
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
         let sent = self.client().sent.load(Ordering::Relaxed);
         let same = self.stalled.filter(|stall| stall.sent == sent);
-        let is_awaited = self.blocked_on == BlockedOn::Output || self.session.transfer.is_some();
+        let is_awaited = self.blocked_on == BlockedOn::Output
+            || self.session.transfer.is_some()
+            || self.has_tunnel_ended();
         let waits = is_awaited && !self.writable;
         self.stalled = waits.then(|| same.unwrap_or(Stall { since: now, sent }));
         self.stalled.map(|stall| now.saturating_sub(stall.since))

@@ -1,6 +1,7 @@
 //! The connection of a follower whose client is served by the leader: the worker only copies bytes.
 
-use super::connection::{Arrived, Connection};
+use super::connection::{Arrived, BlockedOn, Connection};
+use crate::net::tunnel::Tunnel;
 
 impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
@@ -8,8 +9,9 @@ impl Connection {
     pub(super) fn pass_requests(&mut self, scratch: &mut [u8]) -> usize {
         let Some(mut tunnel) = self.session.tunnel.take() else { return 0 };
         // If the tunnel is closed, `refill` finds its end.
-        if let Ok(sent) = tunnel.write(&self.input) {
-            self.input = self.input.split_off(sent);
+        self.input_passed += tunnel.write(&self.input[self.input_passed..]).unwrap_or(0);
+        if self.input_passed == self.input.len() {
+            (self.input, self.input_passed) = (Vec::new(), 0);
         }
         let mut received = 0;
         let mut room = tunnel.room();
@@ -29,5 +31,11 @@ impl Connection {
         }
         self.session.tunnel = Some(tunnel);
         received
+    }
+
+    /// Whether the leader has closed the tunnel. Only the replies on this node remain to be sent.
+    pub(super) fn has_tunnel_ended(&self) -> bool {
+        self.blocked_on == BlockedOn::Tunnel
+            && self.session.tunnel.as_ref().is_none_or(Tunnel::has_peer_finished)
     }
 }

@@ -157,7 +157,10 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     expect(&mut connect(&cluster, follower), &[("AUTH bob pw", "OK"), ("ACL WHOAMI", "bob")]);
 
     let long = "v".repeat(3 << 20);
-    expect(&mut passed, &[(&format!("SET long {long}"), "OK")]);
+    expect(
+        &mut connect(&cluster, follower),
+        &[("SELECT 2", "OK"), (&format!("SET long {long}"), "OK")],
+    );
     let mut stalled = connect(&cluster, follower);
     stalled.send_all(&[vec![vec!["SELECT", "2"]], vec![vec!["GET", "long"]; 10]].concat()).unwrap();
     assert!(ask(&mut passed, "GET long") == long);

@@ -88,6 +88,15 @@ impl Host {
         }
     }
 
+    /// Waits until `BGSAVE` has finished.
+    pub fn await_saved(&self) {
+        let since = Instant::now();
+        while self.running.as_ref().is_some_and(|it| it.server().checkpoints.is_under_way()) {
+            assert!(since.elapsed() < BLOCKED_WITHIN, "BGSAVE does not finish");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     fn sources(&self, socket: &Path) -> Sources {
         let flag = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let mut flags = vec![

@@ -69,6 +69,7 @@ impl Session {
                 self.client().send(&unescaped(rest));
                 self.host.await_other_than(&blocked);
             }
+            "!saved" => self.host.await_saved(),
             "!read" => return show::reply(&self.client().reply()),
             "!close" => drop(self.clients.remove(&self.current)),
             _ => panic!("not a line of a script: {line:?}"),

@@ -114,7 +114,7 @@ fn roles(status: &ClusterStatus, text: &mut String) {
     let Some(data) = status.shards.last() else { return };
     for node in &status.nodes {
         let role = match data.leader == Some(node.id) {
-            true if data.pinned.is_some() => "leader (pinned)",
+            true if data.pinned == Some(node.id) => "leader (pinned)",
             true => "leader",
             false if data.voters.contains(&node.id) => "follower",
             false if data.learners.contains(&node.id) => "copying",
