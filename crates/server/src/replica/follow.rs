@@ -11,6 +11,7 @@ use std::time::Duration;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::cmd;
 
+use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Length, Link};
 use super::mark::{Mark, MarkError, Standing};
 use super::{Following, LinkState};
@@ -151,7 +152,8 @@ fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
 impl Follower<'_> {
     /// Follows the source until the connection breaks.
     fn connect(&mut self) -> Result<(), Failure> {
-        let mut input = Link::open(self.following, &self.server.config.current())?;
+        let pace = Pace::new(self.server.store.clone());
+        let mut input = Link::open(self.following, &self.server.config.current(), pace)?;
         let position = self.position.as_ref().map(|it| (it.id.as_str(), it.offset));
         match input.request_stream(position)? {
             Answer::Snapshot { id, offset } => {
@@ -253,6 +255,7 @@ impl Stream<'_> {
         loop {
             if self.commands.source().buffer().is_empty() {
                 self.flush(0)?;
+                self.commands.source().get_mut().note_applied();
             } else if self.position.applier.is_full() {
                 self.flush(1)?;
             }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use aryavarth_resp::{Command, cmd};
 
+use super::expiry::Pace;
 use super::follow::Failure;
 use super::{Following, LinkState};
 use crate::clock;
@@ -24,6 +25,8 @@ use crate::config::{Config, redis_option};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between signs of life.
 const BEAT: Duration = Duration::from_secs(1);
+/// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Longest line before a snapshot, in bytes.
 const MAX_LINE: u64 = 4096;
 const BUFFER: usize = 256 << 10;
@@ -48,6 +51,9 @@ pub(super) struct Link {
     last_read: Duration,
     last_beat: Duration,
     beat: Beat,
+    pace: Pace,
+    /// Whether all that was read is applied.
+    is_applied: bool,
 }
 
 /// What the source sends after `PSYNC`.
@@ -69,7 +75,7 @@ pub(super) enum Length {
 
 impl Link {
     /// Connects and logs in.
-    pub fn open(following: &Arc<Following>, config: &Config) -> Result<Input, Failure> {
+    pub fn open(following: &Arc<Following>, config: &Config, pace: Pace) -> Result<Input, Failure> {
         following.set_link(LinkState::Connecting);
         let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
         let source = &following.source;
@@ -83,7 +89,7 @@ impl Link {
         }
         let stream = connected?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(BEAT))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         following.status.lock().socket = Some(stream.try_clone()?);
         let now = clock::monotonic();
         let link = Link {
@@ -93,6 +99,8 @@ impl Link {
             last_read: now,
             last_beat: now,
             beat: Beat::Nothing,
+            pace,
+            is_applied: false,
         };
         let mut input = BufReader::with_capacity(BUFFER, link);
         input.greet(option("masteruser"), option("masterauth"), config.port)?;
@@ -101,6 +109,11 @@ impl Link {
 
     pub fn set_beat(&mut self, beat: Beat) {
         self.beat = beat;
+    }
+
+    /// Records that all commands that were read are applied.
+    pub fn note_applied(&mut self) {
+        self.is_applied = true;
     }
 
     /// Sends a sign of life now.
@@ -123,6 +136,9 @@ impl Read for Link {
             if now.saturating_sub(self.last_beat) >= BEAT {
                 self.send_beat()?;
             }
+            if self.is_applied {
+                self.pace.note_applied();
+            }
             match self.stream.read(into) {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
@@ -136,6 +152,10 @@ impl Read for Link {
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 read => {
+                    self.is_applied = false;
+                    if read.as_ref().is_ok_and(|count| *count == into.len()) {
+                        self.pace.note_backlog();
+                    }
                     self.last_read = clock::monotonic();
                     self.following.status.lock().last_read = self.last_read;
                     return read;

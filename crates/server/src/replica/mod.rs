@@ -13,6 +13,7 @@
 //! - The old data is removed only when the snapshot arrives.
 //! - No client reads a snapshot before all of it is durable here, also after a restart.
 
+mod expiry;
 mod follow;
 mod link;
 mod mark;
@@ -86,6 +87,7 @@ fn start(
     standing: Standing,
 ) -> io::Result<()> {
     let following = Arc::new(Following::new(source));
+    expiry::hold(&server.store);
     *server.replica.following.lock() = Some(Arc::clone(&following));
     let server = Arc::clone(server);
     let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
@@ -139,6 +141,7 @@ pub(crate) fn make_independent(server: &Arc<Server>) -> CommandResult {
     let mark = Mark { source: before.source.clone(), standing: Standing::Independent };
     mark.write(&directory).map_err(CommandError::because)?;
     *server.replica.following.lock() = None;
+    expiry::release(&server.store);
     server.replica.refuses_writes.store(false, Ordering::Relaxed);
     let offset = before.offset();
     tracing::info!(source = %mark.source, offset, "independent: clients can write");

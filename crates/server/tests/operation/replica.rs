@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, SystemTime};
 
 use redis::{Commands, Connection};
 
@@ -182,4 +183,38 @@ fn a_refused_command_leads_to_a_new_snapshot() {
         }
     }
     assert_eq!(run(&mut client(&service), "GET a").unwrap(), "bulk-string('\"1\"')");
+}
+
+#[test]
+fn a_key_does_not_expire_before_the_command_that_extends_its_life_has_arrived() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let (listener, port) = source();
+    let mut user = client(&service);
+    run(&mut user, "SET dumped 1").unwrap();
+    let payload: Vec<u8> = redis::cmd("DUMP").arg("dumped").query(&mut user).unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let lifetime = Duration::from_millis(100);
+    let deadline = (SystemTime::UNIX_EPOCH.elapsed().unwrap() + lifetime).as_millis().to_string();
+    // The snapshot takes longer than the keys live.
+    std::thread::sleep(3 * lifetime);
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot);
+    let mut stream = redis::pipe();
+    stream.cmd("SET").arg(&["set", "1", "PXAT", &deadline]).persist("set");
+    stream
+        .cmd("RESTORE")
+        .arg(&["restored", &deadline])
+        .arg(payload)
+        .arg("ABSTTL")
+        .persist("restored");
+    stream.set("later", 1).cmd("PEXPIREAT").arg(&["later", &deadline]).persist("later");
+    stream.cmd("SET").arg(&["expires", "1", "PXAT", &deadline]);
+    let stream = stream.get_packed_pipeline();
+    replica.send(&stream);
+    replica.await_offset(stream.len());
+    assert_eq!(user.exists::<_, u8>(&["set", "restored", "later"]).unwrap(), 3);
+    eventually("the clock stands still", || !user.exists::<_, bool>("expires").unwrap());
 }
