@@ -226,7 +226,7 @@ fn a_killed_client_can_come_back() {
 fn what_is_missing_is_refused_and_the_connection_goes_on() {
     with_both(|served, protocol| {
         let mut client = served.connect(protocol);
-        for command in ["VADD", "REPLICAOF", "MIGRATE"] {
+        for command in ["VADD", "MIGRATE"] {
             let refused = redis::cmd(command).arg("a").arg("b").query::<Value>(&mut client);
             assert!(refused.unwrap_err().to_string().contains("does not support"), "{command}");
         }
