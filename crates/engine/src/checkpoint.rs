@@ -49,14 +49,20 @@ mod reader;
 mod write;
 mod writer;
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use self::load::Checkpoint;
-pub use self::write::{write, write_during_maintenance, write_slowly};
 use crate::ids::{KeyspaceNumber, SegmentId, SegmentSlot};
 use crate::index::{Entry, TableNumber};
+use crate::log::end::LogEnd;
 use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
-use crate::store::core::Core;
+use crate::options::Options;
+use crate::replicated::tables::Replicas;
+use crate::store::contents::Contents;
+use crate::store::maintenance_lock::MaintenanceLock;
+use crate::store::signals::Signals;
+use crate::store::syncer::Syncer;
 
 const HEADER_LENGTH: usize = 32;
 const SEGMENT_LENGTH: usize = 64;
@@ -70,28 +76,65 @@ const IS_REFERENCED: u64 = 4;
 /// A checkpoint is due when the log has grown by this multiple of the index size.
 const INDEX_RATIO: u64 = 2;
 
-/// Whether the next opening would have to replay so much that a checkpoint is due.
-pub fn is_due(core: &Core) -> bool {
-    let index = core.keyspaces.len() * size_of::<Entry>() as u64;
-    uncovered(core) >= core.options.checkpoint_interval.max(INDEX_RATIO * index)
+/// Decides when a checkpoint is due, and writes it.
+pub struct Checkpointer {
+    options: Options,
+    contents: Arc<Contents>,
+    replicas: Arc<Replicas>,
+    log_end: Arc<LogEnd>,
+    syncer: Arc<Syncer>,
+    maintenance: Arc<MaintenanceLock>,
+    signals: Arc<Signals>,
+    /// Bytes of checkpoints written since the store was opened.
+    pub bytes_written: AtomicU64,
+    /// Bytes of the log replayed when the store was opened. 0 after the next checkpoint.
+    pub replayed: AtomicU64,
+    /// Bytes appended and compacted when the last checkpoint began.
+    begun_at: AtomicU64,
 }
 
-/// Whether to write a checkpoint when the store is closed. That is so if the next opening would
-/// replay at least a quarter of `checkpoint_interval`.
-pub fn is_worthwhile(core: &Core) -> bool {
-    uncovered(core) * 4 >= core.options.checkpoint_interval
-}
+impl Checkpointer {
+    pub fn new(
+        options: Options,
+        contents: Arc<Contents>,
+        replicas: Arc<Replicas>,
+        log_end: Arc<LogEnd>,
+        syncer: Arc<Syncer>,
+        maintenance: Arc<MaintenanceLock>,
+        signals: Arc<Signals>,
+    ) -> Checkpointer {
+        Checkpointer {
+            options,
+            contents,
+            replicas,
+            log_end,
+            syncer,
+            maintenance,
+            signals,
+            bytes_written: AtomicU64::new(0),
+            replayed: AtomicU64::new(0),
+            begun_at: AtomicU64::new(0),
+        }
+    }
 
-/// Bytes written to the log since the store was opened.
-fn written(core: &Core) -> u64 {
-    core.appender().appended + core.counters.compacted.load(Ordering::Relaxed)
-}
+    /// Whether the next opening would have to replay so much that a checkpoint is due.
+    pub fn is_due(&self) -> bool {
+        let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
+        self.uncovered() >= self.options.checkpoint_interval.max(INDEX_RATIO * index)
+    }
 
-/// Bytes of the log that no checkpoint covers: those replayed when the store was opened, and those
-/// written later.
-fn uncovered(core: &Core) -> u64 {
-    let since = written(core).saturating_sub(core.counters.checkpointed_at.load(Ordering::Relaxed));
-    since + core.counters.replayed.load(Ordering::Relaxed)
+    /// Whether to write a checkpoint when the store is closed. That is so if the next opening would
+    /// replay at least a quarter of `checkpoint_interval`.
+    pub fn is_worthwhile(&self) -> bool {
+        self.uncovered() * 4 >= self.options.checkpoint_interval
+    }
+
+    /// Bytes of the log that no checkpoint covers: those replayed when the store was opened, and those
+    /// written later.
+    fn uncovered(&self) -> u64 {
+        let since = self.log_end.written().saturating_sub(self.begun_at.load(Ordering::Relaxed));
+        since + self.replayed.load(Ordering::Relaxed)
+    }
 }
 
 /// How much of a segment is read when the store is opened.

@@ -34,12 +34,22 @@ mod rewrite;
 mod space;
 mod survivors;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use self::choose::{IDLE_TRIGGER, Survey};
-pub use self::space::make_space;
 pub use self::survivors::Survivors;
+use crate::checkpoint::Checkpointer;
 use crate::error::{Error, Result};
-use crate::log::Segment;
-use crate::store::core::Core;
+use crate::log::end::LogEnd;
+use crate::log::reserve::Fullness;
+use crate::log::{Segment, Segments};
+use crate::options::Options;
+use crate::replicated::tables::Replicas;
+use crate::store::contents::Contents;
+use crate::store::maintenance_lock::MaintenanceLock;
+use crate::store::signals::Signals;
+use crate::store::syncer::Syncer;
 use crate::throttle::Throttle;
 
 /// Stale bytes in the segment being written from which an idle store ends it.
@@ -82,148 +92,175 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Rewrites one segment if `effort` requires it, within the budget of the options.
-///
-/// # Errors
-/// [`Error::DiskFull`] if nothing is lost. Corruption is not an error here: the segment is left
-/// alone. Any other error raises the fence.
-pub fn run_background(core: &Core, effort: Effort) -> Result<Compacted> {
-    if effort == Effort::Idle {
-        end_stale_segments(core, &mut core.maintenance(), |segment| {
-            let stale = segment.usage().stale;
-            stale >= WORTHWHILE && stale * 100 >= segment.records_length() * IDLE_TRIGGER
+/// Chooses segments and rewrites them. Its output, the [`Survivors`], is behind the maintenance lock.
+pub struct Compactor {
+    pub options: Options,
+    pub segments: Arc<Segments>,
+    pub contents: Arc<Contents>,
+    pub replicas: Arc<Replicas>,
+    pub log_end: Arc<LogEnd>,
+    pub syncer: Arc<Syncer>,
+    pub maintenance: Arc<MaintenanceLock>,
+    /// A checkpoint may become due during a long rewrite.
+    pub checkpointer: Arc<Checkpointer>,
+    pub signals: Arc<Signals>,
+    /// Whether compaction also frees little space on a busy store.
+    pub saves_space: AtomicBool,
+}
+
+impl Compactor {
+    /// Rewrites one segment if `effort` requires it, within the budget of the options.
+    ///
+    /// # Errors
+    /// [`Error::DiskFull`] if nothing is lost. Corruption is not an error here: the segment is left
+    /// alone. Any other error raises the fence.
+    pub fn run_background(&self, effort: Effort) -> Result<Compacted> {
+        if effort == Effort::Idle {
+            self.end_stale_segments(&mut self.maintenance.lock(), |segment| {
+                let stale = segment.usage().stale;
+                stale >= WORTHWHILE && stale * 100 >= segment.records_length() * IDLE_TRIGGER
+            })?;
+        }
+        let mut survivors = self.maintenance.lock();
+        let mut done = Compacted::default();
+        if let Some(victim) =
+            Survey::of(&self.segments).choose(self, survivors.output(), effort, None)
+        {
+            survivors.compact(self, &victim, effort, &mut done)?;
+        }
+        Ok(done)
+    }
+
+    /// Ends the segments being written if much of them is stale. In an idle store they would never be
+    /// filled, so the stale data would stay.
+    fn end_stale_segments(
+        &self,
+        survivors: &mut Survivors,
+        is_stale: impl Fn(&Segment) -> bool,
+    ) -> Result<()> {
+        if survivors.output.as_ref().is_some_and(|output| is_stale(&output.segment)) {
+            survivors.seal(&self.segments)?;
+        }
+        let mut appender = self.log_end.lock();
+        if appender.active().is_some_and(|active| is_stale(active)) {
+            appender.retire_active_if_used();
+        }
+        drop(appender);
+        self.syncer.seal_filled()
+    }
+
+    /// Compaction for `Maintenance::OnClose`. Rewrites segments if the log is more than about 2.5 times
+    /// as large as its live records. Copies about as many bytes as were written since the store was
+    /// opened, or one segment. So closing is quick, and the log stays small over many openings.
+    ///
+    /// # Errors
+    /// As [`run_background`](Compactor::run_background).
+    pub fn run_on_close(&self) -> Result<()> {
+        let written = self.log_end.lock().appended;
+        if written == 0 || !self.has_much_stale() {
+            return Ok(());
+        }
+        self.end_stale_segments(&mut self.maintenance.lock(), |segment| {
+            segment.usage().stale * 2 > segment.records_length()
         })?;
-    }
-    let mut survivors = core.maintenance();
-    let mut done = Compacted::default();
-    if let Some(victim) = Survey::of(core).choose(core, survivors.output(), effort, None) {
-        survivors.compact(core, &victim, effort, &mut done)?;
-    }
-    Ok(done)
-}
-
-/// Ends the segments being written if much of them is stale. In an idle store they would never be
-/// filled, so the stale data would stay.
-fn end_stale_segments(
-    core: &Core,
-    survivors: &mut Survivors,
-    is_stale: impl Fn(&Segment) -> bool,
-) -> Result<()> {
-    if survivors.output.as_ref().is_some_and(|output| is_stale(&output.segment)) {
-        survivors.seal(core)?;
-    }
-    let mut appender = core.appender();
-    if appender.active().is_some_and(|active| is_stale(active)) {
-        appender.retire_active_if_used();
-    }
-    drop(appender);
-    core.seal_filled()
-}
-
-/// Compaction for `Maintenance::OnClose`. Rewrites segments if the log is more than about 2.5 times
-/// as large as its live records. Copies about as many bytes as were written since the store was
-/// opened, or one segment. So closing is quick, and the log stays small over many openings.
-///
-/// # Errors
-/// As [`run_background`].
-pub fn run_on_close(core: &Core) -> Result<()> {
-    let written = core.appender().appended;
-    if written == 0 || !has_much_stale(core) {
-        return Ok(());
-    }
-    end_stale_segments(core, &mut core.maintenance(), |segment| {
-        segment.usage().stale * 2 > segment.records_length()
-    })?;
-    let mut survivors = core.maintenance();
-    let newest = core.segments.all().last().map(|segment| segment.id);
-    let (mut done, mut copied) = (Compacted::default(), 0);
-    while has_much_stale(core) && copied <= written {
-        let Some(victim) = Survey::of(core).choose(core, survivors.output(), Effort::Idle, newest)
-        else {
-            break;
-        };
-        let usage = victim.segment.usage();
-        copied += victim.segment.records_length().saturating_sub(usage.stale).max(1);
-        let before = done.segments;
-        survivors.compact(core, &victim, Effort::Idle, &mut done)?;
-        if done.segments == before {
-            // The segment is corrupt, or the store is being closed.
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn has_much_stale(core: &Core) -> bool {
-    let survey = Survey::of(core);
-    let stale: u64 = survey.all.iter().map(|segment| survey.garbage(segment)).sum();
-    let live = survey.records_length().saturating_sub(stale);
-    stale > (live + live / 2).max(NEGLIGIBLE)
-}
-
-/// Compacts the whole log within the budget of the options, and reports progress.
-///
-/// # Errors
-/// As [`run_background`].
-pub fn run_full(core: &Core, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-    core.appender().retire_active_if_used();
-    core.seal_filled()?;
-    let first = compact_all(core, progress)?;
-    // Tombstones that were needed for older segments can now be dropped.
-    core.maintenance().seal(core)?;
-    let second = compact_all(core, progress)?;
-    space::free_removed_files(core);
-    // If there is too little space, the reserve is restored later.
-    let _ = core.segments.restore_reserve(0);
-    Ok(Compacted {
-        segments: first.segments + second.segments,
-        bytes_freed: first.bytes_freed + second.bytes_freed,
-    })
-}
-
-/// Rewrites all current segments with stale data. Skips those that need more disk space than there
-/// is.
-fn compact_all(core: &Core, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-    let mut survivors = core.maintenance();
-    let newest = core.segments.all().last().map(|segment| segment.id);
-    let (mut done, mut state) = (Compacted::default(), Progress::default());
-    let (mut too_large, mut full) = (Vec::new(), None);
-    while !core.signals.is_stopping() {
-        let survey = Survey::of(core).without(&too_large);
-        let Some(victim) = survey.choose(core, None, Effort::Full, newest) else { break };
-        let length = victim.segment.records_length();
-        state.total = state.done + length;
-        progress(state);
-        match survivors.compact(core, &victim, Effort::Full, &mut done) {
-            Err(error @ Error::DiskFull { .. }) => {
-                too_large.push(victim.segment.id);
-                full = Some(error);
+        let mut survivors = self.maintenance.lock();
+        let newest = self.segments.all().last().map(|segment| segment.id);
+        let (mut done, mut copied) = (Compacted::default(), 0);
+        while self.has_much_stale() && copied <= written {
+            let Some(victim) =
+                Survey::of(&self.segments).choose(self, survivors.output(), Effort::Idle, newest)
+            else {
+                break;
+            };
+            let usage = victim.segment.usage();
+            copied += victim.segment.records_length().saturating_sub(usage.stale).max(1);
+            let before = done.segments;
+            survivors.compact(self, &victim, Effort::Idle, &mut done)?;
+            if done.segments == before {
+                // The segment is corrupt, or the store is being closed.
+                break;
             }
-            compacted => compacted?,
         }
-        state.done += length;
-        drop((survey, victim));
-        if core.lacks_space() {
-            space::free_removed_files(core);
-        }
+        Ok(())
     }
-    full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
-}
 
-/// The throttle for compaction. With little to do, it yields to all other threads. The more stale
-/// data there is, the less it yields.
-fn throttle(core: &Core, effort: Effort) -> Throttle<'_> {
-    let survey = Survey::of(core);
-    let total = survey.records_length();
-    let stale: u64 = survey.all.iter().map(|segment| segment.usage().stale).sum();
-    let is_urgent = stale * 2 > total && total > 4 * core.options.segment_size;
-    let is_urgent = is_urgent || matches!(effort, Effort::ForWrites | Effort::ForRemoves);
-    let budget = if is_urgent { u64::MAX } else { core.options.compaction_budget };
-    let yielding = match effort {
-        Effort::Busy => 1.0 - urgency(stale, total, core.options.compaction_trigger),
-        _ => 0.0,
-    };
-    Throttle::yielding(core, budget, yielding)
+    fn has_much_stale(&self) -> bool {
+        let survey = Survey::of(&self.segments);
+        let stale: u64 = survey.all.iter().map(|segment| survey.garbage(segment)).sum();
+        let live = survey.records_length().saturating_sub(stale);
+        stale > (live + live / 2).max(NEGLIGIBLE)
+    }
+
+    /// Compacts the whole log within the budget of the options, and reports progress.
+    ///
+    /// # Errors
+    /// As [`run_background`](Compactor::run_background).
+    pub fn run_full(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
+        self.log_end.lock().retire_active_if_used();
+        self.syncer.seal_filled()?;
+        let first = self.compact_all(progress)?;
+        // Tombstones that were needed for older segments can now be dropped.
+        self.maintenance.lock().seal(&self.segments)?;
+        let second = self.compact_all(progress)?;
+        self.free_removed_files();
+        // If there is too little space, the reserve is restored later.
+        let _ = self.segments.restore_reserve(0);
+        Ok(Compacted {
+            segments: first.segments + second.segments,
+            bytes_freed: first.bytes_freed + second.bytes_freed,
+        })
+    }
+
+    /// Rewrites all current segments with stale data. Skips those that need more disk space than there
+    /// is.
+    fn compact_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
+        let mut survivors = self.maintenance.lock();
+        let newest = self.segments.all().last().map(|segment| segment.id);
+        let (mut done, mut state) = (Compacted::default(), Progress::default());
+        let (mut too_large, mut full) = (Vec::new(), None);
+        while !self.signals.is_stopping() {
+            let survey = Survey::of(&self.segments).without(&too_large);
+            let Some(victim) = survey.choose(self, None, Effort::Full, newest) else { break };
+            let length = victim.segment.records_length();
+            state.total = state.done + length;
+            progress(state);
+            match survivors.compact(self, &victim, Effort::Full, &mut done) {
+                Err(error @ Error::DiskFull { .. }) => {
+                    too_large.push(victim.segment.id);
+                    full = Some(error);
+                }
+                compacted => compacted?,
+            }
+            state.done += length;
+            drop((survey, victim));
+            if self.lacks_space() {
+                self.free_removed_files();
+            }
+        }
+        full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
+    }
+
+    /// The throttle for compaction. With little to do, it yields to all other threads. The more stale
+    /// data there is, the less it yields.
+    fn throttle(&self, effort: Effort) -> Throttle<'_> {
+        let survey = Survey::of(&self.segments);
+        let total = survey.records_length();
+        let stale: u64 = survey.all.iter().map(|segment| segment.usage().stale).sum();
+        let is_urgent = stale * 2 > total && total > 4 * self.options.segment_size;
+        let is_urgent = is_urgent || matches!(effort, Effort::ForWrites | Effort::ForRemoves);
+        let budget = if is_urgent { u64::MAX } else { self.options.compaction_budget };
+        let yielding = match effort {
+            Effort::Busy => 1.0 - urgency(stale, total, self.options.compaction_trigger),
+            _ => 0.0,
+        };
+        Throttle::new(&self.segments, &self.signals, self.options.maintenance, budget)
+            .yielding(yielding)
+    }
+
+    /// Whether the disk is so full that compaction should free what it can.
+    pub fn lacks_space(&self) -> bool {
+        self.segments.reserve.look() >= Fullness::Tight
+    }
 }
 
 /// 0 at the point where compaction starts, 1 when half of the log is stale.

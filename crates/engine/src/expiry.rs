@@ -10,15 +10,16 @@
 mod soon;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::TableNumber;
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
+use crate::log::Segments;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 
 #[cfg(feature = "server")]
 pub use soon::Removal;
@@ -34,6 +35,15 @@ const KEYS_IN_PART: usize = 1024;
 const KEYS_A_FIRST_ROUND: usize = 1 << 13;
 /// Maximum number of expired keys removed in one step. Writers may wait for it.
 const REMOVED_AT_ONCE: usize = 1 << 12;
+
+/// Removes expired keys from the indexes.
+pub struct Expirer {
+    contents: Arc<Contents>,
+    /// Keys to remove soon.
+    pub soon: ExpiringSoon,
+    /// Number of keys removed since the store was opened.
+    pub removed: AtomicU64,
+}
 
 /// The position of the sweep.
 #[derive(Debug)]
@@ -58,11 +68,11 @@ impl Default for Sweep {
 
 impl Sweep {
     /// Sweeps the next parts.
-    pub fn step(&mut self, core: &Core) {
-        if core.expiring_soon.is_paused() || !anything_expires(core) {
+    pub fn step(&mut self, expirer: &Expirer) {
+        if expirer.soon.is_paused() || !anything_expires(&expirer.contents.segments) {
             return;
         }
-        let keyspaces = core.keyspaces.all();
+        let keyspaces = expirer.contents.keyspaces.all();
         let (mut parts, mut keys) = (0, 0);
         while parts < PARTS_A_ROUND || (self.pass == Pass::First && keys < KEYS_A_FIRST_ROUND) {
             parts += 1;
@@ -75,7 +85,7 @@ impl Sweep {
             if keyspace.number != self.keyspace {
                 (self.keyspace, self.next) = (keyspace.number, 0);
             }
-            let swept = sweep_part(core, keyspace, self.next);
+            let swept = expirer.sweep_part(keyspace, self.next);
             keys += swept.visited;
             match swept.next {
                 Some(next) => self.next = next,
@@ -85,78 +95,126 @@ impl Sweep {
     }
 }
 
-/// Notes a key that is written with a deadline.
-#[inline]
-pub fn note(core: &Core, change: &Change, deadline: UnixMillis) {
-    if !core.expiring_soon.is_near(deadline) {
-        return;
+impl Expirer {
+    pub fn new(contents: Arc<Contents>) -> Expirer {
+        Expirer { contents, soon: ExpiringSoon::default(), removed: AtomicU64::new(0) }
     }
-    let (keyspace, guard) = (change.keyspace, pin());
-    let key = match core.keyspaces.get(keyspace, &guard).map(|keyspace| &keyspace.index) {
-        Some(KeyIndex::Hashed(_)) => {
-            ExpiringKey::Hashed { keyspace, table: change.hash.table(), tag: change.hash.tag() }
-        }
-        Some(KeyIndex::Ordered(_)) => ExpiringKey::Ordered { keyspace, location: change.location },
-        None => return,
-    };
-    core.expiring_soon.note(deadline, key);
-}
 
-/// Removes the keys whose deadlines passed a moment ago.
-pub fn remove_due(core: &Core) {
-    if core.expiring_soon.is_paused() {
-        return;
-    }
-    let due = core.expiring_soon.take_due(core.segments.clock.now(), REMOVED_AT_ONCE);
-    let guard = pin();
-    for key in due {
-        let (ExpiringKey::Hashed { keyspace, .. } | ExpiringKey::Ordered { keyspace, .. }) = key;
-        let Some(keyspace) = core.keyspaces.get(keyspace, &guard) else { continue };
-        match (key, &keyspace.index) {
-            (ExpiringKey::Hashed { table, tag, .. }, KeyIndex::Hashed(index)) => {
-                for location in index.locations(&guard, table, tag) {
-                    visit(core, keyspace, location, &guard);
+    /// Notes a key that is written with a deadline.
+    #[inline]
+    pub fn note(&self, change: &Change, deadline: UnixMillis) {
+        if !self.soon.is_near(deadline) {
+            return;
+        }
+        let (keyspace, guard) = (change.keyspace, pin());
+        let key =
+            match self.contents.keyspaces.get(keyspace, &guard).map(|keyspace| &keyspace.index) {
+                Some(KeyIndex::Hashed(_)) => ExpiringKey::Hashed {
+                    keyspace,
+                    table: change.hash.table(),
+                    tag: change.hash.tag(),
+                },
+                Some(KeyIndex::Ordered(_)) => {
+                    ExpiringKey::Ordered { keyspace, location: change.location }
                 }
+                None => return,
+            };
+        self.soon.note(deadline, key);
+    }
+
+    /// Removes the keys whose deadlines passed a moment ago.
+    pub fn remove_due(&self) {
+        if self.soon.is_paused() {
+            return;
+        }
+        let due = self.soon.take_due(self.contents.segments.clock.now(), REMOVED_AT_ONCE);
+        let guard = pin();
+        for key in due {
+            let (ExpiringKey::Hashed { keyspace, .. } | ExpiringKey::Ordered { keyspace, .. }) =
+                key;
+            let Some(keyspace) = self.contents.keyspaces.get(keyspace, &guard) else { continue };
+            match (key, &keyspace.index) {
+                (ExpiringKey::Hashed { table, tag, .. }, KeyIndex::Hashed(index)) => {
+                    for location in index.locations(&guard, table, tag) {
+                        self.visit(keyspace, location, &guard);
+                    }
+                }
+                (ExpiringKey::Ordered { location, .. }, KeyIndex::Ordered(_)) => {
+                    self.visit(keyspace, location, &guard);
+                }
+                // Another keyspace has got the number of a dropped one.
+                _ => {}
             }
-            (ExpiringKey::Ordered { location, .. }, KeyIndex::Ordered(_)) => {
-                visit(core, keyspace, location, &guard);
-            }
-            // Another keyspace has got the number of a dropped one.
-            _ => {}
         }
     }
-}
 
-/// Removes all expired keys from the index. Returns their number.
-pub fn sweep_all(core: &Core) -> u64 {
-    if !anything_expires(core) {
-        return 0;
-    }
-    let keyspaces = core.keyspaces.all();
-    let sweep = |keyspace: &Arc<KeyspaceState>| -> u64 {
-        let (mut removed, mut next) = (0, Some(0));
-        while let Some(part) = next {
-            let swept = sweep_part(core, keyspace, part);
-            (removed, next) = (removed + swept.removed, swept.next);
+    /// Removes all expired keys from the index. Returns their number.
+    pub fn sweep_all(&self) -> u64 {
+        if !anything_expires(&self.contents.segments) {
+            return 0;
         }
-        removed
-    };
-    keyspaces.iter().map(sweep).sum()
-}
-
-/// Records the clock, so that expired keys stay expired if the process is killed and the wall clock
-/// is set back.
-pub fn record_clock(core: &Core) {
-    if anything_expires(core) && core.segments.clock.pledge() {
-        // A full disk is retried in the next round. Any other failure raises the fence, which the
-        // next write reports.
-        let _ = core.segments.save_manifest();
+        let keyspaces = self.contents.keyspaces.all();
+        let sweep = |keyspace: &Arc<KeyspaceState>| -> u64 {
+            let (mut removed, mut next) = (0, Some(0));
+            while let Some(part) = next {
+                let swept = self.sweep_part(keyspace, part);
+                (removed, next) = (removed + swept.removed, swept.next);
+            }
+            removed
+        };
+        keyspaces.iter().map(sweep).sum()
     }
-}
 
-/// Whether a live record may have an expiry time.
-pub fn anything_expires(core: &Core) -> bool {
-    core.segments.all().iter().any(|segment| segment.usage().expiring > 0)
+    /// Removes the expired keys of a part, and notes those that expire soon.
+    fn sweep_part(&self, keyspace: &KeyspaceState, part: u64) -> Swept {
+        let (guard, number, mut swept) = (pin(), keyspace.number, Swept::default());
+        match &keyspace.index {
+            KeyIndex::Hashed(index) => {
+                let Some(table) = TableNumber::new(part as usize) else { return swept };
+                for entry in index.entries(table) {
+                    let key = ExpiringKey::Hashed { keyspace: number, table, tag: entry.tag() };
+                    swept.visit(self, keyspace, (key, entry.location()), &guard);
+                }
+                let next = index.table_after(table).filter(|_| index.len() > 0);
+                swept.next = next.map(|table| table.get() as u64);
+            }
+            KeyIndex::Ordered(tree) => {
+                let view = tree.view(&guard);
+                for location in view.cursor(part).take(KEYS_IN_PART) {
+                    let key = ExpiringKey::Ordered { keyspace: number, location };
+                    swept.visit(self, keyspace, (key, location), &guard);
+                }
+                let end = part + KEYS_IN_PART as u64;
+                // The removed keys no longer count in the ranks of later ones.
+                swept.next = (end < view.len()).then_some(end - swept.removed);
+            }
+        }
+        swept
+    }
+
+    /// Removes the key of a record from the index if it has expired and this is its newest record.
+    fn visit(&self, keyspace: &KeyspaceState, location: Location, guard: &Guard) -> Visited {
+        let Some(segment) = self.contents.segments.get(location, guard) else {
+            return Visited::Lasting;
+        };
+        if segment.usage().expiring == 0 {
+            return Visited::Lasting;
+        }
+        // A read of the key reports corruption.
+        let read = segment.record(guard, location.offset(), |header, record| {
+            let expired = self.contents.is_expired(record.expires_at).then(|| record.key.to_vec());
+            (header.record_length(), record.expires_at, expired)
+        });
+        let Ok((length, Some(expires_at), expired)) = read else { return Visited::Lasting };
+        let Some(key) = expired else { return Visited::Expires(expires_at) };
+        if !keyspace.index.remove(self.contents.hash(&key), &key, location) {
+            return Visited::Lasting;
+        }
+        segment.add_stale(length);
+        self.contents.count_value_stale(guard, location);
+        self.removed.fetch_add(1, Ordering::Relaxed);
+        Visited::Removed
+    }
 }
 
 /// What a sweep of a part did.
@@ -174,45 +232,18 @@ impl Swept {
     /// Visits a key, and notes it if it expires soon.
     fn visit(
         &mut self,
-        core: &Core,
+        expirer: &Expirer,
         keyspace: &KeyspaceState,
         (key, location): (ExpiringKey, Location),
         guard: &Guard,
     ) {
         self.visited += 1;
-        match visit(core, keyspace, location, guard) {
+        match expirer.visit(keyspace, location, guard) {
             Visited::Removed => self.removed += 1,
-            Visited::Expires(deadline) => core.expiring_soon.note(deadline, key),
+            Visited::Expires(deadline) => expirer.soon.note(deadline, key),
             Visited::Lasting => {}
         }
     }
-}
-
-/// Removes the expired keys of a part, and notes those that expire soon.
-fn sweep_part(core: &Core, keyspace: &KeyspaceState, part: u64) -> Swept {
-    let (guard, number, mut swept) = (pin(), keyspace.number, Swept::default());
-    match &keyspace.index {
-        KeyIndex::Hashed(index) => {
-            let Some(table) = TableNumber::new(part as usize) else { return swept };
-            for entry in index.entries(table) {
-                let key = ExpiringKey::Hashed { keyspace: number, table, tag: entry.tag() };
-                swept.visit(core, keyspace, (key, entry.location()), &guard);
-            }
-            let next = index.table_after(table).filter(|_| index.len() > 0);
-            swept.next = next.map(|table| table.get() as u64);
-        }
-        KeyIndex::Ordered(tree) => {
-            let view = tree.view(&guard);
-            for location in view.cursor(part).take(KEYS_IN_PART) {
-                let key = ExpiringKey::Ordered { keyspace: number, location };
-                swept.visit(core, keyspace, (key, location), &guard);
-            }
-            let end = part + KEYS_IN_PART as u64;
-            // The removed keys no longer count in the ranks of later ones.
-            swept.next = (end < view.len()).then_some(end - swept.removed);
-        }
-    }
-    swept
 }
 
 /// The result of checking whether a key has expired.
@@ -224,33 +255,25 @@ enum Visited {
     Lasting,
 }
 
-/// Removes the key of a record from the index if it has expired and this is its newest record.
-fn visit(core: &Core, keyspace: &KeyspaceState, location: Location, guard: &Guard) -> Visited {
-    let Some(segment) = core.segments.get(location, guard) else { return Visited::Lasting };
-    if segment.usage().expiring == 0 {
-        return Visited::Lasting;
+/// Records the clock, so that expired keys stay expired if the process is killed and the wall clock
+/// is set back.
+pub fn record_clock(segments: &Segments) {
+    if anything_expires(segments) && segments.clock.pledge() {
+        // A full disk is retried in the next round. Any other failure raises the fence, which the
+        // next write reports.
+        let _ = segments.save_manifest();
     }
-    // A read of the key reports corruption.
-    let read = segment.record(guard, location.offset(), |header, record| {
-        let expired = core.is_expired(record.expires_at).then(|| record.key.to_vec());
-        (header.record_length(), record.expires_at, expired)
-    });
-    let Ok((length, Some(expires_at), expired)) = read else { return Visited::Lasting };
-    let Some(key) = expired else { return Visited::Expires(expires_at) };
-    if !keyspace.index.remove(core.hash(&key), &key, location) {
-        return Visited::Lasting;
-    }
-    segment.add_stale(length);
-    core.count_value_stale(guard, location);
-    core.counters.expired_keys.fetch_add(1, Ordering::Relaxed);
-    Visited::Removed
+}
+
+/// Whether a live record may have an expiry time.
+pub fn anything_expires(segments: &Segments) -> bool {
+    segments.all().iter().any(|segment| segment.usage().expiring > 0)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::remove_due;
     use crate::{Keyspace, KvStore, Maintenance, Options, UnixMillis, WriteBatch};
 
     /// Calls `is_done` until it returns true, for at most 5 seconds.
@@ -287,12 +310,12 @@ mod tests {
         let store = KvStore::open_with(directory.path(), options).unwrap();
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
         // From now on, deadlines are noted.
-        remove_due(store.core());
+        store.core().expirer.remove_due();
         for keyspace in [&*store, &ordered] {
             fill(keyspace, UnixMillis(store.now().0 + 300));
             assert_eq!(keyspace.len(), 1001);
             let is_removed = wait_until(|| {
-                remove_due(store.core());
+                store.core().expirer.remove_due();
                 keyspace.len() == 1
             });
             assert!(is_removed, "{} keys", keyspace.len());

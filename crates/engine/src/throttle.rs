@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::disk::CpuThrottle;
 use crate::expiry;
+use crate::log::Segments;
 use crate::options::Maintenance;
-use crate::store::core::Core;
+use crate::store::signals::Signals;
 
 /// Bytes of work between two checks of the clock.
 const CHECKED_EACH: u64 = 256 << 10;
@@ -13,7 +14,9 @@ const CHECKED_EACH: u64 = 256 << 10;
 /// Limits background work to a number of bytes per second, and to less while other threads need the
 /// CPU.
 pub struct Throttle<'a> {
-    core: &'a Core,
+    segments: &'a Segments,
+    signals: &'a Signals,
+    maintenance: Maintenance,
     budget: u64,
     started: Duration,
     spent: u64,
@@ -25,16 +28,31 @@ pub struct Throttle<'a> {
 
 impl<'a> Throttle<'a> {
     /// Limits only the bytes per second.
-    pub fn new(core: &'a Core, budget: u64) -> Throttle<'a> {
-        let started = core.options.disk.monotonic();
+    pub fn new(
+        segments: &'a Segments,
+        signals: &'a Signals,
+        maintenance: Maintenance,
+        budget: u64,
+    ) -> Throttle<'a> {
+        let started = segments.disk.monotonic();
         let cpu = CpuThrottle::start();
-        Throttle { core, budget, started, spent: 0, unchecked: 0, yielding: 0.0, cpu }
+        Throttle {
+            segments,
+            signals,
+            maintenance,
+            budget,
+            started,
+            spent: 0,
+            unchecked: 0,
+            yielding: 0.0,
+            cpu,
+        }
     }
 
     /// Also applies the delays of [`CpuThrottle`], multiplied by `yielding`. With 1.0 the work
     /// yields fully to other threads.
-    pub fn yielding(core: &'a Core, budget: u64, yielding: f64) -> Throttle<'a> {
-        Throttle { yielding, ..Throttle::new(core, budget) }
+    pub fn yielding(self, yielding: f64) -> Throttle<'a> {
+        Throttle { yielding, ..self }
     }
 
     /// Counts `bytes` of finished work.
@@ -51,19 +69,18 @@ impl<'a> Throttle<'a> {
     /// Sleeps until both limits allow more work.
     pub fn pause(&mut self) {
         self.unchecked = 0;
-        if self.core.options.maintenance == Maintenance::Background {
+        if self.maintenance == Maintenance::Background {
             // The recorded time is valid for a second or two only, and background work may take
             // longer.
-            expiry::record_clock(self.core);
+            expiry::record_clock(self.segments);
         }
-        let yields =
-            self.yielding > 0.0 && self.core.options.maintenance == Maintenance::Background;
+        let yields = self.yielding > 0.0 && self.maintenance == Maintenance::Background;
         if yields {
             self.sleep(self.cpu.delay().mul_f64(self.yielding));
         }
         if self.budget < u64::MAX {
             let allowed = Duration::from_secs_f64(self.spent as f64 / self.budget as f64);
-            let passed = self.core.options.disk.monotonic().saturating_sub(self.started);
+            let passed = self.segments.disk.monotonic().saturating_sub(self.started);
             self.sleep(allowed.saturating_sub(passed));
         }
         if yields {
@@ -73,7 +90,7 @@ impl<'a> Throttle<'a> {
 
     /// Sleeps, but stops early when the store is closed.
     fn sleep(&self, mut left: Duration) {
-        while left > Duration::ZERO && !self.core.signals.is_stopping() {
+        while left > Duration::ZERO && !self.signals.is_stopping() {
             let nap = left.min(Duration::from_millis(100));
             std::thread::sleep(nap);
             left -= nap;

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use super::{Replay, SegmentRecord};
+use super::{Checkpointer, Replay, SegmentRecord};
 use crate::ids::Sequence;
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::Catalog;
-use crate::log::Segment;
 use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
+use crate::log::{Segment, Segments};
 use crate::manifest::Role;
-use crate::store::core::Core;
 
 /// The state of all segments and keyspaces when a checkpoint begins.
 pub(super) struct Covered<'a> {
-    core: &'a Core,
+    segments: &'a Segments,
     /// Each with the sequence up to which its records were removed. If it is cleared while its
     /// tables are copied, they are not used. All its valid records then come after the covered
     /// ones.
@@ -25,25 +24,27 @@ pub(super) struct Covered<'a> {
 }
 
 impl Covered<'_> {
-    pub(super) fn now(core: &Core) -> Covered<'_> {
+    pub(super) fn now(checkpointer: &Checkpointer) -> Covered<'_> {
+        let Checkpointer { contents, replicas, log_end, .. } = checkpointer;
+        let segments = &*contents.segments;
         // The lock excludes writes between append and apply, so counts and offsets agree. It also
         // excludes changes of the list of keyspaces.
-        let appender = core.appender();
-        let keyspaces = core.keyspaces.all().into_iter();
+        let appender = log_end.lock();
+        let keyspaces = contents.keyspaces.all().into_iter();
         let keyspaces = keyspaces.map(|keyspace| {
             let removed = keyspace.removed();
             (keyspace, removed)
         });
         let keyspaces = keyspaces.collect();
-        let removals = core.segments.keyspaces(Catalog::removals);
-        let all = core.segments.all();
+        let removals = segments.keyspaces(Catalog::removals);
+        let all = segments.all();
         // A segment that was created ahead of need has no records that could follow an entry.
         let is_used =
             |segment: &&Arc<Segment>| segment.role == Role::Log && segment.records_length() > 0;
         let newest = all.iter().filter(is_used).map(|log| log.id).max();
-        let gap = core.replicas.first_pending().filter(|pending| Some(*pending) != newest);
+        let gap = replicas.first_pending().filter(|pending| Some(*pending) != newest);
         let before = all.into_iter().map(|segment| {
-            let whole = core.replicas.needs_whole(&segment);
+            let whole = replicas.needs_whole(&segment);
             let mut record = SegmentRecord {
                 id: segment.id,
                 slot: segment.slot,
@@ -68,7 +69,7 @@ impl Covered<'_> {
         });
         let before = before.collect();
         drop(appender);
-        Covered { core, keyspaces, removals, before }
+        Covered { segments, keyspaces, removals, before }
     }
 
     /// The current segments. Those that existed at the beginning are recorded as they were then.
@@ -77,7 +78,7 @@ impl Covered<'_> {
         let mut records: Vec<_> = old
             .map(|(segment, record)| SegmentRecord { synced: segment.synced(), ..*record })
             .collect();
-        for segment in self.core.segments.all() {
+        for segment in self.segments.all() {
             if self.before.iter().any(|(old, _)| old.id == segment.id) {
                 continue;
             }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::covered::Covered;
 use super::leaves::OrderedCopy;
 use super::writer::Writer;
-use super::{HEADER_LENGTH, REMOVALS, written};
+use super::{Checkpointer, HEADER_LENGTH, REMOVALS};
 use crate::compaction::Survivors;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
@@ -15,126 +15,140 @@ use crate::names::{
     CHECKPOINT_KEYSPACES_VERSION, CHECKPOINT_MAGIC, CHECKPOINT_RANGES_VERSION, FORMAT_VERSION,
     temporary,
 };
-use crate::store::core::Core;
 use crate::throttle::Throttle;
 
 /// A background checkpoint writes at most this fraction of the compaction budget per second.
 const SHARE_OF_BUDGET: u64 = 4;
 
-/// Writes a new checkpoint.
-///
-/// # Errors
-/// [`Error::Io`], [`Error::DiskFull`]. The old checkpoint then remains valid.
-pub fn write(core: &Core) -> Result<()> {
-    let mut survivors = core.maintenance();
-    write_throttled(core, &mut survivors, Throttle::new(core, u64::MAX))
-}
-
-/// As [`write`], but throttled, so that commits do not wait for the disk.
-///
-/// # Errors
-/// As [`write`].
-pub fn write_slowly(core: &Core) -> Result<()> {
-    write_during_maintenance(core, &mut core.maintenance())
-}
-
-/// As [`write_slowly`], for a caller that holds the maintenance lock. All records that it copied
-/// must be applied.
-///
-/// # Errors
-/// As [`write`].
-pub fn write_during_maintenance(core: &Core, survivors: &mut Survivors) -> Result<()> {
-    let budget = core.options.compaction_budget / SHARE_OF_BUDGET;
-    write_throttled(core, survivors, Throttle::yielding(core, budget.max(1), 1.0))
-}
-
-fn write_throttled(core: &Core, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
-    core.segments.fence.check()?;
-    let appended = written(core);
-    let outcome = write_whole(core, survivors, throttle);
-    let next = match &outcome {
-        Ok(()) => appended,
-        Err(_) => {
-            // Other writes may need the space more.
-            let _ = core.segments.disk.remove(&temporary(&core.segments.names.checkpoint()));
-            // Retried only after three quarters of the interval were written again.
-            appended.saturating_sub(core.options.checkpoint_interval / 4 * 3)
-        }
-    };
-    core.counters.checkpointed_at.fetch_max(next, Ordering::Relaxed);
-    core.counters.replayed.store(0, Ordering::Relaxed);
-    outcome
-}
-
-fn write_whole(core: &Core, survivors: &mut Survivors, mut throttle: Throttle<'_>) -> Result<()> {
-    let mut covered = Covered::now(core);
-    while core.has_abandoned() {
-        // Otherwise the stale bytes of these records would be forgotten at the next opening.
-        core.count_abandoned();
-        covered = Covered::now(core);
+impl Checkpointer {
+    /// Writes a new checkpoint.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::DiskFull`]. The old checkpoint then remains valid.
+    pub fn write(&self) -> Result<()> {
+        let mut survivors = self.maintenance.lock();
+        self.write_throttled(&mut survivors, self.throttle(u64::MAX))
     }
-    let (disk, names) = (&*core.segments.disk, &core.segments.names);
-    let path = temporary(&names.checkpoint());
-    let _ = disk.remove(&path);
-    let copies: Vec<_> = covered.keyspaces.iter().map(|(it, _)| OrderedCopy::of(it)).collect();
-    let ordered: u64 = copies.iter().flatten().map(OrderedCopy::length).sum();
-    let tables: u64 = covered.keyspaces.iter().map(|(it, _)| it.index.parts().count() as u64).sum();
-    let most = (core.keyspaces.len() + (1 << 16)) * 16 + (1 << 20) * 4 + tables * 16 + ordered;
-    let mut out = Writer::create(disk, &path, most)?;
-    let mut header = Vec::with_capacity(HEADER_LENGTH);
-    header.extend_from_slice(&CHECKPOINT_MAGIC);
-    let version = match &covered.keyspaces[..] {
-        _ if covered.removals > 0 => CHECKPOINT_RANGES_VERSION,
-        [(_, Sequence(0))] => FORMAT_VERSION,
-        _ => CHECKPOINT_KEYSPACES_VERSION,
-    };
-    header.extend_from_slice(&version.to_le_bytes());
-    header.extend_from_slice(&(TableNumber::COUNT as u32).to_le_bytes());
-    header.extend_from_slice(&core.segments.store.to_le_bytes());
-    header.extend_from_slice(&core.segments.next_sequence().0.to_le_bytes());
-    out.put(&header)?;
-    for ((keyspace, removed), copy) in covered.keyspaces.iter().zip(copies) {
-        let tables = match &keyspace.index {
-            KeyIndex::Hashed(index) => index.tables().len(),
-            KeyIndex::Ordered(_) => 0,
+
+    /// As [`write`](Checkpointer::write), but throttled, so that commits do not wait for the disk.
+    ///
+    /// # Errors
+    /// As [`write`](Checkpointer::write).
+    pub fn write_slowly(&self) -> Result<()> {
+        self.write_during_maintenance(&mut self.maintenance.lock())
+    }
+
+    /// As [`write_slowly`](Checkpointer::write_slowly), for a caller that holds the maintenance lock. All records that it copied
+    /// must be applied.
+    ///
+    /// # Errors
+    /// As [`write`](Checkpointer::write).
+    pub fn write_during_maintenance(&self, survivors: &mut Survivors) -> Result<()> {
+        let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
+        self.write_throttled(survivors, self.throttle(budget.max(1)).yielding(1.0))
+    }
+
+    fn write_throttled(&self, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
+        self.contents.segments.fence.check()?;
+        let appended = self.log_end.written();
+        let outcome = self.write_whole(survivors, throttle);
+        let next = match &outcome {
+            Ok(()) => appended,
+            Err(_) => {
+                // Other writes may need the space more.
+                let _ = self
+                    .contents
+                    .segments
+                    .disk
+                    .remove(&temporary(&self.contents.segments.names.checkpoint()));
+                // Retried only after three quarters of the interval were written again.
+                appended.saturating_sub(self.options.checkpoint_interval / 4 * 3)
+            }
         };
-        if keyspace.number != KeyspaceNumber::DEFAULT {
-            out.put_keyspace(keyspace.number.0.into(), tables, removed.0)?;
+        self.begun_at.fetch_max(next, Ordering::Relaxed);
+        self.replayed.store(0, Ordering::Relaxed);
+        outcome
+    }
+
+    fn write_whole(&self, survivors: &mut Survivors, mut throttle: Throttle<'_>) -> Result<()> {
+        let segments = &*self.contents.segments;
+        let mut covered = Covered::now(self);
+        while self.maintenance.abandoned.exist() {
+            // Otherwise the stale bytes of these records would be forgotten at the next opening.
+            self.maintenance.abandoned.count();
+            covered = Covered::now(self);
         }
-        match (&keyspace.index, copy) {
-            (KeyIndex::Hashed(index), _) => {
-                put_tables(&mut out, keyspace.number, index, &mut throttle)?;
+        let (disk, names) = (&*segments.disk, &segments.names);
+        let path = temporary(&names.checkpoint());
+        let _ = disk.remove(&path);
+        let copies: Vec<_> = covered.keyspaces.iter().map(|(it, _)| OrderedCopy::of(it)).collect();
+        let ordered: u64 = copies.iter().flatten().map(OrderedCopy::length).sum();
+        let tables: u64 =
+            covered.keyspaces.iter().map(|(it, _)| it.index.parts().count() as u64).sum();
+        let most = (self.contents.keyspaces.len() + (1 << 16)) * 16
+            + (1 << 20) * 4
+            + tables * 16
+            + ordered;
+        let mut out = Writer::create(disk, &path, most)?;
+        let mut header = Vec::with_capacity(HEADER_LENGTH);
+        header.extend_from_slice(&CHECKPOINT_MAGIC);
+        let version = match &covered.keyspaces[..] {
+            _ if covered.removals > 0 => CHECKPOINT_RANGES_VERSION,
+            [(_, Sequence(0))] => FORMAT_VERSION,
+            _ => CHECKPOINT_KEYSPACES_VERSION,
+        };
+        header.extend_from_slice(&version.to_le_bytes());
+        header.extend_from_slice(&(TableNumber::COUNT as u32).to_le_bytes());
+        header.extend_from_slice(&segments.store.to_le_bytes());
+        header.extend_from_slice(&segments.next_sequence().0.to_le_bytes());
+        out.put(&header)?;
+        for ((keyspace, removed), copy) in covered.keyspaces.iter().zip(copies) {
+            let tables = match &keyspace.index {
+                KeyIndex::Hashed(index) => index.tables().len(),
+                KeyIndex::Ordered(_) => 0,
+            };
+            if keyspace.number != KeyspaceNumber::DEFAULT {
+                out.put_keyspace(keyspace.number.0.into(), tables, removed.0)?;
             }
-            (KeyIndex::Ordered(_), copy) => {
-                copy.into_iter().try_for_each(|copy| copy.write(&mut out, &mut throttle))?;
+            match (&keyspace.index, copy) {
+                (KeyIndex::Hashed(index), _) => {
+                    put_tables(&mut out, keyspace.number, index, &mut throttle)?;
+                }
+                (KeyIndex::Ordered(_), copy) => {
+                    copy.into_iter().try_for_each(|copy| copy.write(&mut out, &mut throttle))?;
+                }
+            }
+            if keyspace.number == KeyspaceNumber::DEFAULT && version != FORMAT_VERSION {
+                out.put_keyspace(KeyspaceNumber::DEFAULT.0.into(), 0, removed.0)?;
             }
         }
-        if keyspace.number == KeyspaceNumber::DEFAULT && version != FORMAT_VERSION {
-            out.put_keyspace(KeyspaceNumber::DEFAULT.0.into(), 0, removed.0)?;
+        if covered.removals > 0 {
+            out.put_keyspace(REMOVALS, 0, covered.removals)?;
         }
-    }
-    if covered.removals > 0 {
-        out.put_keyspace(REMOVALS, 0, covered.removals)?;
-    }
-    // The records must be durable before the checkpoint that refers to them.
-    core.sync()?;
-    survivors.sync(core)?;
-    let records = covered.records();
-    out.put_segments(&header, &records)?;
-    let length = out.finish()?;
-    if core.segments.clock.is_ahead_of_record() {
-        // The checkpoint omits expired keys. After a crash these must still count as expired.
-        core.segments.save_manifest()?;
-    }
-    disk.rename(&path, &names.checkpoint()).map_err(|e| Error::io("rename", &path, e))?;
-    disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
-    for record in records {
-        if let Some(segment) = core.segments.by_id(record.id) {
-            segment.set_replay_start(record.replay_start());
+        // The records must be durable before the checkpoint that refers to them.
+        self.syncer.sync()?;
+        survivors.sync(segments)?;
+        let records = covered.records();
+        out.put_segments(&header, &records)?;
+        let length = out.finish()?;
+        if segments.clock.is_ahead_of_record() {
+            // The checkpoint omits expired keys. After a crash these must still count as expired.
+            segments.save_manifest()?;
         }
+        disk.rename(&path, &names.checkpoint()).map_err(|e| Error::io("rename", &path, e))?;
+        disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
+        for record in records {
+            if let Some(segment) = segments.by_id(record.id) {
+                segment.set_replay_start(record.replay_start());
+            }
+        }
+        self.bytes_written.fetch_add(length, Ordering::Relaxed);
+        Ok(())
     }
-    core.counters.checkpointed.fetch_add(length, Ordering::Relaxed);
-    Ok(())
+
+    fn throttle(&self, budget: u64) -> Throttle<'_> {
+        Throttle::new(&self.contents.segments, &self.signals, self.options.maintenance, budget)
+    }
 }
 
 fn put_tables(

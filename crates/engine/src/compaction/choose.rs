@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Effort;
+use super::{Compactor, Effort};
 use crate::ids::{SegmentId, Sequence};
-use crate::log::Segment;
-use crate::store::core::Core;
+use crate::log::{Segment, Segments};
 
 /// Percentage of stale data that an idle store keeps.
 pub(super) const IDLE_TRIGGER: u64 = 8;
@@ -47,8 +46,8 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn of(core: &Core) -> Survey {
-        let all = core.segments.all();
+    pub fn of(segments: &Segments) -> Survey {
+        let all = segments.all();
         let mut births = [Sequence(u64::MAX); 2];
         for segment in &all {
             if segment.born < births[0] {
@@ -105,32 +104,32 @@ impl Survey {
     /// thresholds.
     pub fn choose(
         &self,
-        core: &Core,
+        compactor: &Compactor,
         output: Option<SegmentId>,
         effort: Effort,
         up_to: Option<SegmentId>,
     ) -> Option<Victim> {
         let anywhere =
             |segment: &Arc<Segment>| Victim { segment: Arc::clone(segment), output: Output::Any };
-        let now = core.options.disk.monotonic();
+        let now = compactor.options.disk.monotonic();
         let eligible = |segment: &&Arc<Segment>| {
             !self.excluded.contains(&segment.id)
                 && segment.is_at_rest()
                 && !segment.is_compaction_paused(now)
-                && core.replicas.may_lose_states_of(segment)
+                && compactor.replicas.may_lose_states_of(segment)
                 && up_to.is_none_or(|id| segment.id <= id)
         };
         let stale: u64 = self.all.iter().map(|segment| self.garbage(segment)).sum();
         let (trigger, least_share) = match effort {
-            Effort::Busy => (u64::from(core.options.compaction_trigger), 50),
-            Effort::Idle => (IDLE_TRIGGER.min(u64::from(core.options.compaction_trigger)), 50),
+            Effort::Busy => (u64::from(compactor.options.compaction_trigger), 50),
+            Effort::Idle => (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50),
             Effort::Full => (0, 1),
             Effort::ForWrites => (0, 10),
             Effort::ForRemoves => (0, 0),
         };
         let worthwhile = match effort {
-            Effort::Busy if !core.saves_space.load(Ordering::Relaxed) => {
-                core.options.segment_size * BUSY_SEGMENTS
+            Effort::Busy if !compactor.saves_space.load(Ordering::Relaxed) => {
+                compactor.options.segment_size * BUSY_SEGMENTS
             }
             _ => 0,
         };
@@ -147,7 +146,7 @@ impl Survey {
             Effort::ForWrites | Effort::ForRemoves => length / SHORT_TOMBSTONES,
             Effort::Full => length / FULL_TOMBSTONES,
             Effort::Busy | Effort::Idle => {
-                length * TOMBSTONE_TRIGGER / 100 + core.options.segment_size / 4
+                length * TOMBSTONE_TRIGGER / 100 + compactor.options.segment_size / 4
             }
         };
         let oldest = self.oldest_for_tombstones(output, allowed, eligible);
@@ -156,7 +155,7 @@ impl Survey {
             return oldest;
         }
         oldest.or_else(|| {
-            let small = core.options.segment_size / 4;
+            let small = compactor.options.segment_size / 4;
             let is_small = |s: &&Arc<Segment>| s.records_length() < small && Some(s.id) != output;
             let small: Vec<_> = self.all.iter().filter(eligible).filter(is_small).collect();
             (small.len() > SMALL_SEGMENTS).then(|| anywhere(small[0]))

@@ -13,7 +13,8 @@ use crate::ids::{Location, Sequence};
 use crate::log::Segment;
 use crate::reclaim::pin;
 use crate::record::{Batch, Kind, Record};
-use crate::store::core::Core;
+use crate::replicated::tables::Replicas;
+use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
 
 /// What to do with a record of the segment.
@@ -71,7 +72,7 @@ impl Origins {
 /// | entries and states of replicated logs | segments with needed ones are not rewritten |
 /// | a value that a later record refers to | no such record was ever found for this segment |
 pub(super) fn can_discard(
-    core: &Core,
+    contents: &Contents,
     victim: &Segment,
     part: Range<u64>,
     floor: Sequence,
@@ -81,7 +82,7 @@ pub(super) fn can_discard(
     hides_nothing
         && usage.expiring == 0
         && !usage.is_referenced
-        && core.live_records_in(victim, part).next().is_none()
+        && contents.live_records_in(victim, part).next().is_none()
 }
 
 /// Decides about the record at `location`. Tombstones older than `floor` hide nothing.
@@ -89,7 +90,8 @@ pub(super) fn can_discard(
 /// # Errors
 /// If another record may refer to the value of this one, and cannot be read.
 pub(super) fn fate(
-    core: &Core,
+    contents: &Contents,
+    replicas: &Replicas,
     record: &Record<'_>,
     origin: Origin,
     location: Location,
@@ -99,13 +101,15 @@ pub(super) fn fate(
     if matches!(record.kind, Kind::Entry | Kind::State) {
         return Ok(Fate::Drop);
     }
-    let (hash, guard) = (core.hash(record.key), pin());
-    let Some(keyspace) = core.keyspaces.get(record.keyspace, &guard) else { return Ok(Fate::Drop) };
+    let (hash, guard) = (contents.hash(record.key), pin());
+    let Some(keyspace) = contents.keyspaces.get(record.keyspace, &guard) else {
+        return Ok(Fate::Drop);
+    };
     let live =
         record.kind.gives_value() && keyspace.index.contains(&guard, hash, record.key, location);
     if record.kind == Kind::Set
         && !live
-        && let Some(newer) = core.newer_deadline(record, location)?
+        && let Some(newer) = contents.newer_deadline(record, location)?
     {
         return Ok(Fate::KeepUntil(newer));
     }
@@ -113,17 +117,17 @@ pub(super) fn fate(
         return Ok(Fate::Drop);
     }
     // A truncated entry must never take effect.
-    if !live && origin == Origin::Entry && core.replicas.is_dead(record.shard, record.sequence) {
+    if !live && origin == Origin::Entry && replicas.is_dead(record.shard, record.sequence) {
         return Ok(Fate::Drop);
     }
     let hides_nothing = record.sequence < floor;
     if record.kind == Kind::Remove {
         return Ok(if hides_nothing { Fate::Drop } else { Fate::Keep });
     }
-    Ok(match (live, core.is_expired(record.expires_at)) {
+    Ok(match (live, contents.is_expired(record.expires_at)) {
         (true, true) if hides_nothing => {
             if keyspace.index.remove(hash, record.key, location) {
-                core.count_value_stale(&guard, location);
+                contents.count_value_stale(&guard, location);
             }
             Fate::Drop
         }

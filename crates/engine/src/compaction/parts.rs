@@ -20,6 +20,7 @@
 
 use std::ops::Range;
 
+use super::Compactor;
 use super::choose::{Output, Survey, Victim};
 use super::fate::{Origins, can_discard};
 use super::survivors::{STEP_BYTES, Survivors};
@@ -31,7 +32,6 @@ use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim;
 use crate::record::{Batch, Kind};
-use crate::store::core::Core;
 
 /// Approximate number of places at which a segment can be split.
 const PLACES: u64 = 4096;
@@ -46,40 +46,45 @@ impl Survivors {
     /// stay removed.
     pub(super) fn rewrite_in_parts(
         &mut self,
-        core: &Core,
+        compactor: &Compactor,
         Victim { segment: victim, output }: &Victim,
     ) -> Result<Option<u64>> {
-        if !core.segments.may_truncate(victim) {
+        if !compactor.segments.may_truncate(victim) {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
         if *output == Output::Younger {
-            self.end_output(core)?;
+            self.end_output(&compactor.segments)?;
         }
         self.claim = Claim::Compaction;
-        let rewritten = self.rewrite_parts(core, victim);
+        let rewritten = self.rewrite_parts(compactor, victim);
         self.claim = Claim::Growth;
         rewritten
     }
 
-    fn rewrite_parts(&mut self, core: &Core, victim: &Segment) -> Result<Option<u64>> {
-        let Some(mut places) = places_to_cut(core, victim)? else { return Ok(None) };
+    fn rewrite_parts(&mut self, compactor: &Compactor, victim: &Segment) -> Result<Option<u64>> {
+        let Some(mut places) = places_to_cut(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
-            let (end, space) = (victim.end(), space_for_a_part(core));
+            let (end, space) = (victim.end(), space_for_a_part(compactor));
             let mut start = last;
             while let Some(earlier) = places.pop_if(|place| end - *place <= space) {
                 start = earlier;
             }
-            copied += self.rewrite_part(core, victim, start..end)?;
+            copied += self.rewrite_part(compactor, victim, start..end)?;
         }
         Ok(Some(copied))
     }
 
-    fn rewrite_part(&mut self, core: &Core, victim: &Segment, part: Range<u64>) -> Result<u64> {
-        let (floor, holds) = (Survey::of(core).oldest_birth(), victim.holds());
+    fn rewrite_part(
+        &mut self,
+        compactor: &Compactor,
+        victim: &Segment,
+        part: Range<u64>,
+    ) -> Result<u64> {
+        let (floor, holds) = (Survey::of(&compactor.segments).oldest_birth(), victim.holds());
         let is_held = || {
             let has_new_reference = victim.holds() != holds || !victim.is_at_rest();
-            has_new_reference || !core.segments.may_truncate(victim)
+            has_new_reference || !compactor.segments.may_truncate(victim)
         };
         let full = || Err(Error::DiskFull { path: victim.path.clone() });
         if is_held() {
@@ -94,7 +99,7 @@ impl Survivors {
             match scanner.step()? {
                 Step::Record { offset, record, .. } => {
                     let from = victim.location(offset);
-                    copied += self.copy(core, &record, origins.next(&record), from, floor)?;
+                    copied += self.copy(compactor, &record, origins.next(&record), from, floor)?;
                 }
                 Step::End => break,
                 Step::Bad(_) => {
@@ -105,30 +110,30 @@ impl Survivors {
                 }
             }
             if self.scratch.len() >= STEP_BYTES {
-                self.flush(core)?;
+                self.flush(compactor)?;
             }
         }
-        self.flush(core)?;
-        self.make_durable(core)?;
+        self.flush(compactor)?;
+        self.make_durable(compactor)?;
         if is_held() || self.missed || !reclaim::wait_for_readers() {
             return full();
         }
-        core.segments.cut(victim, part.start)?;
+        compactor.segments.cut(victim, part.start)?;
         Ok(copied)
     }
 }
 
 /// Maximum length of a part, which must fit on the disk even if all its records are live.
-fn space_for_a_part(core: &Core) -> u64 {
-    let free = core.segments.disk.free_space(core.segments.names.folder()).unwrap_or(0);
+fn space_for_a_part(compactor: &Compactor) -> u64 {
+    let free = compactor.segments.disk.free_space(compactor.segments.names.folder()).unwrap_or(0);
     // The file system needs some space for itself.
-    ((free + core.segments.reserve.left_for_compaction()) / 4 * 3).max(LEAST)
+    ((free + compactor.segments.reserve.left_for_compaction()) / 4 * 3).max(LEAST)
 }
 
 /// Offsets at which the victim can be split, in ascending order and not too close to each other.
 /// `None` if corrupt data may still be needed.
-fn places_to_cut(core: &Core, victim: &Segment) -> Result<Option<Vec<u64>>> {
-    let floor: Sequence = Survey::of(core).oldest_birth();
+fn places_to_cut(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
+    let floor: Sequence = Survey::of(&compactor.segments).oldest_birth();
     let file = victim.file();
     let mut scanner = Scanner::new(victim, &*file, HEADER_LENGTH, victim.end());
     let (mut places, distance) = (vec![HEADER_LENGTH], victim.end() / PLACES);
@@ -151,7 +156,7 @@ fn places_to_cut(core: &Core, victim: &Segment) -> Result<Option<Vec<u64>>> {
             Step::End => return Ok(Some(places)),
             Step::Bad(_) => {
                 let corruption = scanner.offset()..scanner.next_valid()?;
-                if !can_discard(core, victim, corruption.clone(), floor) {
+                if !can_discard(&compactor.contents, victim, corruption.clone(), floor) {
                     victim.pause_compaction(None);
                     return Ok(None);
                 }
@@ -179,7 +184,7 @@ mod tests {
         let options = Options::tiny().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         (0..4_u8).for_each(|number| store.set("key", [number; 3000]).unwrap());
-        let segments = &store.core().segments;
+        let segments = &store.contents().segments;
         let first = segments.all().remove(0);
         let (copy, content) = (first.path.with_extension("copy"), disk.contents(&first.path));
         // Another process may create this name while compaction copies the records.

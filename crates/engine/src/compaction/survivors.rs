@@ -1,21 +1,21 @@
 //! The output of compaction: copies records to new segments, and points the index at the copies.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use super::Compactor;
 use super::fate::{Fate, Origin, fate};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence, ValueTag};
 use crate::index::KeyHash;
 use crate::limits::MAX_SEGMENT_SIZE;
-use crate::log::Segment;
 use crate::log::append::Active;
 use crate::log::reserve::Claim;
 use crate::log::segment::HEADER_LENGTH;
+use crate::log::{Segment, Segments};
 use crate::manifest::Role;
 use crate::reclaim::pin;
 use crate::record::{Batch, Header, Kind, Record, encode, encoded_length};
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
 
 /// Bytes of copied records after which a step ends.
@@ -85,21 +85,21 @@ impl Survivors {
     /// Adds a record to the step if it must be kept. Returns its new length in bytes.
     pub(super) fn copy(
         &mut self,
-        core: &Core,
+        compactor: &Compactor,
         record: &Record<'_>,
         origin: Origin,
         from: Location,
         floor: Sequence,
     ) -> Result<u64> {
         // Records that replace it from now on have this sequence or a later one.
-        let born = core.segments.applied();
-        match fate(core, record, origin, from, floor)? {
+        let born = compactor.segments.applied();
+        match fate(&compactor.contents, &compactor.replicas, record, origin, from, floor)? {
             Fate::Drop => Ok(0),
             fate => {
                 if let Fate::KeepUntil(newer) = &fate {
-                    core.sync_deadline(newer)?;
+                    newer.sync(&compactor.contents, &compactor.syncer)?;
                 }
-                self.keep(core, record, fate, Copied { from, born })
+                self.keep(compactor, record, fate, Copied { from, born })
             }
         }
     }
@@ -107,7 +107,7 @@ impl Survivors {
     /// Adds a record to the step. Returns its new length in bytes.
     fn keep(
         &mut self,
-        core: &Core,
+        compactor: &Compactor,
         record: &Record<'_>,
         fate: Fate,
         copied: Copied,
@@ -131,12 +131,12 @@ impl Survivors {
             _ => Record { batch: Batch::Ends, ..*record },
         };
         let length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
-        self.make_room(core, length, copied.born)?;
+        self.make_room(compactor, length, copied.born)?;
         let output = self.output.as_ref().expect("room was made");
         let offset = output.offset + self.scratch.len() as u64;
         let (salt, synced) = (output.segment.salt, output.segment.synced());
         encode(&mut self.scratch, &record, salt, offset, synced.min(offset));
-        let (hash, kind) = (core.hash(record.key), record.kind);
+        let (hash, kind) = (compactor.contents.hash(record.key), record.kind);
         let expires = record.expires_at.is_some();
         if kind == Kind::Deadline {
             output.segment.note_deadlines();
@@ -155,19 +155,19 @@ impl Survivors {
         Ok(length)
     }
 
-    fn make_room(&mut self, core: &Core, length: u64, born: Sequence) -> Result<()> {
+    fn make_room(&mut self, compactor: &Compactor, length: u64, born: Sequence) -> Result<()> {
         if let Some(output) = &self.output {
             let end = output.offset + self.scratch.len() as u64;
             let is_used = end > HEADER_LENGTH;
             let most = if is_used { MAX_SEGMENT_SIZE } else { u64::MAX };
             if end + length > output.segment.capacity.min(most) {
-                self.flush(core)?;
-                self.end_output(core)?;
+                self.flush(compactor)?;
+                self.end_output(&compactor.segments)?;
             }
         }
         if self.output.is_none() {
-            let capacity = core.options.segment_size.max(HEADER_LENGTH + length);
-            let segment = core.segments.create(Role::Survivors, capacity, born, self.claim)?;
+            let capacity = compactor.options.segment_size.max(HEADER_LENGTH + length);
+            let segment = compactor.segments.create(Role::Survivors, capacity, born, self.claim)?;
             segment.set_applied(HEADER_LENGTH);
             self.output = Some(Active::new(segment));
         }
@@ -181,11 +181,11 @@ impl Survivors {
 
     /// Ends the output. An empty output is removed. If it were sealed, it would stay forever, as it
     /// has nothing to compact.
-    pub(super) fn end_output(&mut self, core: &Core) -> Result<()> {
+    pub(super) fn end_output(&mut self, segments: &Segments) -> Result<()> {
         let is_unused = self.is_output_unused();
         let Some(output) = self.output.take() else { return Ok(()) };
         if is_unused {
-            match core.segments.retire(std::slice::from_ref(&output.segment)) {
+            match segments.retire(std::slice::from_ref(&output.segment)) {
                 // There is no space to record the removal.
                 Err(Error::DiskFull { .. }) => {}
                 retired => return retired,
@@ -203,20 +203,20 @@ impl Survivors {
     }
 
     /// Writes the records of the step, and updates the index for those that are still current.
-    pub(super) fn flush(&mut self, core: &Core) -> Result<()> {
+    pub(super) fn flush(&mut self, compactor: &Compactor) -> Result<()> {
         if self.moves.is_empty() {
             return Ok(());
         }
-        let written = self.write(core);
+        let written = self.write(compactor);
         if written.is_err() {
             self.discard();
             return written;
         }
-        core.counters.compacted.fetch_add(self.scratch.len() as u64, Ordering::Relaxed);
+        compactor.log_end.add_compacted(self.scratch.len() as u64);
         let output = self.output.as_ref().expect("there is something to flush");
         for moves in self.moves.chunk_by(|one, next| one.keyspace == next.keyspace) {
             for moves in moves.chunks(SWAPS_AT_ONCE) {
-                self.missed |= !swap(core, output, moves, &self.scratch);
+                self.missed |= !swap(&compactor.contents, output, moves, &self.scratch);
             }
         }
         output.segment.set_applied(output.offset);
@@ -224,33 +224,37 @@ impl Survivors {
         Ok(())
     }
 
-    fn write(&mut self, core: &Core) -> Result<()> {
+    fn write(&mut self, compactor: &Compactor) -> Result<()> {
         let output = self.output.as_mut().expect("there is something to write");
-        output.extend(output.offset + self.scratch.len() as u64, &core.segments, self.claim)?;
-        output.write(&self.scratch, &core.segments.fence)
+        output.extend(
+            output.offset + self.scratch.len() as u64,
+            &compactor.segments,
+            self.claim,
+        )?;
+        output.write(&self.scratch, &compactor.segments.fence)
     }
 
     /// Makes all copies durable, and all newer records that replaced the others.
-    pub(super) fn make_durable(&mut self, core: &Core) -> Result<()> {
-        core.sync()?;
-        self.sync(core)?;
+    pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
+        compactor.syncer.sync()?;
+        self.sync(&compactor.segments)?;
         let filled = std::mem::take(&mut self.filled);
-        core.segments.seal(&filled)
+        compactor.segments.seal(&filled)
     }
 
     /// Syncs the output segments.
     ///
     /// # Errors
     /// [`Error::Io`], which also raises the fence.
-    pub fn sync(&mut self, core: &Core) -> Result<()> {
-        core.segments.fence.check()?;
+    pub fn sync(&mut self, segments: &Segments) -> Result<()> {
+        segments.fence.check()?;
         let open = self.output.as_ref().map(|output| &output.segment);
         for segment in self.filled.iter().chain(open) {
             let end = segment.end();
             if segment.synced() >= end {
                 continue;
             }
-            segment.sync(&core.segments.fence)?;
+            segment.sync(&segments.fence)?;
             segment.set_synced(end);
         }
         Ok(())
@@ -260,21 +264,21 @@ impl Survivors {
     ///
     /// # Errors
     /// As [`sync`](Survivors::sync), and those of saving the manifest.
-    pub fn seal(&mut self, core: &Core) -> Result<()> {
-        self.end_output(core)?;
-        self.sync(core)?;
+    pub fn seal(&mut self, segments: &Segments) -> Result<()> {
+        self.end_output(segments)?;
+        self.sync(segments)?;
         let filled = std::mem::take(&mut self.filled);
-        core.segments.seal(&filled)
+        segments.seal(&filled)
     }
 }
 
 /// Updates the index to refer to the copies, which belong to the same keyspace. `written` has the
 /// records of the step. Returns whether this succeeded for all records that were merged with a newer
 /// deadline.
-fn swap(core: &Core, output: &Active, moves: &[Move], written: &[u8]) -> bool {
+fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) -> bool {
     // This search loads the slots into the CPU cache before writers have to wait.
     let guard = pin();
-    let Some(keyspace) = core.keyspaces.get(moves[0].keyspace, &guard) else {
+    let Some(keyspace) = contents.keyspaces.get(moves[0].keyspace, &guard) else {
         // The keyspace was dropped since the records were copied.
         moves.iter().for_each(|entry| output.segment.add_stale(entry.length));
         return true;
@@ -292,7 +296,7 @@ fn swap(core: &Core, output: &Active, moves: &[Move], written: &[u8]) -> bool {
             {
                 output.segment.add_expiring(u64::from(entry.expires));
                 if let Some(length) = entry.newer {
-                    core.segment(entry.old, &guard).add_stale(length);
+                    contents.segment(entry.old, &guard).add_stale(length);
                 }
             }
             // Replaced or removed since the check, so the copy is already stale.

@@ -10,12 +10,15 @@ use crate::ids::UnixMillis;
 use crate::options::Options;
 use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
+use crate::store::core::Core;
 
 /// Copies what has to stay of a segment, and keeps the segment: a kill may come then.
 pub fn copy_one(core: &Core) {
-    let mut survivors = core.maintenance();
-    if let Some(victim) = Survey::of(core).choose(core, None, Effort::Full, None) {
-        let copied = survivors.rewrite(core, &victim, Effort::Full).unwrap();
+    let mut survivors = core.maintenance.lock();
+    if let Some(victim) =
+        Survey::of(&core.contents.segments).choose(&core.compactor, None, Effort::Full, None)
+    {
+        let copied = survivors.rewrite(&core.compactor, &victim, Effort::Full).unwrap();
         assert!(copied.is_some());
     }
 }
@@ -28,8 +31,8 @@ fn small_segments_are_merged_and_then_there_are_few() {
         store.set(format!("{number}"), "small").unwrap();
         store.backup(format!("/backup{number}")).unwrap();
     }
-    let rounds =
-        (0..100).take_while(|_| run_background(store.core(), Effort::Busy).unwrap().segments > 0);
+    let rounds = (0..100)
+        .take_while(|_| store.core().compactor.run_background(Effort::Busy).unwrap().segments > 0);
     assert!((1..20).contains(&rounds.count()));
     assert_eq!(store.len(), 12);
 }
@@ -151,7 +154,7 @@ fn hides(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
     assert!(matches!(reread(&disk), Err(Error::Corrupt { .. })));
     for _ in 0..2 {
         // The corrupt one may be the first to be looked at.
-        store.core().segments.all().iter().for_each(|segment| segment.resume_compaction());
+        store.contents().segments.all().iter().for_each(|segment| segment.resume_compaction());
         store.compact().unwrap();
     }
     assert_eq!(store.get(key(7)).unwrap(), None);

@@ -16,12 +16,12 @@ pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
     const BATCH: usize = 1000;
     let mut batch = WriteBatch::new();
     let write = |batch: &mut WriteBatch| {
-        core.convert_batch(&batch.to_vec())?;
+        core.writer.convert_batch(&batch.to_vec())?;
         batch.clear();
         Ok::<_, Error>(())
     };
     for log in logs {
-        log.commands(&*core.segments.disk, |command| {
+        log.commands(&*core.contents.segments.disk, |command| {
             match command {
                 Command::Set { key, value } => batch.set(key, value),
                 Command::Remove { key } => batch.remove(key),
@@ -36,11 +36,11 @@ pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
     if !batch.is_empty() {
         write(&mut batch)?;
     }
-    core.seal_filled()?;
-    core.sync()?;
-    core.segments.set_origin(Origin::Kvs1Converted)?;
-    put_aside(&*core.segments.disk, &core.segments.names, logs)?;
-    core.segments.set_origin(Origin::Native)
+    core.syncer.seal_filled()?;
+    core.syncer.sync()?;
+    core.contents.segments.set_origin(Origin::Kvs1Converted)?;
+    put_aside(&*core.contents.segments.disk, &core.contents.segments.names, logs)?;
+    core.contents.segments.set_origin(Origin::Native)
 }
 
 /// Moves the files of a converted store to the directory for original files.

@@ -10,10 +10,11 @@
 //! ```
 //!
 //! [`segment`] is one file, and [`scan`] reads its records in order. [`segments`] is the set of all
-//! segments; only this module writes the manifest. [`append`] adds batches at the end of the log,
-//! and [`commit`] makes them durable with one sync for all waiting writers. [`in_flight`] has the
-//! effects that readers do not see until then. [`read_ahead`] starts reading records before they
-//! are needed. [`keys`] compares keys for ordered indexes. [`reserve`] keeps free space for operations that must work on a full disk.
+//! segments; only this module writes the manifest. [`append`] adds batches under the lock of the
+//! log's [`end`], and [`commit`] makes them durable with one sync for all waiting writers.
+//! [`in_flight`] has the effects that readers do not see until then. [`read_ahead`] starts reading
+//! records before they are needed. [`keys`] compares keys for ordered indexes. [`reserve`] keeps
+//! free space for operations that must work on a full disk.
 //!
 //! # Invariants
 //! - Bytes below `end` of a segment never change.
@@ -23,6 +24,7 @@
 
 pub mod append;
 pub mod commit;
+pub mod end;
 pub mod in_flight;
 pub mod keys;
 pub mod pinned;

@@ -127,7 +127,7 @@ mod tests {
         let places: Vec<Location> = (1..10_000).map(|number| place(900, number * STEP)).collect();
         let mut ahead = ReadAhead::default();
         for next in 0..places.len() {
-            ahead.reach(&store.core().segments, &places, next, |place| *place);
+            ahead.reach(&store.contents().segments, &places, next, |place| *place);
             let least = (next + (BATCH / STEP) as usize).min(places.len());
             assert!(ahead.announced >= least, "{} at {next}", ahead.announced);
             assert!(ahead.announced <= next + 3 * (BATCH / STEP) as usize);

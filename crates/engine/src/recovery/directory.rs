@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::names::{Layout, Names, SEGMENT_MAGIC};
 use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::recovery::first_bytes;
-use crate::store::core::retry_if_file_gone;
+use crate::store::contents::retry_if_file_gone;
 
 /// The name of a field that each KVS1 record has.
 const KVS1_KEY: &[u8] = b"\"key\"";

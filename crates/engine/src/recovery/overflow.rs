@@ -86,7 +86,7 @@ mod tests {
     use std::ops::Range;
     use std::sync::Arc;
 
-    use crate::compaction::{Effort, run_background};
+    use crate::compaction::Effort;
     use crate::disk::sim::{CrashPlan, SimDisk};
     use crate::options::{Durability, Options};
     use crate::ordered::{Limits, with_limits};
@@ -116,8 +116,8 @@ mod tests {
                 let mut batch = WriteBatch::new();
                 numbers.for_each(|number| change(&mut batch, number.to_be_bytes()));
                 keys.write(&batch).unwrap();
-                store.core().appender().retire_active_if_used();
-                store.core().seal_filled().unwrap();
+                store.core().log_end.lock().retire_active_if_used();
+                store.core().syncer.seal_filled().unwrap();
             };
             store.set("kept", vec![1; LONG]).unwrap();
             write(0..KEYS, |batch, key| _ = batch.set(key, "old"));
@@ -126,7 +126,7 @@ mod tests {
             store.set("replaced", "").unwrap();
             write(KEYS..2 * KEYS, |batch, key| _ = batch.set(key, "new"));
             // Rewrites the segment with the tombstones, as most of it is stale.
-            assert_eq!(run_background(store.core(), Effort::Idle).unwrap().segments, 1);
+            assert_eq!(store.core().compactor.run_background(Effort::Idle).unwrap().segments, 1);
 
             let (_store, recovered) = open(&disk.crashed_image(CrashPlan::KillProcess));
             assert_eq!(recovered.len(), u64::from(KEYS));

@@ -23,7 +23,7 @@ fn key(number: usize) -> String {
 fn filled(keys: usize) -> (SimDisk, KvStore, u64) {
     let disk = SimDisk::new();
     let store = open(&disk).unwrap();
-    let end = || store.core().segments.all().first().map_or(HEADER_LENGTH, |first| first.end());
+    let end = || store.contents().segments.all().first().map_or(HEADER_LENGTH, |first| first.end());
     let mut last = HEADER_LENGTH;
     for number in 0..keys {
         last = end();
@@ -39,20 +39,20 @@ fn killed_behind_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
     let rotates = |keys: &usize| {
         let (_, store, _) = filled(*keys);
         store.set(key(*keys), "value").unwrap();
-        store.core().segments.all().len() == 2
+        store.contents().segments.all().len() == 2
     };
     let keys = (1..).find(rotates).unwrap();
     let (disk, store, _) = filled(keys);
     store.set(key(keys), "value").unwrap();
     let trace = disk.trace();
     let written = trace.iter().rfind(|call| {
-        call.kind == CallKind::Write && *call.path == *store.core().segments.all()[1].path
+        call.kind == CallKind::Write && *call.path == *store.contents().segments.all()[1].path
     });
     let (disk, store, last) = filled(keys);
     // The sync after which it would be sealed.
     disk.fail_at(written.unwrap().number + 1, Fault::SyncFails(FailedSync::Kept));
     store.set(key(keys), "value").unwrap();
-    let first = store.core().segments.all().remove(0);
+    let first = store.contents().segments.all().remove(0);
     assert!(!first.is_sealed());
     (disk.crashed_image(CrashPlan::KillProcess), first.path.clone(), last, keys + 1)
 }

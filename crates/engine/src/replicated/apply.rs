@@ -16,15 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::codec::{Carries, EntryHeader};
-use super::each_effect;
-use super::tables::{Place, Tables};
+use super::tables::Place;
+use super::{LockedLogs, ReplicatedLog, each_effect};
 use crate::error::Result;
-use crate::expiry;
-use crate::ids::{EntryId, EntryIndex, ShardId};
+use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 
 /// Number of entries applied before waiting writers get a turn.
 const APPLIED_AT_ONCE: usize = 64;
@@ -48,30 +47,39 @@ impl Gathered {
     }
 
     /// Applies all effects, or none after an error.
-    fn apply(mut self, core: &Core, guard: &Guard) -> Result<()> {
+    fn apply(mut self, contents: &Contents, guard: &Guard) -> Result<()> {
         for changes in self.changes.chunks_mut(TOUCHED) {
             let place = |(key, change): &(Range<usize>, Change)| {
-                let keyspace = core.keyspace(change.keyspace, guard).ok()?;
+                let keyspace = contents.keyspace(change.keyspace, guard).ok()?;
                 Some((keyspace, change.hash, &self.keys[key.clone()]))
             };
-            core.prefetch(changes.iter().filter_map(place), guard);
+            contents.prefetch(changes.iter().filter_map(place), guard);
             for (key, change) in changes {
-                let keyspace = core.keyspace(change.keyspace, guard)?;
-                change.old = core.find(guard, keyspace, change.hash, &self.keys[key.clone()])?;
+                let keyspace = contents.keyspace(change.keyspace, guard)?;
+                change.old =
+                    contents.find(guard, keyspace, change.hash, &self.keys[key.clone()])?;
             }
         }
         let Gathered { keys, changes } = self;
-        core.try_apply(changes.iter().map(|(key, change)| (&keys[key.clone()], *change)), guard)
+        contents.try_apply(changes.iter().map(|(key, change)| (&keys[key.clone()], *change)), guard)
     }
 }
 
-impl Core {
-    pub(super) fn apply_entries(&self, shard: ShardId, up_to: EntryIndex) -> Result<()> {
-        self.check_open()?;
+impl ReplicatedLog {
+    /// Applies the entries up to `up_to`, which must be committed. Only one thread may call this at
+    /// a time.
+    ///
+    /// # Errors
+    /// [`Error::NoReplica`](crate::Error::NoReplica). Also fails if an entry, or a record that may
+    /// belong to one of its keys, cannot be read. Then [`hides_keys`](crate::KvStore::hides_keys)
+    /// is true. All earlier entries are applied, and the call can be repeated.
+    pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
+        let core = self.store.core();
+        core.contents.check_open()?;
         loop {
             let mut places: Vec<Place> = {
-                let mut tables = self.replicas.lock();
-                let log = tables.replica(shard)?;
+                let mut tables = core.replicas.lock();
+                let log = tables.replica(self.shard)?;
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
                 log.places(next, up_to.next()).take(APPLIED_AT_ONCE).cloned().collect()
             };
@@ -90,40 +98,35 @@ impl Core {
                 applied += 1;
             }
             places.truncate(applied);
-            self.reflect_entries(shard, &places, config)?;
+            self.reflect_entries(&places, config)?;
             outcome.inspect_err(|error| {
                 let hides = error.is_corruption() || error.is_unreadable();
-                self.hides_keys.fetch_or(hides, Ordering::AcqRel);
+                core.contents.hides_keys.fetch_or(hides, Ordering::AcqRel);
             })?;
         }
     }
 
     /// Records that these entries were applied, and the newest configuration in them.
-    fn reflect_entries(
-        &self,
-        shard: ShardId,
-        places: &[Place],
-        config: Option<(EntryId, Vec<u8>)>,
-    ) -> Result<()> {
+    fn reflect_entries(&self, places: &[Place], config: Option<(EntryId, Vec<u8>)>) -> Result<()> {
         let Some(last) = places.last() else { return Ok(()) };
+        let core = self.store.core();
         // The lock ensures that a checkpoint sees the entries in all segments or in none.
-        let _appender = self.appender();
-        let mut tables = self.replicas.lock();
+        let mut logs = LockedLogs::new(&core.contents, core.log_end.lock(), &core.replicas);
         for place in places {
-            tables.reflect(place);
+            logs.tables.reflect(place);
         }
-        let log = tables.replica(shard)?;
+        let log = logs.tables.replica(self.shard)?;
         log.applied = Some(last.id);
         log.state.committed = log.state.committed.max(log.applied);
         log.state.config = config.or(log.state.config.take());
-        self.note_reflected(&tables, places.iter().map(|place| &place.segment));
+        logs.note_reflected(places.iter().map(|place| &place.segment));
         Ok(())
     }
 
     /// Applies the effects of an entry, or none after an error. Returns the configuration in the
     /// entry, if it has one.
     fn apply_entry(&self, place: &Place) -> Result<Option<Vec<u8>>> {
-        let guard = pin();
+        let (core, guard) = (self.store.core(), pin());
         let mut config = None;
         place.segment.record(&guard, place.offset, |_, record| {
             let header = EntryHeader::decode(record.key).ok();
@@ -134,7 +137,7 @@ impl Core {
         let shown = each_effect(place, |record, offset, length| {
             let change = Change {
                 keyspace: record.keyspace,
-                hash: self.hash(record.key),
+                hash: core.contents.hash(record.key),
                 location: place.segment.location(offset),
                 length,
                 sequence: record.sequence,
@@ -142,26 +145,24 @@ impl Core {
                 old: None,
             };
             if let Some(deadline) = record.expires_at {
-                expiry::note(self, &change, deadline);
+                core.expirer.note(&change, deadline);
             }
             gathered.push(record.key, change);
             Ok(())
         });
-        shown.and_then(|()| gathered.apply(self, &guard))?;
+        shown.and_then(|()| gathered.apply(&core.contents, &guard))?;
         Ok(config)
     }
+}
 
+impl LockedLogs<'_> {
     /// Updates how far the index reflects these segments, and the log as a whole.
-    pub(super) fn note_reflected<'a>(
-        &self,
-        tables: &Tables,
-        segments: impl Iterator<Item = &'a Arc<Segment>>,
-    ) {
+    pub(super) fn note_reflected<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) {
         let mut seen = BTreeSet::new();
         for segment in segments.filter(|segment| seen.insert(segment.id)) {
-            segment.set_applied(tables.reflected_end(segment.id, segment.end()));
+            segment.set_applied(self.tables.reflected_end(segment.id, segment.end()));
         }
-        let last = self.segments.last_sequence();
-        self.segments.set_applied(tables.reflected(last));
+        let last = self.contents.segments.last_sequence();
+        self.contents.segments.set_applied(self.tables.reflected(last));
     }
 }

@@ -1,28 +1,38 @@
 //! Appends, truncates and purges the entries of replicated logs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::codec::{self, Carries, Dead, EntryHeader, State};
-use super::tables::{Place, Tables};
-use super::write::{RecordDraft, Written, write};
-use super::{NewEntry, Payload, ResetWrites};
+use super::tables::Place;
+use super::write::{LockedLogs, RecordDraft, Written, write};
+use super::{NewEntry, Payload, ReplicatedLog, ResetWrites};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, Sequence, ShardId};
 use crate::limits::MAX_CONFIG_LENGTH;
 use crate::log::reserve::Claim;
-use crate::log::{Appender, Effect, Operation};
-use crate::store::core::Core;
+use crate::log::{Effect, Operation, Segments};
 use crate::store::deadline::HeldValues;
 
-impl Core {
-    pub(super) fn append_entries(&self, shard: ShardId, entries: &[NewEntry<'_>]) -> Result<()> {
+impl ReplicatedLog {
+    /// Appends entries with consecutive indexes. They can be read at once, and are durable after
+    /// the next [`sync`](crate::KvStore::sync).
+    ///
+    /// # Errors
+    /// As [`KvStore::append`](crate::KvStore::append), and
+    /// [`Error::NoReplica`](crate::Error::NoReplica). The entries before the failed one were
+    /// appended.
+    ///
+    /// # Panics
+    /// If an index does not follow the last one.
+    pub fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
+        let core = self.store.core();
         for entry in entries {
             match entry.payload {
                 Payload::Blank => {}
                 Payload::Effects(batch) => {
                     batch.assert_unconditional();
-                    self.check_operations(&batch.to_vec())?;
+                    core.writer.check_operations(&batch.to_vec())?;
                 }
                 Payload::Config(bytes) => {
                     codec::check_length("configuration", bytes.len(), MAX_CONFIG_LENGTH)?;
@@ -32,36 +42,90 @@ impl Core {
         // Done before taking the lock, because it may read the current values of the keys from
         // disk.
         let held = |entry: &NewEntry<'_>| match entry.payload {
-            Payload::Effects(batch) => self.hold_values(batch.operations()),
+            Payload::Effects(batch) => core.writer.hold_values(batch.operations()),
             Payload::Blank | Payload::Config(_) => HeldValues::default(),
         };
         let mut values: Vec<HeldValues> = entries.iter().map(held).collect();
         let mut appended = 0;
-        self.with_space(
+        core.compactor.with_space(
             || Claim::Remove,
             || {
-                self.with_log(|appender, tables| {
+                LockedLogs::change(core, |logs| {
                     for entry in &entries[appended..] {
                         let values = &mut values[appended];
-                        self.append_entry(appender, tables, shard, entry, values)?;
+                        logs.append_entry(self.shard, entry, values, &core.writer.user_bytes)?;
                         appended += 1;
                     }
-                    self.keep_states(appender, tables);
+                    logs.keep_states();
                     Ok(())
                 })
             },
         )
     }
 
-    fn append_entry(
+    /// Records that the entries up to `id` are committed. This is written with the next entry, so
+    /// the next opening may find an older value.
+    ///
+    /// # Errors
+    /// [`Error::NoReplica`](crate::Error::NoReplica).
+    pub fn save_committed(&self, id: EntryId) -> Result<()> {
+        let mut tables = self.store.core().replicas.lock();
+        let state = &mut tables.replica(self.shard)?.state;
+        if state.committed.is_none_or(|old| old.index < id.index) {
+            state.committed = Some(id);
+        }
+        Ok(())
+    }
+
+    /// Restarts the log after `base`, once a snapshot up to this entry was written to the store.
+    /// The log is then empty, `base` is applied and purged, and `config` is the current
+    /// configuration.
+    ///
+    /// # Errors
+    /// As [`append`](ReplicatedLog::append).
+    pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
+        self.reset_with(base, config, &ResetWrites::default())
+    }
+
+    /// As [`reset`](ReplicatedLog::reset), together with `writes`. After a crash, either both have
+    /// happened or neither.
+    ///
+    /// # Errors
+    /// As [`append`](ReplicatedLog::append).
+    pub fn reset_with(
         &self,
-        appender: &mut Appender,
-        tables: &mut Tables,
+        base: EntryId,
+        config: Option<(EntryId, &[u8])>,
+        writes: &ResetWrites,
+    ) -> Result<()> {
+        let core = self.store.core();
+        if let Some((_, bytes)) = config {
+            codec::check_length("configuration", bytes.len(), MAX_CONFIG_LENGTH)?;
+        }
+        core.writer.check_operations(&writes.effects.to_vec())?;
+        let config = config.map(|(id, bytes)| (id, bytes.to_vec()));
+        let reset = |state: &mut State, _| {
+            state.purged = Some(base);
+            state.committed = Some(base);
+            state.config = config;
+        };
+        LockedLogs::change(core, |logs| logs.end_entries(self.shard, writes, reset))?;
+        if let Some(log) = core.replicas.lock().shards.get_mut(&self.shard) {
+            log.applied = Some(base);
+        }
+        Ok(())
+    }
+}
+
+impl LockedLogs<'_> {
+    fn append_entry(
+        &mut self,
         shard: ShardId,
         entry: &NewEntry<'_>,
         values: &mut HeldValues,
+        user_bytes: &AtomicU64,
     ) -> Result<()> {
-        let log = tables.replica(shard)?;
+        let log = self.tables.replica(shard)?;
         let next = log.last().map_or(EntryIndex(0), |last| last.index.next());
         // A log that never had an entry may start at any index.
         let is_next = entry.id.index == next || log.last().is_none();
@@ -77,9 +141,10 @@ impl Core {
         if let Payload::Effects(batch) = entry.payload {
             let effect = |draft| RecordDraft::Effect { shard, draft };
             records.extend(values.drafts(batch.operations()).map(effect));
-            self.counters.user_bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
+            user_bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
         }
-        let Written { segment, first, offset, header, length } = write(appender, &records)?;
+        let Written { segment, first, offset, header, length } =
+            write(&mut self.appender, &records)?;
         if let Payload::Effects(batch) = entry.payload {
             let expires = |operation: &Operation<'_>| {
                 matches!(operation.effect, Effect::Set { expires_at: Some(_), .. })
@@ -91,112 +156,79 @@ impl Core {
             Arc::new(std::mem::take(values))
         });
         let id = entry.id;
-        tables.push(shard, Place { id, first, segment, offset, length, header, carries, values });
+        self.tables
+            .push(shard, Place { id, first, segment, offset, length, header, carries, values });
         Ok(())
     }
 
-    pub(super) fn note_committed(&self, shard: ShardId, id: EntryId) -> Result<()> {
-        let mut tables = self.replicas.lock();
-        let state = &mut tables.replica(shard)?.state;
-        if state.committed.is_none_or(|old| old.index < id.index) {
-            state.committed = Some(id);
-        }
+    pub(super) fn truncate_entries(
+        &mut self,
+        shard: ShardId,
+        last: Option<EntryIndex>,
+    ) -> Result<()> {
+        let log = self.tables.replica(shard)?;
+        let is_kept = |place: &Place| last.is_some_and(|last| place.id.index <= last);
+        let kept = log.entries.partition_point(is_kept);
+        let Some(first) = log.entries.get(kept) else { return Ok(()) };
+        let applied = log.applied.is_some_and(|applied| applied.index >= first.id.index);
+        assert!(!applied, "what is applied is committed, and is never truncated");
+        let mut state = log.state.clone();
+        state.dead.push(dead_from(&self.contents.segments, first.first));
+        self.write_state(shard, state)?;
+        self.drop_entries(shard, kept);
         Ok(())
-    }
-
-    pub(super) fn truncate_entries(&self, shard: ShardId, last: Option<EntryIndex>) -> Result<()> {
-        self.with_log(|appender, tables| {
-            let log = tables.replica(shard)?;
-            let is_kept = |place: &Place| last.is_some_and(|last| place.id.index <= last);
-            let kept = log.entries.partition_point(is_kept);
-            let Some(first) = log.entries.get(kept) else { return Ok(()) };
-            let applied = log.applied.is_some_and(|applied| applied.index >= first.id.index);
-            assert!(!applied, "what is applied is committed, and is never truncated");
-            let mut state = log.state.clone();
-            state.dead.push(self.dead_from(first.first));
-            self.write_state(appender, tables, shard, state)?;
-            self.drop_entries(tables, shard, kept);
-            Ok(())
-        })
-    }
-
-    /// All sequences from `first` to the last one in the log.
-    fn dead_from(&self, first: Sequence) -> Dead {
-        Dead { first, last: self.segments.last_sequence() }
     }
 
     /// Removes the entries from position `from` on from the tables.
-    fn drop_entries(&self, tables: &mut Tables, shard: ShardId, from: usize) {
-        let dropped = tables.drop_from(shard, from);
-        self.note_reflected(tables, dropped.iter().map(|place| &place.segment));
+    fn drop_entries(&mut self, shard: ShardId, from: usize) {
+        let dropped = self.tables.drop_from(shard, from);
+        self.note_reflected(dropped.iter().map(|place| &place.segment));
     }
 
-    pub(super) fn purge_entries(&self, shard: ShardId, up_to: EntryId) -> Result<()> {
-        self.with_log(|appender, tables| {
-            let log = tables.replica(shard)?;
-            if log.state.purged.is_some_and(|purged| purged.index >= up_to.index) {
-                return Ok(());
-            }
-            let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
-            let unapplied = log.places(next, up_to.index.next()).next();
-            assert!(unapplied.is_none(), "only what is applied is purged");
-            let state = State { purged: Some(up_to), ..log.state.clone() };
-            self.write_state(appender, tables, shard, state)?;
-            tables.drop_until(shard, up_to.index);
-            Ok(())
-        })
-    }
-
-    pub(super) fn reset_entries(
-        &self,
-        shard: ShardId,
-        base: EntryId,
-        config: Option<(EntryId, &[u8])>,
-        writes: &ResetWrites,
-    ) -> Result<()> {
-        if let Some((_, bytes)) = config {
-            codec::check_length("configuration", bytes.len(), MAX_CONFIG_LENGTH)?;
+    pub(super) fn purge_entries(&mut self, shard: ShardId, up_to: EntryId) -> Result<()> {
+        let log = self.tables.replica(shard)?;
+        if log.state.purged.is_some_and(|purged| purged.index >= up_to.index) {
+            return Ok(());
         }
-        self.check_operations(&writes.effects.to_vec())?;
-        let config = config.map(|(id, bytes)| (id, bytes.to_vec()));
-        self.end_entries(shard, writes, |state, _| {
-            state.purged = Some(base);
-            state.committed = Some(base);
-            state.config = config;
-        })?;
-        if let Some(log) = self.replicas.lock().shards.get_mut(&shard) {
-            log.applied = Some(base);
-        }
+        let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
+        let unapplied = log.places(next, up_to.index.next()).next();
+        assert!(unapplied.is_none(), "only what is applied is purged");
+        let state = State { purged: Some(up_to), ..log.state.clone() };
+        self.write_state(shard, state)?;
+        self.tables.drop_until(shard, up_to.index);
         Ok(())
     }
 
     /// Changes the state of a shard and removes all its entries. Those that were not applied never
     /// will be.
     pub(super) fn end_entries(
-        &self,
+        &mut self,
         shard: ShardId,
         writes: &ResetWrites,
         change: impl FnOnce(&mut State, Option<EntryId>),
     ) -> Result<()> {
-        self.with_log(|appender, tables| {
-            let log = tables.replica(shard)?;
-            let mut state = log.state.clone();
-            let applied = log.applied.map(|applied| applied.index);
-            let kept = log.entries.partition_point(|place| Some(place.id.index) <= applied);
-            if let Some(first) = log.entries.get(kept) {
-                state.dead.push(self.dead_from(first.first));
-            }
-            let last_applied = log.entries.get(kept.wrapping_sub(1)).map(|place| place.id.index);
-            change(&mut state, log.last());
-            let mut states = vec![(shard, state)];
-            let left = |other: &ShardId| Some((*other, tables.left_behind(*other)?));
-            states.extend(writes.left_behind.iter().filter_map(left));
-            self.write_together(appender, tables, states, &writes.effects)?;
-            self.drop_entries(tables, shard, kept);
-            if let Some(index) = last_applied {
-                tables.drop_until(shard, index);
-            }
-            Ok(())
-        })
+        let log = self.tables.replica(shard)?;
+        let mut state = log.state.clone();
+        let applied = log.applied.map(|applied| applied.index);
+        let kept = log.entries.partition_point(|place| Some(place.id.index) <= applied);
+        if let Some(first) = log.entries.get(kept) {
+            state.dead.push(dead_from(&self.contents.segments, first.first));
+        }
+        let last_applied = log.entries.get(kept.wrapping_sub(1)).map(|place| place.id.index);
+        change(&mut state, log.last());
+        let mut states = vec![(shard, state)];
+        let left = |other: &ShardId| Some((*other, self.tables.left_behind(*other)?));
+        states.extend(writes.left_behind.iter().filter_map(left));
+        self.write_together(states, &writes.effects)?;
+        self.drop_entries(shard, kept);
+        if let Some(index) = last_applied {
+            self.tables.drop_until(shard, index);
+        }
+        Ok(())
     }
+}
+
+/// All sequences from `first` to the last one in the log.
+fn dead_from(segments: &Segments, first: Sequence) -> Dead {
+    Dead { first, last: segments.last_sequence() }
 }

@@ -47,7 +47,7 @@ use crate::store::batch::WriteBatch;
 pub use codec::Pledge;
 use codec::{Carries, EntryHeader, Presence};
 use tables::Place;
-pub use write::check_effects;
+pub use write::{LockedLogs, check_effects};
 
 /// The content of an entry.
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +134,7 @@ impl KvStore {
     /// # Errors
     /// As [`write`](crate::Keyspace::write).
     pub fn create_replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
-        self.core().make_replica(shard)?;
+        LockedLogs::change(self.core(), |logs| logs.make_replica(shard))?;
         Ok(ReplicatedLog { store: self.clone(), shard })
     }
 
@@ -166,7 +166,7 @@ impl KvStore {
     /// # Errors
     /// If the store is fenced or full.
     pub fn note_left_behind(&self, shard: ShardId) -> Result<()> {
-        self.core().note_left_behind(shard)
+        LockedLogs::change(self.core(), |logs| logs.note_left_behind(shard))
     }
 
     /// Records that all keys were deleted of a shard that had a replicated log on this node. Not
@@ -175,7 +175,7 @@ impl KvStore {
     /// # Errors
     /// If the store is fenced or full.
     pub fn note_cleared(&self, shard: ShardId) -> Result<()> {
-        self.core().note_cleared(shard)
+        LockedLogs::change(self.core(), |logs| logs.note_cleared(shard))
     }
 
     /// Creates the replicated log of `into` by splitting that of `shard`, after `shard` has applied
@@ -190,14 +190,14 @@ impl KvStore {
     /// As [`write`](crate::Keyspace::write), and [`Error::NoReplica`].
     pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
-        self.core().split_replica(shard, into, config)
+        LockedLogs::change(self.core(), |logs| logs.split_replica(shard, into, config))
     }
 
     /// For each replicated log, the last entry that is more than `bytes` before the end of the
     /// store's log. Segments with such entries cannot be compacted.
     pub fn entries_behind(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
-        let mut logs = core.segments.all();
+        let mut logs = core.contents.segments.all();
         logs.retain(|segment| segment.role == Role::Log);
         logs.sort_by_key(|segment| Reverse(segment.id));
         let mut length = 0;
@@ -240,19 +240,6 @@ impl ReplicatedLog {
         })
     }
 
-    /// Appends entries with consecutive indexes. They can be read at once, and are durable after
-    /// the next [`sync`](KvStore::sync).
-    ///
-    /// # Errors
-    /// As [`KvStore::append`], and [`Error::NoReplica`]. The entries before the failed one were
-    /// appended.
-    ///
-    /// # Panics
-    /// If an index does not follow the last one.
-    pub fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
-        self.store.core().append_entries(self.shard, entries)
-    }
-
     /// Saves a vote. It is durable after the next [`sync`](KvStore::sync).
     ///
     /// # Errors
@@ -260,16 +247,9 @@ impl ReplicatedLog {
     /// [`append`](ReplicatedLog::append).
     pub fn save_vote(&self, vote: &[u8]) -> Result<()> {
         codec::check_length("vote", vote.len(), crate::limits::MAX_VOTE_LENGTH)?;
-        self.store.core().change_state(self.shard, |state| state.vote = vote.to_vec())
-    }
-
-    /// Records that the entries up to `id` are committed. This is written with the next entry, so
-    /// the next opening may find an older value.
-    ///
-    /// # Errors
-    /// [`Error::NoReplica`].
-    pub fn save_committed(&self, id: EntryId) -> Result<()> {
-        self.store.core().note_committed(self.shard, id)
+        LockedLogs::change(self.store.core(), |logs| {
+            logs.change_state(self.shard, |state| state.vote = vote.to_vec())
+        })
     }
 
     /// Removes all entries after `last`, or all entries if it is `None`. Durable after the next
@@ -281,7 +261,7 @@ impl ReplicatedLog {
     /// # Panics
     /// If one of them was applied.
     pub fn truncate_after(&self, last: Option<EntryIndex>) -> Result<()> {
-        self.store.core().truncate_entries(self.shard, last)
+        LockedLogs::change(self.store.core(), |logs| logs.truncate_entries(self.shard, last))
     }
 
     /// Removes the entries up to `up_to`, which must be applied. They can no longer be read. Their
@@ -293,7 +273,7 @@ impl ReplicatedLog {
     /// # Panics
     /// If one of them was not applied.
     pub fn purge(&self, up_to: EntryId) -> Result<()> {
-        self.store.core().purge_entries(self.shard, up_to)
+        LockedLogs::change(self.store.core(), |logs| logs.purge_entries(self.shard, up_to))
     }
 
     /// The id of the entry at `index`, if it exists and is not purged.
@@ -316,7 +296,7 @@ impl ReplicatedLog {
         max_bytes: u64,
     ) -> Result<Vec<LoggedEntry>> {
         let core = self.store.core();
-        core.check_open()?;
+        core.contents.check_open()?;
         let mut bytes = 0;
         let places: Vec<Place> = {
             let mut tables = core.replicas.lock();
@@ -335,7 +315,7 @@ impl ReplicatedLog {
     /// # Errors
     /// If a record that may belong to one of the keys cannot be read.
     pub fn check(&self, effects: &WriteBatch) -> Result<()> {
-        self.store.core().check_keys(&effects.to_vec())
+        self.store.core().writer.check_keys(&effects.to_vec())
     }
 
     /// Checks that the indexes of this node have room for the new keys of these effects. The leader
@@ -344,42 +324,7 @@ impl ReplicatedLog {
     /// # Errors
     /// [`Error::KeyspaceFull`].
     pub fn check_room(&self, effects: &WriteBatch) -> Result<()> {
-        self.store.core().check_room(effects.operations())
-    }
-
-    /// Applies the entries up to `up_to`, which must be committed. Only one thread may call this at
-    /// a time.
-    ///
-    /// # Errors
-    /// [`Error::NoReplica`]. Also fails if an entry, or a record that may belong to one of its
-    /// keys, cannot be read. Then [`KvStore::hides_keys`] is true. All earlier entries are applied,
-    /// and the call can be repeated.
-    pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
-        self.store.core().apply_entries(self.shard, up_to)
-    }
-
-    /// Restarts the log after `base`, once a snapshot up to this entry was written to the store.
-    /// The log is then empty, `base` is applied and purged, and `config` is the current
-    /// configuration.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
-    pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
-        self.reset_with(base, config, &ResetWrites::default())
-    }
-
-    /// As [`reset`](ReplicatedLog::reset), together with `writes`. After a crash, either both have
-    /// happened or neither.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
-    pub fn reset_with(
-        &self,
-        base: EntryId,
-        config: Option<(EntryId, &[u8])>,
-        writes: &ResetWrites,
-    ) -> Result<()> {
-        self.store.core().reset_entries(self.shard, base, config, writes)
+        self.store.contents().check_room(effects.operations())
     }
 
     /// Removes the log: this node no longer has a replica of the shard. Its keys remain.
@@ -387,7 +332,7 @@ impl ReplicatedLog {
     /// # Errors
     /// As [`append`](ReplicatedLog::append).
     pub fn forget(&self) -> Result<()> {
-        self.store.core().forget_replica(self.shard)
+        LockedLogs::change(self.store.core(), |logs| logs.forget_replica(self.shard))
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{LoggedPayload, NewEntry, Payload, ReplicatedLog, check_effects};
-use crate::compaction::{Effort, run_background};
+use crate::compaction::Effort;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::ids::{EntryId, EntryIndex, ShardId, Term, ValueTag};
 use crate::limits::MAX_SEGMENT_SIZE;
@@ -43,7 +43,7 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     log.purge(id(38)).unwrap();
     let mut rewritten = 0;
     for _ in 0..20 {
-        rewritten += run_background(store.core(), Effort::Full).unwrap().segments;
+        rewritten += store.core().compactor.run_background(Effort::Full).unwrap().segments;
         let image = disk.crashed_image(CrashPlan::LoseUnsynced);
         let log = open(&image).create_replica(ShardId(1)).unwrap();
         let first = log.state().unwrap().purged.unwrap().index.0 + 1;
@@ -52,7 +52,7 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     }
     store.sync().unwrap();
     for _ in 0..20 {
-        rewritten += run_background(store.core(), Effort::Full).unwrap().segments;
+        rewritten += store.core().compactor.run_background(Effort::Full).unwrap().segments;
     }
     assert!(rewritten > 0, "in the end there was something to compact");
 }
@@ -84,7 +84,7 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
     }
     log.save_vote(b"2").unwrap();
     store.sync().unwrap();
-    let compact = || run_background(store.core(), Effort::Full).unwrap().segments;
+    let compact = || store.core().compactor.run_background(Effort::Full).unwrap().segments;
     let rewritten: u64 = (0..20).map(|_| compact()).sum();
     assert!(rewritten > 2);
     log.apply(EntryIndex(1)).unwrap();
@@ -126,7 +126,7 @@ fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     for _ in 0..3 {
         let image = disk.crashed_image(CrashPlan::LoseUnsynced);
         assert_eq!(open(&image).get("key").unwrap(), None);
-        run_background(store.core(), Effort::Full).unwrap();
+        store.core().compactor.run_background(Effort::Full).unwrap();
         store.checkpoint().unwrap();
     }
 }
@@ -211,7 +211,7 @@ enum Gap {
 fn hide_behind_a_gap(gap: Gap) {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let compact = || run_background(store.core(), Effort::Full).unwrap().segments;
+    let compact = || store.core().compactor.run_background(Effort::Full).unwrap().segments;
     let (waits, goes_on) =
         (store.create_replica(ShardId(2)).unwrap(), store.create_replica(ShardId(1)).unwrap());
     for number in 0..15 {
@@ -222,7 +222,7 @@ fn hide_behind_a_gap(gap: Gap) {
     store.sync().unwrap();
     assert!(compact() > 0);
     let is_begun = |segment: &Arc<Segment>| segment.role == Role::Survivors;
-    assert!(store.core().segments.all().iter().any(is_begun));
+    assert!(store.contents().segments.all().iter().any(is_begun));
     (0..20).for_each(|number| store.set(format!("later{number}"), [b'x'; 300]).unwrap());
     waits.append(&[NewEntry { id: id(0), payload: Payload::Blank }]).unwrap();
     let mut batch = WriteBatch::new();
@@ -282,7 +282,7 @@ fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
         (0..current).for_each(|number| store.set(key(number), "again").unwrap());
         store.core().save_states().unwrap();
         store.sync().unwrap();
-        while run_background(store.core(), Effort::Idle).unwrap().segments > 0 {}
+        while store.core().compactor.run_background(Effort::Idle).unwrap().segments > 0 {}
         let removed = current..current + 8;
         removed.clone().for_each(|number| assert!(store.remove(key(number)).unwrap()));
         let mut batch = WriteBatch::new();
@@ -290,7 +290,7 @@ fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
         log.append(&[NewEntry { id: id(0), payload: Payload::Effects(&batch) }]).unwrap();
         let gap = store.core().replicas.first_pending().unwrap();
         let behind = |segment: &Arc<Segment>| segment.role == Role::Survivors && segment.id > gap;
-        tried += usize::from(store.core().segments.all().iter().any(behind));
+        tried += usize::from(store.contents().segments.all().iter().any(behind));
         (0..200).for_each(|number| store.set(format!("other {number}"), [b'x'; 50]).unwrap());
         store.checkpoint().unwrap();
         let again = open(&disk.crashed_image(CrashPlan::LoseUnsynced));
@@ -328,8 +328,9 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
     (0..20).for_each(|_| store.set("stale", vec![b'x'; 300]).unwrap());
     store.core().save_states().unwrap();
     store.sync().unwrap();
-    let rewritten: u64 =
-        (0..20).map(|_| run_background(store.core(), Effort::Full).unwrap().segments).sum();
+    let rewritten: u64 = (0..20)
+        .map(|_| store.core().compactor.run_background(Effort::Full).unwrap().segments)
+        .sum();
     assert!(rewritten > 0, "there was something to compact");
     let again = open(&disk.crashed_image(CrashPlan::LoseUnsynced));
     for store in [store, again] {

@@ -2,10 +2,10 @@
 //!
 //! Lock order: the appender, then the tables.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use super::codec::{ENTRY_HEADER_LENGTH, STATE_KEY};
-use super::tables::Tables;
+use super::tables::{Replicas, Tables};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
 use crate::log::append::{Draft, check_batch};
@@ -13,6 +13,7 @@ use crate::log::reserve::Claim;
 use crate::log::{Appender, Segment};
 use crate::record::{Batch, Kind, Record, encoded_length};
 use crate::store::batch::WriteBatch;
+use crate::store::contents::Contents;
 use crate::store::core::Core;
 use crate::store::deadline::DeadlineDraft;
 
@@ -101,20 +102,38 @@ impl Tables {
     }
 }
 
-impl Core {
-    /// Changes the log and the tables together.
-    pub(super) fn with_log(
-        &self,
-        change: impl FnOnce(&mut Appender, &mut Tables) -> Result<()>,
+/// The end of the log and the tables, locked so that they change together.
+pub struct LockedLogs<'a> {
+    pub(super) contents: &'a Contents,
+    pub(super) replicas: &'a Replicas,
+    // Unlocked in this order.
+    pub(super) tables: MutexGuard<'a, Tables>,
+    pub(super) appender: MutexGuard<'a, Appender>,
+}
+
+impl<'a> LockedLogs<'a> {
+    /// Locks the tables, after the appender.
+    pub fn new(
+        contents: &'a Contents,
+        appender: MutexGuard<'a, Appender>,
+        replicas: &'a Replicas,
+    ) -> LockedLogs<'a> {
+        LockedLogs { contents, replicas, tables: replicas.lock(), appender }
+    }
+
+    /// Runs `change` with both locks, unless the store is closed.
+    pub(super) fn change(
+        core: &'a Core,
+        change: impl FnOnce(&mut LockedLogs<'a>) -> Result<()>,
     ) -> Result<()> {
-        let mut appender = self.appender();
+        let appender = core.log_end.lock();
         // Checked under the lock, which closing the store takes as well. Afterwards another process
         // may own the log.
-        self.check_open()?;
-        let mut tables = self.replicas.lock();
-        change(&mut appender, &mut tables)?;
-        drop((tables, appender));
-        self.after_write();
+        core.contents.check_open()?;
+        let mut logs = LockedLogs::new(&core.contents, appender, &core.replicas);
+        change(&mut logs)?;
+        drop(logs);
+        core.syncer.after_write();
         Ok(())
     }
 }

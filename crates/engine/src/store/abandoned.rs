@@ -9,55 +9,59 @@
 //! so the next holder of the maintenance lock does that.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::ids::{ALIGNMENT, Location, SegmentId};
 use crate::reclaim::{Guard, pin};
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 
 /// The places of records that are stale but not yet counted, as offsets in units of 8 bytes.
-#[derive(Debug, Default)]
-pub struct AbandonedRecords(Mutex<BTreeMap<SegmentId, Vec<u32>>>);
-
-impl AbandonedRecords {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<u32>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+pub struct AbandonedRecords {
+    contents: Arc<Contents>,
+    places: Mutex<BTreeMap<SegmentId, Vec<u32>>>,
 }
 
-impl Core {
+impl AbandonedRecords {
+    pub fn new(contents: Arc<Contents>) -> AbandonedRecords {
+        AbandonedRecords { contents, places: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<u32>>> {
+        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Notes records that the index no longer refers to. The thread has been pinned with `guard`
     /// since it did.
-    pub fn abandon(&self, records: impl Iterator<Item = Location>, guard: &Guard) {
+    pub fn add(&self, records: impl Iterator<Item = Location>, guard: &Guard) {
         let mut all: BTreeMap<SegmentId, Vec<u32>> = BTreeMap::new();
         for location in records {
             let offset = (location.offset() / ALIGNMENT) as u32;
-            all.entry(self.segment(location, guard).id).or_default().push(offset);
+            all.entry(self.contents.segment(location, guard).id).or_default().push(offset);
         }
-        let mut abandoned = self.abandoned.lock();
+        let mut abandoned = self.lock();
         for (segment, offsets) in all {
             abandoned.entry(segment).or_default().extend(offsets);
         }
     }
 
     /// Whether records are stale but not yet counted.
-    pub fn has_abandoned(&self) -> bool {
-        !self.abandoned.lock().is_empty()
+    pub fn exist(&self) -> bool {
+        !self.lock().is_empty()
     }
 
     /// Counts the abandoned records as stale. The caller holds the maintenance lock, so no segment
     /// is removed meanwhile.
-    pub fn count_abandoned(&self) {
-        let records = std::mem::take(&mut *self.abandoned.lock());
+    pub fn count(&self) {
+        let records = std::mem::take(&mut *self.lock());
         for (segment, mut offsets) in records {
             // A removed segment has no stale bytes.
-            let Some(segment) = self.segments.by_id(segment) else { continue };
+            let Some(segment) = self.contents.segments.by_id(segment) else { continue };
             offsets.sort_unstable();
             for offset in offsets {
                 let (guard, offset) = (pin(), u64::from(offset) * ALIGNMENT);
                 if let Ok(header) = segment.header(&guard, offset) {
                     segment.add_stale(header.record_length());
-                    self.count_value_stale(&guard, segment.location(offset));
+                    self.contents.count_value_stale(&guard, segment.location(offset));
                 }
             }
         }

@@ -20,10 +20,10 @@ use crate::log::keys::LogKeys;
 use crate::ordered::Batch;
 use crate::reclaim::Guard;
 use crate::record::Kind;
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 use crate::store::superseded::superseded;
 
-impl Core {
+impl Contents {
     /// Applies changes whose records are sufficiently durable.
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl Core {
         })
     }
 
-    /// As [`apply`](Core::apply), but a failed call can be repeated. Readers see all changes at the
+    /// As [`apply`](Contents::apply), but a failed call can be repeated. Readers see all changes at the
     /// same moment, and only the last one for each key.
     ///
     /// # Errors

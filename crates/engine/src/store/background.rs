@@ -12,19 +12,15 @@
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
-use crate::checkpoint;
-use crate::compaction::{self, Effort};
+use crate::compaction::Effort;
 use crate::disk::return_free_memory;
 use crate::error::Error;
 use crate::expiry;
 use crate::log::Segment;
-use crate::log::reserve::Claim;
-use crate::manifest::Role;
 use crate::options::Durability;
 use crate::reclaim;
 use crate::store::core::Core;
@@ -43,70 +39,6 @@ const TOLERATED_BUSY: u64 = 50;
 /// How often the commit thread runs without being woken.
 const COMMIT_TICK: Duration = Duration::from_millis(50);
 
-/// Wakes and stops the background threads.
-#[derive(Debug, Default)]
-pub struct Signals {
-    stopping: AtomicBool,
-    commit: Waker,
-    maintenance: Waker,
-    wants_commit: AtomicBool,
-    last_sync: AtomicU64,
-}
-
-/// Wakes one thread. Any thread may call [`wake`](Waker::wake).
-#[derive(Debug, Default)]
-struct Waker {
-    woken: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl Waker {
-    fn wake(&self) {
-        *self.woken.lock().expect("no panic while held") = true;
-        self.changed.notify_one();
-    }
-
-    fn wait(&self, longest: Duration) {
-        let woken = self.woken.lock().expect("no panic while held");
-        let (mut woken, _) = self
-            .changed
-            .wait_timeout_while(woken, longest, |woken| !*woken)
-            .expect("no panic while held");
-        *woken = false;
-    }
-}
-
-impl Signals {
-    /// Makes the commit thread commit the pending batches.
-    pub fn wake_committer(&self) {
-        self.wants_commit.store(true, Ordering::Release);
-        self.commit.wake();
-    }
-
-    /// Whether `interval` has passed since this function last returned true.
-    pub fn interval_passed(&self, interval: Duration, now: Duration) -> bool {
-        let now = now.as_nanos() as u64;
-        let last = self.last_sync.load(Ordering::Relaxed);
-        let passed = now.saturating_sub(last) >= interval.as_nanos() as u64;
-        passed
-            && self
-                .last_sync
-                .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
-    }
-
-    /// Whether the store is being closed.
-    pub fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Acquire)
-    }
-
-    fn stop(&self) {
-        self.stopping.store(true, Ordering::Release);
-        self.commit.wake();
-        self.maintenance.wake();
-    }
-}
-
 /// The background threads.
 #[derive(Debug, Default)]
 pub struct Threads {
@@ -119,11 +51,11 @@ impl Threads {
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
-    pub fn start(core: &Arc<Core>) -> std::io::Result<Threads> {
+    pub fn start(core: &Core) -> std::io::Result<Threads> {
         let spawn = |name: &str, body: fn(&Core)| {
-            let core = Arc::clone(core);
+            let core = core.clone();
             std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                let _guard = PanicGuard::new(&core);
+                let _guard = PanicGuard::new(&core.committer);
                 body(&core);
             })
         };
@@ -168,63 +100,42 @@ fn commit_loop(core: &Core) {
         _ => COMMIT_TICK,
     };
     while !core.signals.is_stopping() {
-        core.signals.commit.wait(tick);
-        if core.signals.wants_commit.swap(false, Ordering::AcqRel) {
-            core.lead(Leader::Free);
+        core.signals.wait_for_commit(tick);
+        if core.signals.take_commit_request() {
+            core.committer.lead(Leader::Free);
         }
-        if let Durability::Interval(interval) = core.options.durability
-            && core.signals.interval_passed(interval, core.options.disk.monotonic())
-        {
-            // A failure raises the fence, which the next write reports.
-            let _ = core.sync();
-        }
-        upkeep(core);
-        if core.segments.fence.check().is_ok() {
-            expiry::remove_due(core);
+        core.syncer.sync_at_interval();
+        core.syncer.upkeep();
+        if core.contents.segments.fence.check().is_ok() {
+            core.expirer.remove_due();
         }
         // The maintenance thread may be waiting for the end of a long backup.
-        if core.segments.clock.is_ahead_of_record() {
-            expiry::record_clock(core);
+        if core.contents.segments.clock.is_ahead_of_record() {
+            expiry::record_clock(&core.contents.segments);
         }
     }
-    if core.signals.wants_commit.swap(false, Ordering::AcqRel) {
-        core.lead(Leader::Free);
+    if core.signals.take_commit_request() {
+        core.committer.lead(Leader::Free);
     }
-}
-
-/// Creates the next segment ahead of need and seals full ones.
-pub fn upkeep(core: &Core) {
-    let wanted = core.appender().wants_next();
-    if let Some(prepared) = wanted {
-        let mut prepared = prepared.lock().unwrap_or_else(PoisonError::into_inner);
-        if prepared.is_none() {
-            // If the disk is full, the writer that needs the segment gets the error.
-            let born = core.segments.next_sequence();
-            let created =
-                core.segments.create(Role::Log, core.options.segment_size, born, Claim::Growth);
-            *prepared = created.ok();
-        }
-    }
-    let _ = core.seal_filled();
 }
 
 fn maintenance_loop(core: &Core) {
     let mut work = Work::default();
-    if !core.segments.all().is_empty() {
+    if !core.contents.segments.all().is_empty() {
         // A store of an older release has no reserve. After a power failure, another program may
         // have used its space.
-        let _ = core.segments.restore_reserve(0);
+        let _ = core.contents.segments.restore_reserve(0);
     }
     while !core.signals.is_stopping() {
-        core.signals.maintenance.wait(TICK);
-        if core.segments.fence.check().is_ok() {
+        core.signals.wait_for_maintenance(TICK);
+        if core.contents.segments.fence.check().is_ok() {
             work.round(core);
         }
-        core.segments.delete_unneeded();
-        if core.segments.snapshots.limits.use_memory() {
-            core.keyspaces.free_history();
+        core.contents.segments.delete_unneeded();
+        if core.contents.segments.snapshots.limits.use_memory() {
+            core.contents.keyspaces.free_history();
         }
-        core.segments.release_retired();
+        core.contents.segments.release_retired();
         reclaim::collect();
     }
 }
@@ -245,7 +156,7 @@ struct Work {
 /// Stops all writes if files of the open store were deleted. Later writes would be lost when the
 /// process ends.
 fn check_files(core: &Core) {
-    let (segments, names) = (core.segments.all(), &core.segments.names);
+    let (segments, names) = (core.contents.segments.all(), &core.contents.segments.names);
     let files = match core.options.disk.list(names.folder()) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -259,7 +170,7 @@ fn check_files(core: &Core) {
     };
     // Compaction also deletes segments, but removes them from the list first.
     let is_deleted = |segment: &Arc<Segment>| {
-        !exists(&segment.path) && core.segments.by_id(segment.id).is_some()
+        !exists(&segment.path) && core.contents.segments.by_id(segment.id).is_some()
     };
     let segment = segments.iter().find(|segment| is_deleted(segment));
     let deleted = match segment {
@@ -270,7 +181,7 @@ fn check_files(core: &Core) {
     // Check the file itself, because a listing may miss it.
     if core.options.disk.links(&deleted).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
         let error = Error::corrupt(&deleted, 0, "the file was deleted while in use");
-        core.segments.fence.raise(&error);
+        core.contents.segments.fence.raise(&error);
     }
 }
 
@@ -285,26 +196,26 @@ impl Work {
         if self.rounds.is_multiple_of(MEMORY_CHECK_ROUNDS) {
             self.return_memory(core);
         }
-        let appended = core.appender().appended;
+        let appended = core.log_end.lock().appended;
         let quiet = appended - self.appended < core.options.compaction_budget / 400;
         self.idle_rounds = if quiet { self.idle_rounds + 1 } else { 0 };
         self.appended = appended;
         let effort = if self.idle_rounds >= 4 { Effort::Idle } else { Effort::Busy };
         let tolerated = if quiet { TOLERATED_IDLE } else { TOLERATED_BUSY };
-        core.segments.clock.update_deviation();
-        expiry::record_clock(core);
-        self.sweep.step(core);
-        if core.lacks_space() {
+        core.contents.segments.clock.update_deviation();
+        expiry::record_clock(&core.contents.segments);
+        self.sweep.step(&core.expirer);
+        if core.compactor.lacks_space() {
             // Done first, because a checkpoint needs space too.
-            let _ = compaction::make_space(core, Effort::ForWrites, || !core.lacks_space());
+            let _ = core.compactor.make_space(Effort::ForWrites, || !core.compactor.lacks_space());
         }
         loop {
-            core.keyspaces.free_unused(tolerated);
+            core.contents.keyspaces.free_unused(tolerated);
             // Checked between segments, because the log grows fastest while compaction is busy.
-            if checkpoint::is_due(core) {
-                let _ = checkpoint::write_slowly(core);
+            if core.checkpointer.is_due() {
+                let _ = core.checkpointer.write_slowly();
             }
-            match compaction::run_background(core, effort) {
+            match core.compactor.run_background(effort) {
                 Ok(done) if done.segments > 0 && !core.signals.is_stopping() => {}
                 _ => return,
             }
@@ -316,7 +227,8 @@ impl Work {
     fn return_memory(&mut self, core: &Core) {
         // Uses the size at the last check, because readers may still use memory that was replaced
         // since.
-        let before = std::mem::replace(&mut self.index_bytes, core.keyspaces.index_bytes());
+        let before =
+            std::mem::replace(&mut self.index_bytes, core.contents.keyspaces.index_bytes());
         if before.abs_diff(self.returned_at) > (1 << 20) + before / 8 {
             self.returned_at = before;
             return_free_memory();

@@ -56,39 +56,39 @@ impl KvStore {
     /// [`sync`](KvStore::sync).
     pub fn backup(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
         let core = self.core();
-        core.check_may_maintain()?;
+        core.maintenance.check_may_lock()?;
         refuse_other_owner(core, directory.as_ref())?;
         if core.options.access == StoreAccess::ReadOnly {
             return copy_unchanging(core, directory.as_ref(), &mut |_| {});
         }
-        write_copy(&*core.segments.disk, directory.as_ref(), |copy| core.back_up(copy))
+        write_copy(&*core.contents.segments.disk, directory.as_ref(), |copy| core.back_up(copy))
     }
 }
 
 impl Core {
     /// Seals all segments, and links or copies them.
     fn back_up(&self, copy: &mut StoreCopy<'_>) -> Result<(Manifest, BackupReport)> {
-        let disk = &*self.segments.disk;
-        let mut survivors = self.maintenance();
-        survivors.seal(self)?;
+        let disk = &*self.contents.segments.disk;
+        let mut survivors = self.maintenance.lock();
+        survivors.seal(&self.contents.segments)?;
         // A restored node gets no commit index from a leader.
         self.save_states()?;
-        self.appender().retire_active_if_used();
-        self.seal_filled()?;
+        self.log_end.lock().retire_active_if_used();
+        self.syncer.seal_filled()?;
         let mut manifest = {
             // Segments are sealed one by one. The lock ensures that the manifest shows all of them
             // at the same moment.
-            let _appender = self.appender();
-            self.segments.manifest()
+            let _appender = self.log_end.lock();
+            self.contents.segments.manifest()
         };
         // Segments created since then contain only later writes.
         manifest.segments.retain(|segment| segment.state == State::Sealed);
         // No client has seen a key of the backup expire yet, so its clock needs no lead.
-        manifest.clock = self.segments.clock.record();
+        manifest.clock = self.contents.segments.clock.record();
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();
         for segment in &manifest.segments {
-            let from = self.segments.names.segment(segment.id);
+            let from = self.contents.segments.names.segment(segment.id);
             let to = copy.names.segment(segment.id);
             if link(disk, &from, &to)? == Linked::No {
                 copy.require(total - report.bytes)?;
@@ -99,7 +99,8 @@ impl Core {
         }
         // The checkpoint is only a cache, and valid only if no segment is missing. So errors are
         // ignored.
-        let _ = disk.hard_link(&self.segments.names.checkpoint(), &copy.names.checkpoint());
+        let _ =
+            disk.hard_link(&self.contents.segments.names.checkpoint(), &copy.names.checkpoint());
         Ok((manifest, report))
     }
 }
@@ -153,10 +154,10 @@ fn copy_unchanging(
     directory: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<BackupReport> {
-    let disk = &*core.segments.disk;
-    let mut segments = core.segments.all();
+    let disk = &*core.contents.segments.disk;
+    let mut segments = core.contents.segments.all();
     segments.retain(|segment| segment.records_length() > 0);
-    let mut manifest = core.segments.manifest();
+    let mut manifest = core.contents.segments.manifest();
     let entry = |segment: &Arc<Segment>| {
         let (synced, state) = (segment.end(), State::Sealed);
         SegmentEntry { synced, state, ..segment.entry() }
@@ -179,9 +180,9 @@ fn copy_unchanging(
 /// Refuses a backup by root that would belong to another user than the store does: that user could
 /// read all data.
 fn refuse_other_owner(core: &Core, directory: &Path) -> Result<()> {
-    let disk = &*core.segments.disk;
+    let disk = &*core.contents.segments.disk;
     match disk.other_owner(directory) {
-        Some(user) if disk.other_owner(core.segments.names.folder()) != Some(user) => {
+        Some(user) if disk.other_owner(core.contents.segments.names.folder()) != Some(user) => {
             let why = format!(
                 "user {user}, to whom the directory belongs, could read the backup: choose a \
                  directory of root, or of the owner of the store"

@@ -4,8 +4,6 @@ use std::sync::TryLockError;
 
 use super::Open;
 use super::core::Core;
-use crate::checkpoint;
-use crate::compaction;
 use crate::error::{Error, Result, unless_full};
 use crate::expiry;
 use crate::options::{Durability, Maintenance};
@@ -13,7 +11,7 @@ use crate::options::{Durability, Maintenance};
 impl Open {
     /// As [`KvStore::close`](super::KvStore::close).
     pub(super) fn close(&self) -> Result<()> {
-        if let Err(busy @ Error::Busy) = self.core.check_may_maintain() {
+        if let Err(busy @ Error::Busy) = self.core.maintenance.check_may_lock() {
             return Err(busy);
         }
         let mut closed = match self.closed.try_lock() {
@@ -35,17 +33,17 @@ impl Open {
         if self.core.options.maintenance == Maintenance::OnClose {
             // Done before the store is marked as closed, because that stops compaction. Errors that
             // matter occur again below.
-            let _ = compaction::run_on_close(&self.core);
+            let _ = self.core.compactor.run_on_close();
         }
-        self.core.mark_closed();
+        self.core.contents.mark_closed(&self.core.log_end.lock());
         self.threads.stop(&self.core);
         // Lets the next opening know what is committed without asking a leader.
         let _ = self.core.save_states();
         let ended = self.core.end();
         // Operations that are still running find their writes synced, and cannot write again.
-        self.core.segments.close();
-        self.core.segments.snapshots.end_all();
-        self.core.segments.delete_unneeded();
+        self.core.contents.segments.close();
+        self.core.contents.segments.snapshots.end_all();
+        self.core.contents.segments.delete_unneeded();
         // Releasing the lock allows other processes to use the files.
         *self.lock.lock().expect("no panic while held") = None;
         *closed = Some(ended.clone());
@@ -63,28 +61,29 @@ impl Drop for Open {
 impl Core {
     /// Syncs and finishes all work. Nothing else uses the store any more.
     fn end(&self) -> Result<()> {
-        if self.segments.fence.check().is_err() {
+        if self.contents.segments.fence.check().is_err() {
             // Writers that waited for a sync got the error. With other durability settings, the
             // last writes may still be synced.
             let was_told = self.options.durability == Durability::Always;
-            return if was_told { Ok(()) } else { self.sync() };
+            return if was_told { Ok(()) } else { self.syncer.sync() };
         }
         // Acknowledged writes come first. The rest only shortens the next opening, so a full disk
         // does not matter.
-        self.sync()?;
+        self.syncer.sync()?;
         unless_full(self.prepare_next_opening())
     }
 
     fn prepare_next_opening(&self) -> Result<()> {
-        if self.options.maintenance != Maintenance::Manual && checkpoint::is_worthwhile(self) {
-            unless_full(checkpoint::write(self))?;
+        if self.options.maintenance != Maintenance::Manual && self.checkpointer.is_worthwhile() {
+            unless_full(self.checkpointer.write())?;
         }
-        let clock = &self.segments.clock;
-        let has_moved = expiry::anything_expires(self) && clock.has_new_deviation();
+        let clock = &self.contents.segments.clock;
+        let has_moved =
+            expiry::anything_expires(&self.contents.segments) && clock.has_new_deviation();
         let clock_changed = clock.withdraw_pledge() || clock.is_ahead_of_record() || has_moved;
-        self.maintenance().seal(self)?;
-        self.seal_filled()?;
-        let active = self.appender().active().cloned();
+        self.maintenance.lock().seal(&self.contents.segments)?;
+        self.syncer.seal_filled()?;
+        let active = self.log_end.lock().active().cloned();
         let mut manifest_is_current = !clock_changed;
         if let Some(active) = active {
             let file = active.file();
@@ -97,11 +96,11 @@ impl Core {
             // Otherwise recovery would take corruption in it for a torn tail.
             manifest_is_current &= active.is_recorded();
         }
-        let prepared = self.appender().take_prepared();
+        let prepared = self.log_end.lock().take_prepared();
         match prepared {
-            Some(prepared) => self.segments.retire(&[prepared]),
+            Some(prepared) => self.contents.segments.retire(&[prepared]),
             None if manifest_is_current => Ok(()),
-            None => self.segments.save_manifest(),
+            None => self.contents.segments.save_manifest(),
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::record::Record;
 use crate::store::conditional::Expected;
-use crate::store::core::Core;
 use crate::store::newest::{Current, Newest};
+use crate::store::write::BatchWriter;
 
 /// Number of comparisons without the lock. If the value has changed after each of them, it is
 /// compared while the lock is held.
@@ -31,7 +31,7 @@ pub struct Comparison {
 pub enum Verdict {
     Met,
     Unmet,
-    /// The value is long, and this version was not [compared](Core::compare) yet.
+    /// The value is long, and this version was not [compared](Comparison::compare) yet.
     Unknown,
 }
 
@@ -63,22 +63,22 @@ impl Newest<'_> {
     }
 }
 
-impl Core {
+impl Comparison {
     /// Compares the newest value of `key` with the expected one, without holding the lock of the
     /// appender meanwhile.
     ///
     /// # Errors
-    /// As [`read_newest`](Core::read_newest).
+    /// As [`read_newest`](BatchWriter::read_newest).
     pub fn compare(
-        &self,
+        &mut self,
+        writer: &BatchWriter,
         (keyspace, key): (KeyspaceNumber, &[u8]),
         expected: Expected<'_>,
-        comparison: &mut Comparison,
     ) -> Result<()> {
-        comparison.attempts += 1;
+        self.attempts += 1;
         if let Expected::Value(value) = expected {
             let result = |record: &Record<'_>| (record.sequence, record.value == value);
-            comparison.result = self.read_newest(keyspace, key, result)?;
+            self.result = writer.read_newest(keyspace, key, result)?;
         }
         Ok(())
     }
@@ -96,8 +96,8 @@ mod tests {
 
     /// Whether the value of `key` is as expected, as a writer decides that under the lock.
     fn verdict(store: &KvStore, expected: &[u8], comparison: Comparison) -> Verdict {
-        let appender = store.core().appender();
-        let newest = Newest::new(store.core(), &appender);
+        let appender = store.core().log_end.lock();
+        let newest = Newest::new(store.contents(), &appender);
         let current = newest.get(KeyspaceNumber::DEFAULT, b"key").unwrap();
         newest.matches(current, Expected::Value(expected), comparison).unwrap()
     }
@@ -115,7 +115,7 @@ mod tests {
         for _ in 0..ATTEMPTS {
             store.set("key", long).unwrap();
             assert_eq!(verdict(&store, &long, comparison), Verdict::Unknown);
-            store.core().compare(key, Expected::Value(&long), &mut comparison).unwrap();
+            comparison.compare(&store.core().writer, key, Expected::Value(&long)).unwrap();
             assert_eq!(verdict(&store, &long, comparison), Verdict::Met);
         }
         store.set("key", [2; LONG_VALUE]).unwrap();

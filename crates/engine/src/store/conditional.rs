@@ -151,10 +151,10 @@ impl Keyspace {
         expected: Option<Expected<'_>>,
         effect: impl Fn(Option<Current>) -> Effect<'a>,
     ) -> Result<SetOutcome> {
-        let (core, keyspace) = (self.core(), self.number());
+        let (writer, keyspace) = (&self.core().writer, self.number());
         let mut comparison = Comparison::default();
         loop {
-            let decided = core.write_decided(|newest| {
+            let decided = writer.write_decided(|newest| {
                 let current = newest.get(keyspace, key)?;
                 if let Some(expected) = expected {
                     let verdict = newest.matches(current, expected, comparison)?;
@@ -172,7 +172,7 @@ impl Keyspace {
             if let Some(expected) = expected
                 && verdict == Verdict::Unknown
             {
-                core.compare((keyspace, key), expected, &mut comparison)?;
+                comparison.compare(writer, (keyspace, key), expected)?;
                 continue;
             }
             let Some(version) = version else { return Ok(SetOutcome::Declined(None)) };
@@ -211,13 +211,13 @@ impl Keyspace {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>> {
-        let (core, keyspace, key) = (self.core(), self.number(), key.as_ref());
+        let (writer, keyspace, key) = (&self.core().writer, self.number(), key.as_ref());
         loop {
-            let seen = core.newest_entry(&self.state, key)?;
+            let seen = writer.newest_entry(&self.state, key)?;
             let version = seen.as_ref().map(|entry| entry.version);
             let tag = seen.as_ref().map_or(ValueTag::PLAIN, |entry| entry.tag);
             let new = change(seen.as_ref().map(|entry| &*entry.value));
-            let decided = core.write_decided(|newest| {
+            let decided = writer.write_decided(|newest| {
                 let current = newest.get(keyspace, key)?;
                 if current.map(|current| current.sequence) != version {
                     return Ok(Decision::Decline(()));

@@ -1,104 +1,69 @@
-//! The state that all handles of an open store share, and reads. `write` and `group_commit` have
-//! the writes.
+//! The parts of an open store, and how they are connected.
 //!
-//! Lock order: `maintenance`, `syncing`, `appender`, the tables of the replicated logs, the index
-//! writer, and the registry of segments.
+//! ```text
+//!  BatchWriter      checks and appends batches
+//!  ├── Committer    group commit: one sync for all waiting writers
+//!  ├── Expirer      removes expired keys from the indexes
+//!  ▼
+//!  Compactor        rewrites segments; makes space on a full disk
+//!  ▼
+//!  Checkpointer     copies the indexes to disk
+//!  ▼
+//!  MaintenanceLock  lock 1: only its holder removes or lists whole segments
+//!  Syncer           lock 2: syncs and seals the log
+//!  LogEnd           lock 3: the appender
+//!  Replicas         lock 4: the tables of the replicated logs
+//!  Contents         segments and indexes: all that reads need
+//! ```
+//!
+//! Each part holds the lower parts that it uses, and knows no higher one. Locks are taken in the
+//! order of their numbers. The index writer and the registry of segments come last.
 
-use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
-use std::thread::ThreadId;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use crate::error::{Error, Result};
-use crate::expiry::ExpiringSoon;
-use crate::ids::{Location, UnixMillis};
-use crate::index::KeyHash;
-use crate::keyspaces::key_index::KeyIndex;
-use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::log::commit::Gathering;
-use crate::log::segment::{Found, MappedRecords};
-use crate::log::{Appender, Segment, Segments};
-use crate::options::{Options, StoreAccess};
-use crate::reclaim::{Guard, pin};
-use crate::record::Record;
+use crate::checkpoint::Checkpointer;
+use crate::compaction::{Compacted, Compactor, Progress};
+use crate::error::Result;
+use crate::expiry::Expirer;
+use crate::keyspaces::Keyspaces;
+use crate::log::end::LogEnd;
+use crate::log::{Segment, Segments};
+use crate::options::Options;
+use crate::replicated::LockedLogs;
 use crate::replicated::tables::Replicas;
-use crate::store::abandoned::AbandonedRecords;
-use crate::store::background::Signals;
+use crate::store::contents::Contents;
+use crate::store::group_commit::Committer;
+use crate::store::maintenance_lock::MaintenanceLock;
+use crate::store::signals::Signals;
+use crate::store::syncer::Syncer;
+use crate::store::write::BatchWriter;
 
-/// How often a writer tries to lock the appender before it sleeps.
-const SPINS: u32 = 200;
-
-/// Totals since the store was opened.
-#[derive(Debug, Default)]
-pub struct Counters {
-    /// Bytes of keys and values written by callers.
-    pub user_bytes: AtomicU64,
-    /// Bytes of records written by compaction.
-    pub compacted: AtomicU64,
-    /// Number of expired keys that the sweep removed.
-    pub expired_keys: AtomicU64,
-    /// Bytes of checkpoints written.
-    pub checkpointed: AtomicU64,
-    /// Bytes of the log replayed when the store was opened. 0 after the next checkpoint.
-    pub replayed: AtomicU64,
-    /// Bytes appended and compacted when the last checkpoint began.
-    pub checkpointed_at: AtomicU64,
-}
-
-#[derive(Debug)]
+/// The parts of an open store. Each background thread has a clone.
+#[derive(Clone)]
 pub struct Core {
     pub options: Options,
-    pub segments: Arc<Segments>,
-    pub keyspaces: Keyspaces,
-    pub replicas: Replicas,
-    /// The end of the log.
-    appender: Mutex<Appender>,
-    /// Statistics of the last commits.
-    pub(super) gathering: Gathering,
-    /// Held while the log is synced.
-    pub(super) syncing: Mutex<()>,
-    /// Held by compaction, checkpoint, backup and export, so that only one of them runs.
-    maintenance: Mutex<crate::compaction::Survivors>,
-    /// The thread that holds `maintenance`. It may call code of the user meanwhile.
-    maintainer: Mutex<Option<ThreadId>>,
-    /// Wakes the background threads.
-    pub signals: Signals,
-    pub counters: Counters,
-    /// Keys to remove from the index soon.
-    pub expiring_soon: ExpiringSoon,
-    /// Records that cleared keyspaces left behind.
-    pub(super) abandoned: AbandonedRecords,
-    /// Whether a corrupt record was found whose key cannot be read.
-    pub hides_keys: AtomicBool,
-    /// Whether compaction also frees little space on a busy store.
-    pub saves_space: AtomicBool,
-    closed: AtomicBool,
+    pub contents: Arc<Contents>,
+    pub replicas: Arc<Replicas>,
+    pub log_end: Arc<LogEnd>,
+    pub syncer: Arc<Syncer>,
+    pub maintenance: Arc<MaintenanceLock>,
+    pub checkpointer: Arc<Checkpointer>,
+    pub compactor: Arc<Compactor>,
+    pub expirer: Arc<Expirer>,
+    pub committer: Arc<Committer>,
+    pub writer: Arc<BatchWriter>,
+    pub signals: Arc<Signals>,
 }
 
-/// The maintenance lock. Only its holder copies, removes or lists whole segments.
-#[derive(Debug)]
-pub struct MaintenanceGuard<'a> {
-    core: &'a Core,
-    survivors: MutexGuard<'a, crate::compaction::Survivors>,
-}
-
-impl Deref for MaintenanceGuard<'_> {
-    type Target = crate::compaction::Survivors;
-
-    fn deref(&self) -> &Self::Target {
-        &self.survivors
-    }
-}
-
-impl DerefMut for MaintenanceGuard<'_> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.survivors
-    }
-}
-
-impl Drop for MaintenanceGuard<'_> {
-    fn drop(&mut self) {
-        *self.core.maintainer() = None;
+impl fmt::Debug for Core {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Core { options, contents, .. } = self;
+        f.debug_struct("Core")
+            .field("options", options)
+            .field("contents", contents)
+            .finish_non_exhaustive()
     }
 }
 
@@ -112,241 +77,89 @@ impl Core {
         replicas: Replicas,
     ) -> Core {
         segments.reserve.divide(segments.shares(0));
-        let appender = Appender::new(Arc::clone(&segments), active, options.segment_size);
+        let (replicas, signals) = (Arc::new(replicas), Arc::new(Signals::default()));
+        let contents = Arc::new(Contents::new(segments.clone(), keyspaces, options.access));
+        let log_end = Arc::new(LogEnd::new(segments.clone(), active, options.segment_size));
+        let syncer = Arc::new(Syncer::new(options.clone(), contents.clone(), log_end.clone()));
+        let maintenance = Arc::new(MaintenanceLock::new(contents.clone()));
+        let checkpointer = Arc::new(Checkpointer::new(
+            options.clone(),
+            contents.clone(),
+            replicas.clone(),
+            log_end.clone(),
+            syncer.clone(),
+            maintenance.clone(),
+            signals.clone(),
+        ));
+        let compactor = Arc::new(Compactor {
+            options: options.clone(),
+            segments,
+            contents: contents.clone(),
+            replicas: replicas.clone(),
+            log_end: log_end.clone(),
+            syncer: syncer.clone(),
+            maintenance: maintenance.clone(),
+            checkpointer: checkpointer.clone(),
+            signals: signals.clone(),
+            saves_space: AtomicBool::new(false),
+        });
+        let expirer = Arc::new(Expirer::new(contents.clone()));
+        let committer = Arc::new(Committer::new(
+            options.maintenance,
+            contents.clone(),
+            replicas.clone(),
+            log_end.clone(),
+            syncer.clone(),
+            signals.clone(),
+        ));
+        let writer = Arc::new(BatchWriter {
+            durability: options.durability,
+            max_key_length: options.max_key_length,
+            max_value_length: options.max_value_length,
+            contents: contents.clone(),
+            replicas: replicas.clone(),
+            expirer: expirer.clone(),
+            log_end: log_end.clone(),
+            syncer: syncer.clone(),
+            committer: committer.clone(),
+            compactor: compactor.clone(),
+            user_bytes: AtomicU64::new(0),
+        });
         Core {
             options,
-            segments,
-            keyspaces,
+            contents,
             replicas,
-            appender: Mutex::new(appender),
-            gathering: Gathering::default(),
-            syncing: Mutex::new(()),
-            maintenance: Mutex::default(),
-            maintainer: Mutex::default(),
-            signals: Signals::default(),
-            counters: Counters::default(),
-            expiring_soon: ExpiringSoon::default(),
-            abandoned: AbandonedRecords::default(),
-            hides_keys: AtomicBool::new(false),
-            saves_space: AtomicBool::new(false),
-            closed: AtomicBool::new(false),
+            log_end,
+            syncer,
+            maintenance,
+            checkpointer,
+            compactor,
+            expirer,
+            committer,
+            writer,
+            signals,
         }
     }
 
-    /// Locks the end of the log.
-    pub fn appender(&self) -> MutexGuard<'_, Appender> {
-        // The lock is held for well under a microsecond, so sleeping would take longer than
-        // spinning.
-        for _ in 0..SPINS {
-            if let Ok(appender) = self.appender.try_lock() {
-                return appender;
-            }
-            std::hint::spin_loop();
+    /// Removes expired keys, and compacts the whole log.
+    ///
+    /// # Errors
+    /// See [`KvStore::compact`](crate::KvStore::compact).
+    pub fn compact(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
+        self.maintenance.check_may_lock()?;
+        self.contents.check_writable()?;
+        self.expirer.sweep_all();
+        self.compactor.run_full(progress)
+    }
+
+    /// Writes the states of all replicated logs, if there are any.
+    ///
+    /// # Errors
+    /// As [`Keyspace::write`](crate::Keyspace::write).
+    pub fn save_states(&self) -> Result<()> {
+        if !self.replicas.in_use() {
+            return Ok(());
         }
-        self.appender.lock().unwrap_or_else(|poisoned| {
-            // A write was interrupted, so no further write is allowed.
-            let cause = "a thread panicked while it wrote".to_owned();
-            self.segments.fence.raise(&Error::OutcomeUnknown { cause });
-            poisoned.into_inner()
-        })
+        LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas).write_states()
     }
-
-    /// Takes the maintenance lock. Compaction, checkpoint, backup and export wait while it is held.
-    pub fn maintenance(&self) -> MaintenanceGuard<'_> {
-        let survivors = self.maintenance.lock();
-        let survivors = survivors.unwrap_or_else(|poisoned| self.clear_maintenance(poisoned));
-        *self.maintainer() = Some(std::thread::current().id());
-        self.count_abandoned();
-        MaintenanceGuard { core: self, survivors }
-    }
-
-    fn maintainer(&self) -> MutexGuard<'_, Option<ThreadId>> {
-        self.maintainer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Refuses a call that would deadlock because its own thread holds the maintenance lock.
-    ///
-    /// # Errors
-    /// [`Error::Busy`], [`Error::Closed`].
-    pub fn check_may_maintain(&self) -> Result<()> {
-        self.check_open()?;
-        let is_here = *self.maintainer() == Some(std::thread::current().id());
-        if is_here { Err(Error::Busy) } else { Ok(()) }
-    }
-
-    fn clear_maintenance<'a>(
-        &self,
-        poisoned: PoisonError<MutexGuard<'a, crate::compaction::Survivors>>,
-    ) -> MutexGuard<'a, crate::compaction::Survivors> {
-        // Code of the user may have panicked, during an export or in a progress callback.
-        self.maintenance.clear_poison();
-        let mut survivors = poisoned.into_inner();
-        survivors.discard();
-        survivors
-    }
-
-    /// As [`maintenance`](Core::maintenance), but returns `None` if the lock is held.
-    pub fn try_maintenance(&self) -> Option<MutexGuard<'_, crate::compaction::Survivors>> {
-        let tried = self.maintenance.try_lock();
-        let survivors = match tried {
-            Ok(survivors) => survivors,
-            Err(TryLockError::WouldBlock) => return None,
-            Err(TryLockError::Poisoned(poisoned)) => self.clear_maintenance(poisoned),
-        };
-        self.count_abandoned();
-        Some(survivors)
-    }
-
-    /// Fails if the store is closed.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub fn check_open(&self) -> Result<()> {
-        if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
-    }
-
-    /// Fails if the store was opened read-only.
-    ///
-    /// # Errors
-    /// [`Error::ReadOnly`].
-    pub fn check_writable(&self) -> Result<()> {
-        match self.options.access {
-            StoreAccess::ReadWrite => Ok(()),
-            // The fence was raised with this error when the store was opened.
-            StoreAccess::ReadOnly => self.segments.fence.check(),
-        }
-    }
-
-    /// Marks the store as closed. Nothing can be appended afterwards.
-    pub fn mark_closed(&self) {
-        let _appender = self.appender();
-        self.closed.store(true, Ordering::Release);
-    }
-
-    pub fn hash(&self, key: &[u8]) -> KeyHash {
-        KeyHash::of(self.segments.hash_seed, key)
-    }
-
-    // --- reading ---
-
-    /// Passes the record of `key` to `take`. `None` if there is none or it has expired.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`], [`Error::Closed`].
-    pub fn read<R>(
-        &self,
-        keyspace: &KeyspaceState,
-        key: &[u8],
-        take: impl FnMut(&Record<'_>) -> R,
-    ) -> Result<Option<R>> {
-        self.read_at(keyspace, key, || self.segments.clock.now(), take)
-    }
-
-    /// As [`read`](Core::read), but uses the time that `now` returns.
-    ///
-    /// # Errors
-    /// As [`read`](Core::read).
-    pub fn read_at<R>(
-        &self,
-        keyspace: &KeyspaceState,
-        key: &[u8],
-        now: impl Fn() -> UnixMillis,
-        mut take: impl FnMut(&Record<'_>) -> R,
-    ) -> Result<Option<R>> {
-        retry_if_file_gone(|| self.try_read(keyspace, key, &now, &mut take))
-    }
-
-    fn try_read<R>(
-        &self,
-        keyspace: &KeyspaceState,
-        key: &[u8],
-        now: &impl Fn() -> UnixMillis,
-        take: &mut impl FnMut(&Record<'_>) -> R,
-    ) -> Result<Option<R>> {
-        self.check_open()?;
-        let guard = pin();
-        let mut answer = None;
-        keyspace.index.find(&guard, self.hash(key), key, |location| {
-            self.segment(location, &guard).record(&guard, location.offset(), |_, record| {
-                if record.key != key {
-                    return false;
-                }
-                let has_passed = |at| self.segments.clock.has_passed(at, now());
-                let is_there = !record.expires_at.is_some_and(has_passed);
-                answer = is_there.then(|| self.with_value(&guard, record, take));
-                true
-            })
-        })?;
-        Ok(answer.transpose()?.flatten())
-    }
-
-    /// Whether all records that may belong to `key` can be read without waiting for the device.
-    pub fn is_resident(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) -> bool {
-        let mut resident = true;
-        let look = |location: Location| {
-            resident &= self.segment(location, guard).is_resident(guard, location.offset());
-            if resident
-                && let Some(place) = self.value_place(guard, location)
-                && let Some(owner) = self.segments.referenced(place.segment, guard)
-            {
-                resident &= owner.is_resident(guard, place.offset);
-            }
-            Ok::<_, std::convert::Infallible>(false)
-        };
-        let Ok(_) = keyspace.index.find(guard, self.hash(key), key, look);
-        resident
-    }
-
-    /// Loads the index buckets or leaves of these keys, and the start of the records that may
-    /// match, into the CPU cache. All loads run in parallel.
-    pub fn prefetch<'k>(
-        &self,
-        keys: impl Iterator<Item = (&'k KeyspaceState, KeyHash, &'k [u8])> + Clone,
-        guard: &Guard,
-    ) {
-        let indexes = keys.clone().map(|(keyspace, hash, key)| (&keyspace.index, hash, key));
-        KeyIndex::prefetch(indexes, guard);
-        let mut records = MappedRecords::new(&self.segments, guard);
-        for (keyspace, hash, key) in keys {
-            let load = |location: Location| {
-                records.prefetch(location);
-                Ok::<_, std::convert::Infallible>(false)
-            };
-            let Ok(_) = keyspace.index.find(guard, hash, key, load);
-        }
-    }
-
-    /// The segment of a location that the index returned while `guard` was held.
-    pub fn segment<'g>(&'g self, location: Location, guard: &'g Guard) -> &'g Arc<Segment> {
-        self.segments.get(location, guard).expect("segments outlive the readers of their locations")
-    }
-
-    /// Whether this expiry time has passed.
-    pub fn is_expired(&self, expires_at: Option<UnixMillis>) -> bool {
-        let clock = &self.segments.clock;
-        expires_at.is_some_and(|at| clock.has_passed(at, clock.now()))
-    }
-
-    /// The record at `location` if it belongs to `key`.
-    pub(crate) fn match_key(
-        &self,
-        location: Location,
-        key: &[u8],
-        guard: &Guard,
-    ) -> Result<Option<Found>> {
-        self.segment(location, guard).match_key(guard, location.offset(), key)
-    }
-}
-
-/// Repeats `look` if a file was missing. Files that are not mapped are opened by name, and
-/// compaction may have just removed them.
-pub fn retry_if_file_gone<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
-    const LOOKS: usize = 4;
-    for _ in 1..LOOKS {
-        let seen = look();
-        if !seen.as_ref().is_err_and(Error::is_gone) {
-            return seen;
-        }
-    }
-    look()
 }

@@ -35,8 +35,9 @@ use crate::log::{Effect, Operation, Segment};
 use crate::manifest::{Records, Role};
 use crate::reclaim::{Guard, pin};
 use crate::record::{Batch, Kind, Record, ValuePlace, encoded_length};
-use crate::store::core::Core;
-use crate::store::write::Seen;
+use crate::store::contents::Contents;
+use crate::store::syncer::Syncer;
+use crate::store::write::{BatchWriter, Seen};
 
 /// A `Deadline` record that refers to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +128,7 @@ impl Draft for DeadlineDraft<'_> {
     }
 }
 
-impl Core {
+impl BatchWriter {
     /// Holds the values that an entry of a replicated log need not contain.
     pub fn hold_values<'o>(&self, operations: impl Iterator<Item = Operation<'o>>) -> HeldValues {
         let guard = pin();
@@ -137,10 +138,10 @@ impl Core {
             if !is_long {
                 return None;
             }
-            let hash = self.hash(operation.key);
-            let keyspace = self.keyspace(operation.keyspace, &guard).ok()?;
+            let hash = self.contents.hash(operation.key);
+            let keyspace = self.contents.keyspace(operation.keyspace, &guard).ok()?;
             // Corruption is reported when the entry is applied.
-            let found = self.find(&guard, keyspace, hash, operation.key).ok()?;
+            let found = self.contents.find(&guard, keyspace, hash, operation.key).ok()?;
             Some((number, self.hold_value(&guard, &operation, (hash, found))?))
         };
         operations.enumerate().filter_map(held).collect()
@@ -160,15 +161,15 @@ impl Core {
             return None;
         }
         let (location, _) = found?;
-        let segment = self.segment(location, guard);
+        let segment = self.contents.segment(location, guard);
         let known = segment.match_key(guard, location.offset(), operation.key).ok()??;
         if known.expires_at == expires_at {
             // A write that changes nothing may be meant to replace a corrupt record.
             return None;
         }
         let (owner, place) = if known.kind == Kind::Deadline {
-            let place = self.value_place(guard, location)?;
-            (self.segments.referenced(place.segment, guard)?, place)
+            let place = self.contents.value_place(guard, location)?;
+            (self.contents.segments.referenced(place.segment, guard)?, place)
         } else {
             let (offset, length) = (location.offset(), known.length);
             let place =
@@ -188,15 +189,17 @@ impl Core {
             return None;
         }
         // If the manifest cannot be written, the value is written again.
-        self.segments.allow(Records::WithDeadlines).ok()?;
+        self.contents.segments.allow(Records::WithDeadlines).ok()?;
         // If the index still has this location, compaction has not moved the record, and will see
         // that the value is held.
-        let index = self.keyspace(operation.keyspace, guard).ok()?.index.lock();
+        let index = self.contents.keyspace(operation.keyspace, guard).ok()?.index.lock();
         index
             .contains(hash, operation.key, location)
-            .then(|| self.segments.hold_value(owner, place))
+            .then(|| self.contents.segments.hold_value(owner, place))
     }
+}
 
+impl Contents {
     /// Passes a record with its value to `take`, wherever the value is. `None` if the value was
     /// removed because the key had expired.
     ///
@@ -285,24 +288,6 @@ impl Core {
         }
     }
 
-    /// Ensures that the record with a newer deadline is durable before the merged copy of its
-    /// value. Otherwise a power failure could remove that record, and all records before it, but
-    /// keep its effect.
-    ///
-    /// # Errors
-    /// As [`sync`](Core::sync).
-    pub fn sync_deadline(&self, newer: &NewerDeadline) -> Result<()> {
-        let guard = pin();
-        let segment = self.segment(newer.location, &guard);
-        let end = newer.location.offset() + newer.length;
-        // Compaction copies only what is synced.
-        if segment.role == Role::Survivors || segment.synced() >= end {
-            return Ok(());
-        }
-        drop(guard);
-        self.sync()
-    }
-
     /// The values in a part of a segment to which current `Deadline` records refer, each with its
     /// keyspace and key. Searches all indexes.
     pub fn referenced_values_in(
@@ -368,6 +353,25 @@ impl Core {
     }
 }
 
+impl NewerDeadline {
+    /// Ensures that this record is durable before the merged copy of its
+    /// value. Otherwise a power failure could remove that record, and all records before it, but
+    /// keep its effect.
+    ///
+    /// # Errors
+    /// As [`sync`](Syncer::sync).
+    pub fn sync(&self, contents: &Contents, syncer: &Syncer) -> Result<()> {
+        let guard = pin();
+        let segment = contents.segment(self.location, &guard);
+        let end = self.location.offset() + self.length;
+        // Compaction copies only what is synced.
+        if segment.role == Role::Survivors || segment.synced() >= end {
+            return Ok(());
+        }
+        drop(guard);
+        syncer.sync()
+    }
+}
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
@@ -401,10 +405,11 @@ mod tests {
     /// Whether the newest record of `key` refers to a value in another record.
     fn is_elsewhere(store: &KvStore, key: &str) -> bool {
         let (core, guard) = (store.core(), pin());
-        let (hash, keyspace) = (core.hash(key.as_bytes()), core.keyspaces.default_keyspace());
-        let found = core.find(&guard, keyspace, hash, key.as_bytes()).unwrap();
+        let (hash, keyspace) =
+            (core.contents.hash(key.as_bytes()), core.contents.keyspaces.default_keyspace());
+        let found = core.contents.find(&guard, keyspace, hash, key.as_bytes()).unwrap();
         let (location, _) = found.unwrap();
-        core.value_place(&guard, location).is_some()
+        core.contents.value_place(&guard, location).is_some()
     }
 
     fn film() -> Vec<u8> {
@@ -449,9 +454,9 @@ mod tests {
     #[test]
     fn writers_do_not_wait_while_a_long_value_is_compared() {
         let store = store_with_film(&SimDisk::new());
-        let segment = store.core().segments.all().remove(0);
+        let segment = store.contents().segments.all().remove(0);
         let holds = segment.holds();
-        let appender = store.core().appender();
+        let appender = store.core().log_end.lock();
         std::thread::scope(|scope| {
             let change = scope.spawn(|| store.expire_in("film", DAY));
             let is_compared = |_| {
@@ -562,7 +567,7 @@ mod tests {
         let disk = SimDisk::new();
         let store = store_with_film(&disk);
         store.expire_in("film", DAY).unwrap();
-        let segment = &store.core().segments.all()[0];
+        let segment = &store.contents().segments.all()[0];
         let contents = disk.contents(&segment.path);
         let place = contents.windows(300).position(|bytes| *bytes == film()).unwrap();
         disk.flip_bit(&segment.path, place as u64 + 7, 0);

@@ -13,14 +13,15 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadAhead;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::core::{Core, MaintenanceGuard};
+use crate::store::contents::Contents;
+use crate::store::maintenance_lock::MaintenanceGuard;
 use crate::store::{Entry, Keyspace};
 
 /// Iterates over all keys in the order of their writes. Created by [`Keyspace::export`]. Compaction
 /// waits while this exists.
 #[derive(Debug)]
 pub struct Export<'a> {
-    core: &'a Core,
+    contents: &'a Contents,
     keyspace: &'a KeyspaceState,
     /// Sorted by version.
     places: Vec<Location>,
@@ -38,27 +39,28 @@ impl Keyspace {
     /// [`Error::Closed`], [`Error::Busy`]. The iterator returns an error for each record that
     /// cannot be read.
     pub fn export(&self) -> Result<Export<'_>> {
-        let (core, keyspace) = (self.core(), &*self.state);
-        core.check_may_maintain()?;
-        let keep = core.maintenance();
-        let (places, failed) = places_by_version(core, &keyspace.index);
+        let (contents, keyspace) = (self.contents(), &*self.state);
+        let maintenance = &self.core().maintenance;
+        maintenance.check_may_lock()?;
+        let keep = maintenance.lock();
+        let (places, failed) = places_by_version(contents, &keyspace.index);
         let read_ahead = ReadAhead::default();
-        Ok(Export { core, keyspace, places, next: 0, read_ahead, failed, _keep: keep })
+        Ok(Export { contents, keyspace, places, next: 0, read_ahead, failed, _keep: keep })
     }
 }
 
 /// The places of all records in an index, sorted by version, and the errors of those whose header
 /// cannot be read. The caller holds the maintenance lock.
-fn places_by_version(core: &Core, index: &KeyIndex) -> (Vec<Location>, Vec<Error>) {
+fn places_by_version(contents: &Contents, index: &KeyIndex) -> (Vec<Location>, Vec<Error>) {
     let mut places: Vec<Location> = Vec::with_capacity(index.len() as usize);
     index.parts().for_each(|part| places.extend(index.locations(part)));
     places.sort_unstable();
     let (mut versions, mut failed) = (Vec::with_capacity(places.len()), Vec::new());
     let mut read_ahead = ReadAhead::default();
     for (next, place) in places.iter().enumerate() {
-        read_ahead.reach(&core.segments, &places, next, |place| *place);
+        read_ahead.reach(&contents.segments, &places, next, |place| *place);
         let guard = pin();
-        match core.segment(*place, &guard).header(&guard, place.offset()) {
+        match contents.segment(*place, &guard).header(&guard, place.offset()) {
             Ok(header) => versions.push((header.sequence(), *place)),
             Err(error) => failed.push(error),
         }
@@ -76,18 +78,18 @@ impl Export<'_> {
     /// The current entry of the key at `place`.
     fn read(&self, place: Location) -> Result<Option<Entry>> {
         let guard = pin();
-        let segment = self.core.segment(place, &guard);
-        let mut copy = |record: &Record<'_>| (self.core.entry(record), record.expires_at);
+        let segment = self.contents.segment(place, &guard);
+        let mut copy = |record: &Record<'_>| (self.contents.entry(record), record.expires_at);
         let read = segment.record(&guard, place.offset(), |_, record| {
-            self.core.with_value(&guard, record, &mut copy)
+            self.contents.with_value(&guard, record, &mut copy)
         })??;
         let Some((entry, expires_at)) = read else { return Ok(None) };
-        let hash = self.core.hash(&entry.key);
+        let hash = self.contents.hash(&entry.key);
         if self.keyspace.index.contains(&guard, hash, &entry.key, place) {
-            return Ok((!self.core.is_expired(expires_at)).then_some(entry));
+            return Ok((!self.contents.is_expired(expires_at)).then_some(entry));
         }
         drop(guard);
-        self.core.read(self.keyspace, &entry.key, |record| self.core.entry(record))
+        self.contents.read(self.keyspace, &entry.key, |record| self.contents.entry(record))
     }
 }
 
@@ -101,7 +103,7 @@ impl Iterator for Export<'_> {
         }
         loop {
             let place = *self.places.get(self.next)?;
-            let segments = &self.core.segments;
+            let segments = &self.contents.segments;
             self.read_ahead.reach(segments, &self.places, self.next, |place| *place);
             self.next += 1;
             if let Some(entry) = self.read(place).transpose() {

@@ -60,18 +60,18 @@ impl KvStore {
 
     /// The clock that decides when keys expire.
     pub fn clock(&self) -> &ExpiryClock {
-        &self.core().segments.clock
+        &self.contents().segments.clock
     }
 
     /// Whether any key may have an expiry time.
     pub fn may_expire(&self) -> bool {
-        expiry::anything_expires(self.core())
+        expiry::anything_expires(&self.contents().segments)
     }
 
     /// Pauses the removal of expired keys in the background, or resumes it. Readers do not find
     /// them either way.
     pub fn set_removal(&self, removal: Removal) {
-        self.core().expiring_soon.set_removal(removal);
+        self.core().expirer.soon.set_removal(removal);
     }
 
     /// As [`compact`](KvStore::compact), and reports progress.
@@ -93,7 +93,7 @@ impl KvStore {
     }
 
     fn each_hashed_index(&self, act: impl Fn(&Index)) {
-        for keyspace in self.core().keyspaces.all() {
+        for keyspace in self.contents().keyspaces.all() {
             if let KeyIndex::Hashed(index) = &keyspace.index {
                 act(index);
             }
@@ -108,10 +108,10 @@ impl Keyspace {
     /// As [`get`](Keyspace::get).
     pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
         let (core, keyspace) = (self.core(), &*self.state);
-        core.check_open()?;
+        core.contents.check_open()?;
         let (_index, guard) = (keyspace.index.lock(), pin());
         keys.into_iter().try_fold(keyspace.index.len(), |others, key| {
-            let found = core.find(&guard, keyspace, core.hash(key), key)?;
+            let found = core.contents.find(&guard, keyspace, core.contents.hash(key), key)?;
             Ok(others - u64::from(found.is_some()))
         })
     }
@@ -122,7 +122,7 @@ impl Keyspace {
     #[inline]
     pub fn change_mark(&self, key: &[u8], change: impl Fn(u8) -> u8) {
         if let KeyIndex::Hashed(index) = &self.state.index {
-            index.change_mark(&pin(), self.core().hash(key), change);
+            index.change_mark(&pin(), self.contents().hash(key), change);
         }
     }
 

@@ -1,15 +1,30 @@
 //! Commits groups of writers: syncs their batches, applies them and notifies the writers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
-use crate::error::{Error, Result};
-use crate::log::commit::{Completion, Gathered, Group, Pending, Wakeup};
-use crate::log::{Appender, Segment};
-use crate::options::{Durability, Maintenance};
+use crate::error::Result;
+use crate::log::Appender;
+use crate::log::commit::{Completion, Gathered, Gathering, Group, Pending, Wakeup};
+use crate::log::end::LogEnd;
+use crate::options::Maintenance;
 use crate::reclaim::pin;
-use crate::store::background::upkeep;
-use crate::store::core::Core;
+use crate::replicated::tables::Replicas;
+use crate::store::contents::Contents;
+use crate::store::signals::Signals;
+use crate::store::syncer::{Syncer, sync_targets};
+
+/// Commits the batches that wait for a sync. They are in the appender.
+pub struct Committer {
+    maintenance: Maintenance,
+    contents: Arc<Contents>,
+    replicas: Arc<Replicas>,
+    log_end: Arc<LogEnd>,
+    syncer: Arc<Syncer>,
+    signals: Arc<Signals>,
+    /// Statistics of the last commits.
+    gathering: Gathering,
+}
 
 /// The kind of thread that leads a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,27 +47,17 @@ enum Next {
     Continue,
 }
 
-fn unknown(error: Error) -> Error {
-    Error::OutcomeUnknown { cause: error.to_string() }
-}
-
-/// The segments to sync, in order, and their ends.
-fn sync_targets(appender: &Appender) -> Vec<(Arc<Segment>, u64)> {
-    let segments = appender.filled.iter().chain(appender.active());
-    segments.map(|segment| (Arc::clone(segment), segment.end())).collect()
-}
-
 /// Held by a thread for which others may wait. If it panics, the store refuses further writes, and
 /// all waiting threads get an error. So no thread waits forever for a commit.
 pub struct PanicGuard<'a> {
-    core: &'a Core,
+    committer: &'a Committer,
     /// Whether the thread was already panicking. It may use the store while it unwinds.
     was_panicking: bool,
 }
 
 impl<'a> PanicGuard<'a> {
-    pub fn new(core: &'a Core) -> PanicGuard<'a> {
-        PanicGuard { core, was_panicking: std::thread::panicking() }
+    pub fn new(committer: &'a Committer) -> PanicGuard<'a> {
+        PanicGuard { committer, was_panicking: std::thread::panicking() }
     }
 }
 
@@ -61,8 +66,8 @@ impl Drop for PanicGuard<'_> {
         if self.was_panicking || !std::thread::panicking() {
             return;
         }
-        self.core.segments.fence.raise_after_panic();
-        let mut appender = self.core.appender();
+        self.committer.contents.segments.fence.raise_after_panic();
+        let mut appender = self.committer.log_end.lock();
         // No later batch joins this group, because appends fail at the fence.
         let gathered = std::mem::take(&mut appender.gathered);
         appender.has_leader = false;
@@ -71,7 +76,47 @@ impl Drop for PanicGuard<'_> {
     }
 }
 
-impl Core {
+impl Committer {
+    pub fn new(
+        maintenance: Maintenance,
+        contents: Arc<Contents>,
+        replicas: Arc<Replicas>,
+        log_end: Arc<LogEnd>,
+        syncer: Arc<Syncer>,
+        signals: Arc<Signals>,
+    ) -> Committer {
+        let gathering = Gathering::default();
+        Committer { maintenance, contents, replicas, log_end, syncer, signals, gathering }
+    }
+
+    /// Adds a batch that was just appended to the next group.
+    pub(super) fn add(&self, appender: &mut Appender, batch: Pending) {
+        let pending = &mut appender.gathered.pending;
+        pending.push(batch);
+        self.gathering.arrived(pending.len());
+    }
+
+    /// Waits until the batches that were added so far are committed.
+    pub(super) fn await_earlier(&self, mut appender: MutexGuard<'_, Appender>) -> Result<()> {
+        appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
+        self.await_commit(appender)
+    }
+
+    /// Waits until all batches that were appended before are applied.
+    ///
+    /// # Errors
+    /// See [`Keyspace::flush`](crate::Keyspace::flush).
+    pub fn flush(&self) -> Result<()> {
+        let appender = self.log_end.lock();
+        self.contents.check_open()?;
+        self.contents.segments.fence.check_syncs()?;
+        // The leader leaves only after all batches are applied.
+        if !appender.has_leader {
+            return Ok(());
+        }
+        self.await_earlier(appender)
+    }
+
     /// Waits until the batch that was just added is committed. Leads the commit if no other thread
     /// does.
     pub(super) fn await_commit(&self, mut appender: MutexGuard<'_, Appender>) -> Result<()> {
@@ -87,7 +132,7 @@ impl Core {
                 Wakeup::Lead => self.lead(Leader::Waiting),
             }
         };
-        self.after_write();
+        self.syncer.after_write();
         outcome
     }
 
@@ -96,14 +141,14 @@ impl Core {
         if std::mem::replace(&mut appender.has_leader, true) {
             return;
         }
-        if self.options.maintenance == Maintenance::Background {
+        if self.maintenance == Maintenance::Background {
             // Done under the lock, so the store is not closed yet, and its thread will see the
             // signal.
             return self.signals.wake_committer();
         }
         drop(appender);
         self.lead(Leader::Free);
-        self.after_write();
+        self.syncer.after_write();
     }
 
     /// Commits the pending batches. A thread with its own batch commits one group, which includes
@@ -127,39 +172,40 @@ impl Core {
             if !matches!(next, Next::Continue) {
                 return;
             }
-            if leader == Leader::Free && self.options.maintenance == Maintenance::Background {
+            if leader == Leader::Free && self.maintenance == Maintenance::Background {
                 // This loop may run for a long time.
-                upkeep(self);
+                self.syncer.upkeep();
             }
         }
     }
 
     /// Takes all pending batches, syncs and applies them.
     fn commit_group(&self) -> (Gathered, Result<()>) {
-        let clock = &*self.options.disk;
+        let clock = &*self.contents.segments.disk;
         self.gathering.wait(clock);
-        let syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut appender = self.appender();
+        let syncing = self.syncer.lock();
+        let mut appender = self.log_end.lock();
         let gathered = std::mem::take(&mut appender.gathered);
         self.gathering.arrived(0);
         let targets = sync_targets(&appender);
         drop(appender);
         let begun = clock.monotonic();
-        let synced = self.sync_targets(&targets);
+        let synced = self.syncer.sync_targets(&targets);
         let took = clock.monotonic().saturating_sub(begun);
         self.gathering.committed(gathered.pending.len(), took);
         drop(syncing);
         let applied = synced.and_then(|()| {
             let guard = pin();
             gathered.pending.iter().try_for_each(|pending| {
-                self.apply(pending.changes.iter().map(|(key, change)| (&**key, *change)), &guard)
+                self.contents
+                    .apply(pending.changes.iter().map(|(key, change)| (&**key, *change)), &guard)
             })
         });
         (gathered, applied)
     }
 
     fn hand_over(&self, group: &[Pending], outcome: &Result<()>, leader: Leader) -> Next {
-        let mut appender = self.appender();
+        let mut appender = self.log_end.lock();
         if outcome.is_ok() {
             self.note_applied(group);
         }
@@ -170,12 +216,12 @@ impl Core {
             appender.has_leader = false;
             return Next::Nobody;
         }
-        match (leader, self.options.maintenance) {
+        match (leader, self.maintenance) {
             (Leader::Free, Maintenance::Background) => Next::Continue,
             _ if appender.gathered.has_thread() => {
                 Next::Waiting(Arc::clone(&appender.gathered.group))
             }
-            (Leader::Waiting, Maintenance::Background) if self.check_open().is_ok() => {
+            (Leader::Waiting, Maintenance::Background) if self.contents.check_open().is_ok() => {
                 self.signals.wake_committer();
                 Next::Committer
             }
@@ -191,81 +237,8 @@ impl Core {
         for pending in group {
             let Some((_, change)) = pending.changes.last() else { continue };
             let end = change.location.offset() + change.length;
-            self.segment(change.location, &guard).set_applied(end);
-            self.segments.set_applied(self.replicas.reflected(pending.last));
-        }
-    }
-
-    /// Syncs everything that was appended.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`], which also raises the fence.
-    pub fn sync(&self) -> Result<()> {
-        self.segments.fence.check_syncs()?;
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let targets = sync_targets(&self.appender());
-        self.sync_targets(&targets)
-    }
-
-    /// Syncs everything that was appended, and returns the appender, so that nothing is appended
-    /// meanwhile.
-    ///
-    /// # Errors
-    /// As [`sync`](Core::sync), and [`Error::Closed`].
-    pub(super) fn sync_and_hold(&self) -> Result<MutexGuard<'_, Appender>> {
-        self.segments.fence.check()?;
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        let appender = self.appender();
-        self.check_open()?;
-        self.sync_targets(&sync_targets(&appender))?;
-        Ok(appender)
-    }
-
-    fn sync_targets(&self, targets: &[(Arc<Segment>, u64)]) -> Result<()> {
-        for (segment, end) in targets {
-            if segment.synced() >= *end {
-                continue;
-            }
-            segment.sync(&self.segments.fence).map_err(unknown)?;
-            segment.set_synced(*end);
-        }
-        Ok(())
-    }
-
-    /// Syncs and seals the segments that are full.
-    ///
-    /// # Errors
-    /// As [`sync`](Core::sync), and of the manifest.
-    pub fn seal_filled(&self) -> Result<()> {
-        let filled = self.appender().filled.clone();
-        if filled.is_empty() {
-            return Ok(());
-        }
-        self.sync()?;
-        // Two threads may get here at once. Each segment is sealed by the thread that removes it
-        // from the list.
-        let mine: Vec<_> = {
-            let mut appender = self.appender();
-            let is_mine = |s: &mut Arc<Segment>| filled.iter().any(|f| f.id == s.id);
-            let mine: Vec<_> = appender.filled.extract_if(.., is_mine).collect();
-            // Sealed in order, so that no manifest has a sealed segment after an open one.
-            mine.iter().for_each(|segment| segment.set_sealed());
-            mine
-        };
-        self.segments.seal(&mine)
-    }
-
-    /// Work after a write, if there are no background threads. Errors do not affect the write: they
-    /// raise the fence, which the next write reports.
-    pub fn after_write(&self) {
-        if self.options.maintenance == Maintenance::Background {
-            return;
-        }
-        let _ = self.seal_filled();
-        if let Durability::Interval(interval) = self.options.durability
-            && self.signals.interval_passed(interval, self.options.disk.monotonic())
-        {
-            let _ = self.sync();
+            self.contents.segment(change.location, &guard).set_applied(end);
+            self.contents.segments.set_applied(self.replicas.reflected(pending.last));
         }
     }
 }

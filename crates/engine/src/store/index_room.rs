@@ -4,13 +4,13 @@ use crate::error::{Error, Result};
 use crate::ids::KeyspaceNumber;
 use crate::log::{Effect, Operation};
 use crate::reclaim::pin;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::{Contents, retry_if_file_gone};
 
 /// If an index has room for this many keys in addition to a batch, the new keys of the batch are
 /// not counted. This is far more than the number of keys that can be in flight.
 const AMPLE: u64 = 1 << 26;
 
-impl Core {
+impl Contents {
     /// Checks that all keyspaces of a batch exist, and that their indexes have room for its new
     /// keys. `is_new` returns whether an operation, given with its number, sets a key that does not
     /// exist. `in_flight` returns the number of keys that earlier writes may still add.
@@ -52,7 +52,7 @@ impl Core {
     /// Checks that the indexes have room for the new keys of a batch that is logged later.
     ///
     /// # Errors
-    /// [`Error::KeyspaceFull`], [`Error::NoKeyspace`], and as [`find`](Core::find).
+    /// [`Error::KeyspaceFull`], [`Error::NoKeyspace`], and as [`find`](Contents::find).
     pub fn check_room<'o>(
         &self,
         operations: impl ExactSizeIterator<Item = Operation<'o>> + Clone,

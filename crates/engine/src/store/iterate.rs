@@ -20,7 +20,7 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadAhead;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::ordered::Range;
 use crate::store::snapshot::FormerEntries;
 use crate::store::{Entry, Keyspace, KvStore};
@@ -73,10 +73,10 @@ pub(super) enum Values {
 }
 
 impl Values {
-    pub fn entry(self, core: &Core, record: &Record<'_>) -> Entry {
+    pub fn entry(self, contents: &Contents, record: &Record<'_>) -> Entry {
         match self {
-            Values::Copied => core.entry(record),
-            Values::Omitted => core.entry(&Record { value: &[], ..*record }),
+            Values::Copied => contents.entry(record),
+            Values::Omitted => contents.entry(&Record { value: &[], ..*record }),
         }
     }
 }
@@ -234,23 +234,23 @@ impl Chunks {
     fn take_turn(&mut self) {
         let Turn { table, entry } = self.chunk[self.next_turn];
         let KeyIndex::Hashed(index) = &self.keyspace.state.index else { return };
-        let core = self.keyspace.core();
+        let contents = self.keyspace.contents();
         let (prefix, found, values) = (&self.prefix, &mut self.found, self.values);
         let place = |turn: &Turn| turn.entry.location();
-        self.read_ahead.reach(&core.segments, &self.chunk, self.next_turn, place);
+        self.read_ahead.reach(&contents.segments, &self.chunk, self.next_turn, place);
         self.next_turn += 1;
         let read = retry_if_file_gone(|| {
             found.clear();
             let guard = pin();
             for location in index.locations(&guard, table, entry.tag()) {
-                let segment = core.segment(location, &guard);
+                let segment = contents.segment(location, &guard);
                 let read = segment.record(&guard, location.offset(), |_, record| {
                     // A key that is removed and set again during the search may be found twice.
                     let is_known = found.iter().flatten().any(|other| other.key == record.key);
                     let is_wanted = record.key.starts_with(prefix) && !is_known;
-                    let is_shown = is_wanted && !core.is_expired(record.expires_at);
-                    let mut copy = |record: &Record<'_>| values.entry(core, record);
-                    is_shown.then(|| core.with_value(&guard, record, &mut copy))
+                    let is_shown = is_wanted && !contents.is_expired(record.expires_at);
+                    let mut copy = |record: &Record<'_>| values.entry(contents, record);
+                    is_shown.then(|| contents.with_value(&guard, record, &mut copy))
                 });
                 match read.and_then(Option::transpose) {
                     Ok(entry) => found.extend(entry.flatten().map(Ok)),
@@ -275,7 +275,7 @@ impl Iterator for Chunks {
             if self.is_at_end() {
                 return None;
             }
-            if let Err(error) = self.keyspace.core().check_open() {
+            if let Err(error) = self.keyspace.contents().check_open() {
                 self.skip_to_end();
                 return Some(Err(error));
             }

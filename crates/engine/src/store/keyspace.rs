@@ -6,13 +6,13 @@ use super::Open;
 use super::batch::WriteBatch;
 use super::core::Core;
 use super::newest::Decision;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::{Effect, Operation};
-use crate::reclaim::Guard;
 use crate::store::Entry;
+use crate::store::contents::Contents;
 
 /// A set of keys of a store. Different keyspaces may have the same keys.
 ///
@@ -62,6 +62,10 @@ impl Keyspace {
     pub(crate) fn core(&self) -> &Core {
         &self.open.core
     }
+
+    pub(crate) fn contents(&self) -> &Contents {
+        &self.open.core.contents
+    }
 }
 
 /// Reads and writes.
@@ -71,7 +75,7 @@ impl Keyspace {
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read; [`Error::Closed`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.core().read(&self.state, key.as_ref(), |record| record.value.to_vec())
+        self.contents().read(&self.state, key.as_ref(), |record| record.value.to_vec())
     }
 
     /// The value of `key` with its version and expiry time.
@@ -79,7 +83,7 @@ impl Keyspace {
     /// # Errors
     /// As [`get`](Keyspace::get).
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.core().read(&self.state, key.as_ref(), |record| self.core().entry(record))
+        self.contents().read(&self.state, key.as_ref(), |record| self.contents().entry(record))
     }
 
     /// Whether `key` has a value.
@@ -87,7 +91,7 @@ impl Keyspace {
     /// # Errors
     /// As [`get`](Keyspace::get).
     pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        Ok(self.core().read(&self.state, key.as_ref(), |_| ())?.is_some())
+        Ok(self.contents().read(&self.state, key.as_ref(), |_| ())?.is_some())
     }
 
     /// Sets the value of `key`. It does not expire.
@@ -98,7 +102,7 @@ impl Keyspace {
         let (value, tag) = (value.as_ref(), ValueTag::PLAIN);
         let effect = Effect::Set { value, tag, expires_at: None };
         let operation = Operation { keyspace: self.number(), key: key.as_ref(), effect };
-        self.core().write(&[operation]).map(|_| ())
+        self.core().writer.write(&[operation]).map(|_| ())
     }
 
     /// Removes `key`. Returns whether it had a value.
@@ -107,7 +111,7 @@ impl Keyspace {
     /// As [`write`](Keyspace::write).
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let (keyspace, key) = (self.number(), key.as_ref());
-        let decided = self.core().write_decided(|newest| {
+        let decided = self.core().writer.write_decided(|newest| {
             Ok(match newest.get(keyspace, key)? {
                 Some(_) => Decision::Write([Operation { keyspace, key, effect: Effect::Remove }]),
                 None => Decision::Decline(()),
@@ -130,16 +134,16 @@ impl Keyspace {
     pub fn write(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.check_store(self.open.identity)?;
         if batch.does_nothing() {
-            return Ok(self.core().segments.last_sequence());
+            return Ok(self.contents().segments.last_sequence());
         }
-        self.core().write_if_met(batch.requirements(self.number()), &self.operations(batch))
+        self.core().writer.write_if_met(batch.requirements(self.number()), &self.operations(batch))
     }
 
     /// The operations of a batch. Converts expiry times from times of day to the expiry clock.
     pub(super) fn operations<'b>(&self, batch: &'b WriteBatch) -> Vec<Operation<'b>> {
         let translated = |operation: Operation<'b>| match operation.effect {
             Effect::Set { value, tag, expires_at: Some(at) } => {
-                let expires_at = Some(self.core().segments.clock.at_time_of_day(at));
+                let expires_at = Some(self.contents().segments.clock.at_time_of_day(at));
                 Operation { effect: Effect::Set { value, tag, expires_at }, ..operation }
             }
             _ => operation,
@@ -156,21 +160,5 @@ impl Keyspace {
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-}
-
-impl Core {
-    /// The keyspace with this number.
-    ///
-    /// # Errors
-    /// [`Error::NoKeyspace`].
-    #[inline]
-    pub fn keyspace<'g>(
-        &'g self,
-        number: KeyspaceNumber,
-        guard: &'g Guard,
-    ) -> Result<&'g KeyspaceState> {
-        let keyspace = self.keyspaces.get(number, guard);
-        keyspace.map(|keyspace| &**keyspace).ok_or(Error::NoKeyspace { number })
     }
 }

@@ -63,13 +63,14 @@ impl Keyspace {
     fn change_lifetime(&self, key: &[u8], lifetime: Lifetime) -> Result<bool> {
         let (core, keyspace) = (self.core(), self.number());
         loop {
-            let found = core.read(&self.state, key, |record| {
+            let found = core.contents.read(&self.state, key, |record| {
                 (record.value.to_vec(), record.tag, record.sequence)
             })?;
             let Some((value, tag, version)) = found else { return Ok(false) };
             let expires_at = self.end_of(lifetime, None);
             let effect = Effect::Set { value: &value, tag, expires_at };
-            if core.write_if_current(Operation { keyspace, key, effect }, version)?.is_some() {
+            if core.writer.write_if_current(Operation { keyspace, key, effect }, version)?.is_some()
+            {
                 return Ok(true);
             }
             // Another thread wrote the key meanwhile: try again.
@@ -86,9 +87,9 @@ impl Keyspace {
         match lifetime {
             Lifetime::Forever => None,
             Lifetime::Unchanged => current.and_then(|current| current.expires_at),
-            Lifetime::Until(moment) => Some(self.core().segments.clock.at_time_of_day(moment)),
+            Lifetime::Until(moment) => Some(self.contents().segments.clock.at_time_of_day(moment)),
             Lifetime::After(time_to_live) => {
-                let now = self.core().segments.clock.now();
+                let now = self.contents().segments.clock.now();
                 let millis = u64::try_from(time_to_live.as_millis()).unwrap_or(u64::MAX);
                 Some(UnixMillis(now.0.saturating_add(millis)))
             }

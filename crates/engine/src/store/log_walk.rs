@@ -78,12 +78,12 @@ impl LogPosition {
         most: usize,
         mut show: impl FnMut(CurrentRecord<'_>) -> ControlFlow<()>,
     ) -> Result<WalkStep> {
-        let core = store.core();
-        core.check_open()?;
+        let contents = store.contents();
+        contents.check_open()?;
         let guard = pin();
         let mut position = self;
         let mut read = 0;
-        while let Some(segment) = core.segments.from(SegmentId(position.segment)) {
+        while let Some(segment) = contents.segments.from(SegmentId(position.segment)) {
             if segment.id.0 != position.segment {
                 position = LogPosition { segment: segment.id.0, offset: 0 };
             }
@@ -108,7 +108,7 @@ impl LogPosition {
                 if !header.kind().gives_value() || !is_visited || position.offset > end {
                     continue;
                 }
-                let Some(keyspace) = core.keyspaces.get(header.keyspace(), &guard) else {
+                let Some(keyspace) = contents.keyspaces.get(header.keyspace(), &guard) else {
                     continue;
                 };
                 let KeyIndex::Hashed(index) = &keyspace.index else { continue };
@@ -125,7 +125,9 @@ impl LogPosition {
                 let key = &bytes[key];
                 let location = segment.location(offset);
                 // Proves that the key is intact, too: its hash is that of the index.
-                let Some(mark) = index.mark_at(&guard, core.hash(key), location) else { continue };
+                let Some(mark) = index.mark_at(&guard, contents.hash(key), location) else {
+                    continue;
+                };
                 let record = CurrentRecord {
                     keyspace: header.keyspace(),
                     key,

@@ -8,6 +8,7 @@ pub mod batch;
 mod close;
 pub mod comparison;
 pub mod conditional;
+pub mod contents;
 pub mod core;
 pub mod deadline;
 pub mod export;
@@ -18,10 +19,12 @@ mod index_room;
 pub mod inspect;
 pub mod iterate;
 pub mod keyspace;
+mod keyspace_change;
 pub mod keyspace_list;
 pub mod lifetime;
 #[cfg(feature = "server")]
 pub mod log_walk;
+pub mod maintenance_lock;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod marks_tests;
@@ -34,11 +37,13 @@ pub mod requirement;
 pub mod scan;
 pub mod scrub;
 pub mod shard_scan;
+pub mod signals;
 pub mod snapshot;
 pub mod space;
 pub mod stats;
 pub mod submit;
 pub mod superseded;
+pub mod syncer;
 pub mod transaction;
 pub mod two_step;
 pub mod typed;
@@ -50,8 +55,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::checkpoint;
-use crate::compaction::{self, Compacted, Progress};
+use crate::compaction::Compacted;
 use crate::disk::{DiskLock, MemoryDisk};
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis, ValueTag};
@@ -63,7 +67,6 @@ use background::Threads;
 use batch::OpenStore;
 use core::Core;
 pub use keyspace::Keyspace;
-use reader::EntryRef;
 use snapshot::Snapshot;
 use transaction::Transaction;
 
@@ -107,7 +110,7 @@ impl Deref for KvStore {
 #[derive(Debug)]
 struct Open {
     identity: OpenStore,
-    core: Arc<Core>,
+    core: Core,
     threads: Threads,
     directory: PathBuf,
     report: RecoveryReport,
@@ -206,16 +209,15 @@ impl KvStore {
         }
         let keyspaces = found.keyspaces;
         let core = Core::new(options, found.segments, keyspaces, found.active, found.replicas);
-        core.abandon(found.abandoned.into_iter(), &pin());
-        core.appender().filled = found.filled;
+        core.maintenance.abandoned.add(found.abandoned.into_iter(), &pin());
+        core.log_end.lock().filled = found.filled;
         if let Some(prepared) = found.prepared {
-            core.appender().put_prepared(prepared);
+            core.log_end.lock().put_prepared(prepared);
         }
-        let core = Arc::new(core);
         if let Some(logs) = found.conversion {
             kvs1::convert(&core, &logs)?;
         }
-        core.counters.replayed.store(found.report.bytes_replayed, Ordering::Relaxed);
+        core.checkpointer.replayed.store(found.report.bytes_replayed, Ordering::Relaxed);
         let threads = match core.options.maintenance {
             Maintenance::Background => Threads::start(&core)
                 .map_err(|error| Error::io("start a thread for", directory, error))?,
@@ -231,7 +233,7 @@ impl KvStore {
             lock: std::sync::Mutex::new(Some(Arc::from(lock))),
             closed: std::sync::Mutex::default(),
         };
-        let state = Arc::clone(open.core.keyspaces.default_keyspace());
+        let state = Arc::clone(open.core.contents.keyspaces.default_keyspace());
         Ok(KvStore { default: Keyspace { open: Arc::new(open), state } })
     }
 
@@ -246,7 +248,6 @@ impl KvStore {
     }
 }
 
-/// Maintenance.
 /// Several keyspaces at once.
 impl KvStore {
     /// Begins a [`Snapshot`]: a read transaction over all keyspaces. Takes about a microsecond,
@@ -299,6 +300,7 @@ impl KvStore {
     }
 }
 
+/// Maintenance.
 impl KvStore {
     /// Removes all expired keys, so that [`len`](Keyspace::len) does not count them. Returns their
     /// number. In the background, the store removes most keys about 100 ms after they expire.
@@ -306,8 +308,8 @@ impl KvStore {
     /// # Errors
     /// [`Error::Closed`].
     pub fn sweep_expired(&self) -> Result<u64> {
-        self.core().check_open()?;
-        Ok(crate::expiry::sweep_all(self.core()))
+        self.contents().check_open()?;
+        Ok(self.core().expirer.sweep_all())
     }
 
     /// Makes all acknowledged writes durable.
@@ -315,14 +317,14 @@ impl KvStore {
     /// # Errors
     /// [`Error::OutcomeUnknown`], [`Error::Fenced`], [`Error::Closed`].
     pub fn sync(&self) -> Result<()> {
-        self.core().check_open()?;
-        self.core().sync()
+        self.contents().check_open()?;
+        self.core().syncer.sync()
     }
 
     /// The failure after which the store accepts no more writes, if there was one. Writes work
     /// again after the store is reopened. [`Error::ReadOnly`] if it was opened read-only.
     pub fn failure(&self) -> Option<Error> {
-        self.core().segments.fence.check().err()
+        self.contents().segments.fence.check().err()
     }
 
     /// Rewrites all segments with stale data, within the budget of the options.
@@ -338,13 +340,13 @@ impl KvStore {
     /// # Errors
     /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
     pub fn checkpoint(&self) -> Result<()> {
-        self.core().check_may_maintain()?;
+        self.core().maintenance.check_may_lock()?;
         #[cfg(feature = "simulation")]
         assert!(
             !crate::planted::is_planted(crate::planted::Planted::CheckpointPanics),
             "a panic was planted"
         );
-        checkpoint::write(self.core())
+        self.core().checkpointer.write()
     }
 
     /// Closes the store for all handles: waits for running operations, syncs, and records a clean
@@ -356,29 +358,5 @@ impl KvStore {
     /// is closed even then, but not after [`Error::Busy`].
     pub fn close(self) -> Result<()> {
         self.open.close()
-    }
-}
-
-impl Core {
-    fn compact(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-        self.check_may_maintain()?;
-        self.check_writable()?;
-        crate::expiry::sweep_all(self);
-        compaction::run_full(self, progress)
-    }
-
-    fn entry(&self, record: &crate::record::Record<'_>) -> Entry {
-        self.copy(EntryRef::of(record))
-    }
-
-    fn copy(&self, entry: EntryRef<'_>) -> Entry {
-        let time_of_day = |at| self.segments.clock.time_of_day(at);
-        Entry {
-            key: entry.key.to_vec(),
-            value: entry.value.to_vec(),
-            tag: entry.tag,
-            version: entry.version,
-            expires_at: entry.expires_at.map(time_of_day),
-        }
     }
 }

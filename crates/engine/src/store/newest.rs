@@ -17,14 +17,14 @@ use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
 use crate::keyspaces::KeyspaceState;
 use crate::limits::LONG_VALUE;
 use crate::log::append::claim_of;
-use crate::log::commit::{Completion, Pending};
 use crate::log::reserve::Claim;
 use crate::log::segment::Found;
 use crate::log::{Appender, Operation};
 use crate::reclaim::{Guard, pin};
 use crate::record::{Kind, Record};
 use crate::store::Entry;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::write::BatchWriter;
 
 /// The newest value of a key.
 #[derive(Clone, Copy, Debug)]
@@ -47,15 +47,15 @@ pub enum Decision<W, D> {
 
 /// The newest state of all keys. No write can change it while this exists.
 pub struct Newest<'a> {
-    core: &'a Core,
+    contents: &'a Contents,
     appender: &'a Appender,
     guard: Guard,
     saw_in_flight: Cell<bool>,
 }
 
 impl<'a> Newest<'a> {
-    pub fn new(core: &'a Core, appender: &'a Appender) -> Newest<'a> {
-        Newest { core, appender, guard: pin(), saw_in_flight: Cell::new(false) }
+    pub fn new(contents: &'a Contents, appender: &'a Appender) -> Newest<'a> {
+        Newest { contents, appender, guard: pin(), saw_in_flight: Cell::new(false) }
     }
 
     /// Whether a state that was read is not yet applied, and may still be lost.
@@ -75,8 +75,8 @@ impl<'a> Newest<'a> {
             return Ok(found.and_then(|found| self.unexpired(location, found)));
         }
         let mut current = None;
-        let keyspace = self.core.keyspace(keyspace, &self.guard)?;
-        keyspace.index.find(&self.guard, self.core.hash(key), key, |location| {
+        let keyspace = self.contents.keyspace(keyspace, &self.guard)?;
+        keyspace.index.find(&self.guard, self.contents.hash(key), key, |location| {
             let found = self.match_key(location, key)?;
             current = found.and_then(|found| self.unexpired(location, found));
             Ok::<_, Error>(found.is_some())
@@ -87,9 +87,9 @@ impl<'a> Newest<'a> {
     /// The record at `location` if it belongs to `key`. Before it is treated as expired, its
     /// checksum is checked. Otherwise a flipped bit could make an existing key appear missing.
     fn match_key(&self, location: Location, key: &[u8]) -> Result<Option<Found>> {
-        match self.core.match_key(location, key, &self.guard)? {
-            Some(found) if self.core.is_expired(found.expires_at) => {
-                let segment = self.core.segment(location, &self.guard);
+        match self.contents.match_key(location, key, &self.guard)? {
+            Some(found) if self.contents.is_expired(found.expires_at) => {
+                let segment = self.contents.segment(location, &self.guard);
                 segment.match_key_proven(&self.guard, location.offset(), key)
             }
             found => Ok(found),
@@ -101,7 +101,7 @@ impl<'a> Newest<'a> {
         // A record that contains only a deadline refers to the record of a long value.
         let is_long = length >= LONG_VALUE as u64 || kind == Kind::Deadline;
         let current = Current { location, sequence, expires_at, is_long };
-        (!self.core.is_expired(expires_at)).then_some(current)
+        (!self.contents.is_expired(expires_at)).then_some(current)
     }
 
     /// Passes the record of `current` with its value to `take`.
@@ -113,11 +113,11 @@ impl<'a> Newest<'a> {
         current: Current,
         take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        self.core.read_current(&self.guard, current, take)
+        read_current(self.contents, &self.guard, current, take)
     }
 }
 
-impl Core {
+impl BatchWriter {
     /// Passes the newest state to `decide`, and writes the operations that it returns. On return
     /// they are applied, and as durable as the options require. `decide` may be called again if
     /// nothing was written.
@@ -136,18 +136,18 @@ impl Core {
             }
             Ok(decision)
         };
-        self.with_space(|| claim.get(), || self.try_to_write_decided(&decide))
+        self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))
     }
 
     fn try_to_write_decided<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
         decide: &impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
     ) -> Result<Decision<Sequence, D>> {
-        let mut appender = self.appender();
+        let appender = self.log_end.lock();
         // Checked under the lock, because the store may have been closed while this thread waited.
-        self.check_open()?;
-        self.check_writable()?;
-        let newest = Newest::new(self, &appender);
+        self.contents.check_open()?;
+        self.contents.check_writable()?;
+        let newest = Newest::new(&self.contents, &appender);
         let decision = retry_if_file_gone(|| decide(&newest))?;
         let may_be_lost = newest.saw_in_flight();
         drop(newest);
@@ -156,12 +156,11 @@ impl Core {
                 let last = self.write_locked(appender, operations.as_ref())?;
                 return Ok(Decision::Write(last));
             }
-            Decision::Write(_) => Decision::Write(self.segments.last_sequence()),
+            Decision::Write(_) => Decision::Write(self.contents.segments.last_sequence()),
             Decision::Decline(answer) => Decision::Decline(answer),
         };
         if may_be_lost {
-            appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
-            self.await_commit(appender)?;
+            self.committer.await_earlier(appender)?;
         }
         Ok(outcome)
     }
@@ -178,7 +177,7 @@ impl Core {
         version: Sequence,
     ) -> Result<Option<Sequence>> {
         let operations = [operation];
-        self.with_space(
+        self.compactor.with_space(
             || claim_of(&operations),
             || self.try_to_write_if_current(&operations, version),
         )
@@ -193,10 +192,10 @@ impl Core {
         let [Operation { keyspace, key, .. }] = *operations;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let mut appender = self.appender();
+        let appender = self.log_end.lock();
         // The store may have been closed while this thread waited.
-        self.check_open()?;
-        let newest = Newest::new(self, &appender);
+        self.contents.check_open()?;
+        let newest = Newest::new(&self.contents, &appender);
         let current = retry_if_file_gone(|| newest.get(keyspace, key))?;
         let may_be_lost = newest.saw_in_flight();
         drop(newest);
@@ -205,8 +204,7 @@ impl Core {
         }
         drop((seen, guard));
         if may_be_lost {
-            appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
-            self.await_commit(appender)?;
+            self.committer.await_earlier(appender)?;
         }
         Ok(None)
     }
@@ -214,11 +212,11 @@ impl Core {
     /// The newest entry of `key`. It may not be durable yet.
     ///
     /// # Errors
-    /// As [`read`](Core::read), and [`Error::NoKeyspace`].
+    /// As [`read`](Contents::read), and [`Error::NoKeyspace`].
     pub fn newest_entry(&self, keyspace: &KeyspaceState, key: &[u8]) -> Result<Option<Entry>> {
         // Loads the record into memory, so that no writer waits for the device below.
-        self.read(keyspace, key, |_| ())?;
-        self.read_newest(keyspace.number, key, |record| self.entry(record))
+        self.contents.read(keyspace, key, |_| ())?;
+        self.read_newest(keyspace.number, key, |record| self.contents.entry(record))
     }
 
     /// Passes the newest record of `key` with its value to `take`, without holding the lock of the
@@ -235,25 +233,25 @@ impl Core {
         retry_if_file_gone(|| {
             // Keeps the record in place, so that it can be read without the lock.
             let guard = pin();
-            let appender = self.appender();
-            let current = Newest::new(self, &appender).get(keyspace, key)?;
+            let appender = self.log_end.lock();
+            let current = Newest::new(&self.contents, &appender).get(keyspace, key)?;
             drop(appender);
             let Some(current) = current else { return Ok(None) };
-            self.read_current(&guard, current, &mut take)
+            read_current(&self.contents, &guard, current, &mut take)
         })
     }
+}
 
-    /// Passes the record of `current` with its value to `take`. `guard` must have been taken before
-    /// `current` was looked up.
-    fn read_current<R>(
-        &self,
-        guard: &Guard,
-        current: Current,
-        mut take: impl FnMut(&Record<'_>) -> R,
-    ) -> Result<Option<R>> {
-        let location = current.location;
-        self.segment(location, guard).record(guard, location.offset(), |_, record| {
-            self.with_value(guard, record, &mut take)
-        })?
-    }
+/// Passes the record of `current` with its value to `take`. `guard` must have been taken before
+/// `current` was looked up.
+fn read_current<R>(
+    contents: &Contents,
+    guard: &Guard,
+    current: Current,
+    mut take: impl FnMut(&Record<'_>) -> R,
+) -> Result<Option<R>> {
+    let location = current.location;
+    contents.segment(location, guard).record(guard, location.offset(), |_, record| {
+        contents.with_value(guard, record, &mut take)
+    })?
 }

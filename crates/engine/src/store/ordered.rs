@@ -20,7 +20,8 @@ use crate::log::keys::LogKeys;
 use crate::ordered::Tree;
 use crate::reclaim::pin;
 use crate::store::conditional::Expected;
-use crate::store::core::retry_if_file_gone;
+use crate::store::contents::retry_if_file_gone;
+use crate::store::keyspace_change::KeyspaceChange;
 use crate::store::{Entry, Keyspace, KvStore};
 
 /// Keys in order. For these methods, the keyspace must be [ordered](Keyspace::ordered). Otherwise
@@ -161,13 +162,13 @@ impl Keyspace {
     }
 
     fn remove_all(&self, range: &Owned) -> Result<u64> {
-        if self.count(range.bounds())? > FEW_KEYS
-            && let Some(removed) =
-                self.core().remove_range(&self.state, self.tree()?, range.bounds())?
-        {
-            return Ok(removed);
+        if self.count(range.bounds())? > FEW_KEYS {
+            let (tree, change) = (self.tree()?, KeyspaceChange::removing(self.core())?);
+            if let Some(removed) = change.remove_range(&self.state, tree, range.bounds())? {
+                return Ok(removed);
+            }
         }
-        let state = Arc::clone(self.core().keyspaces.default_keyspace());
+        let state = Arc::clone(self.contents().keyspaces.default_keyspace());
         let store = KvStore { default: Keyspace { open: Arc::clone(&self.open), state } };
         store.transaction(|tx| tx.remove_range(self, range.bounds()))
     }
@@ -200,7 +201,7 @@ impl Keyspace {
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
         let key = self.look(|tree, LogKeys { segments: _, guard }| {
             let Some(location) = tree.view(guard).nth(rank) else { return Ok(None) };
-            let segment = self.core().segment(location, guard);
+            let segment = self.contents().segment(location, guard);
             segment.record(guard, location.offset(), |_, record| Some(record.key.to_vec()))
         })?;
         key.map_or(Ok(None), |key| Range::new(self, Owned::new(key..)).only(End::Start))
@@ -208,9 +209,11 @@ impl Keyspace {
 
     /// Searches the tree, while no record that it refers to is removed.
     fn look<T>(&self, mut search: impl FnMut(&Tree, &LogKeys<'_>) -> Result<T>) -> Result<T> {
-        let (core, tree) = (self.core(), self.tree()?);
-        core.check_open()?;
-        retry_if_file_gone(|| search(tree, &LogKeys { segments: &core.segments, guard: &pin() }))
+        let (contents, tree) = (self.contents(), self.tree()?);
+        contents.check_open()?;
+        retry_if_file_gone(|| {
+            search(tree, &LogKeys { segments: &contents.segments, guard: &pin() })
+        })
     }
 
     pub(super) fn tree(&self) -> Result<&Tree> {

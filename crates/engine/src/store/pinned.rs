@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use crate::disk::DiskLock;
 use crate::error::{Error, Result};
-use crate::keyspaces::KeyspaceState;
 use crate::log::pinned::PinnedBytes;
 use crate::options::Writers;
 use crate::reclaim::pin;
 use crate::record::{Record, ValuePlace};
 use crate::store::Keyspace;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::retry_if_file_gone;
 
 /// A value, borrowed from the store's files. Created by [`Keyspace::get_pinned`].
 ///
@@ -36,6 +35,41 @@ impl PinnedValue {
             Bytes::Copied(_) => true,
             Bytes::Mapped { bytes, .. } => bytes.is_intact(),
         }
+    }
+
+    pub(super) fn read(keyspace: &Keyspace, key: &[u8]) -> Result<Option<PinnedValue>> {
+        let (contents, writers) = (keyspace.contents(), keyspace.core().options.writers);
+        let lock = || keyspace.open.directory_lock();
+        contents.check_open()?;
+        let guard = pin();
+        let mut answer = None;
+        keyspace.state.index.find(&guard, contents.hash(key), key, |location| {
+            let segment = contents.segment(location, &guard);
+            segment.record(&guard, location.offset(), |_, record| {
+                if record.key != key {
+                    return false;
+                }
+                let place = ValuePlace::of(record);
+                let mut take = |whole: &Record<'_>| -> Result<PinnedValue> {
+                    let (owner, offset) = match place {
+                        None => (Some(segment), location.offset()),
+                        Some(at) => (contents.segments.referenced(at.segment, &guard), at.offset),
+                    };
+                    // A writer in another process may truncate the file.
+                    let owner = owner.filter(|_| writers == Writers::Excluded);
+                    let pinned =
+                        owner.and_then(|it| PinnedBytes::new(it, &guard, offset, whole.value));
+                    Ok(PinnedValue(match pinned {
+                        Some(bytes) => Bytes::Mapped { bytes, _lock: lock().ok_or(Error::Closed)? },
+                        None => Bytes::Copied(whole.value.into()),
+                    }))
+                };
+                let is_there = !contents.is_expired(record.expires_at);
+                answer = is_there.then(|| contents.with_value(&guard, record, &mut take));
+                true
+            })
+        })?;
+        answer.transpose()?.flatten().transpose()
     }
 }
 
@@ -79,48 +113,8 @@ impl Keyspace {
     /// # Errors
     /// As [`get`](Keyspace::get).
     pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<PinnedValue>> {
-        let (core, key) = (self.core(), key.as_ref());
-        retry_if_file_gone(|| core.pin_value(&self.state, key, || self.open.directory_lock()))
-    }
-}
-
-impl Core {
-    fn pin_value(
-        &self,
-        keyspace: &KeyspaceState,
-        key: &[u8],
-        lock: impl Fn() -> Option<Arc<dyn DiskLock>>,
-    ) -> Result<Option<PinnedValue>> {
-        self.check_open()?;
-        let guard = pin();
-        let mut answer = None;
-        keyspace.index.find(&guard, self.hash(key), key, |location| {
-            let segment = self.segment(location, &guard);
-            segment.record(&guard, location.offset(), |_, record| {
-                if record.key != key {
-                    return false;
-                }
-                let place = ValuePlace::of(record);
-                let mut take = |whole: &Record<'_>| -> Result<PinnedValue> {
-                    let (owner, offset) = match place {
-                        None => (Some(segment), location.offset()),
-                        Some(at) => (self.segments.referenced(at.segment, &guard), at.offset),
-                    };
-                    // A writer in another process may truncate the file.
-                    let owner = owner.filter(|_| self.options.writers == Writers::Excluded);
-                    let pinned =
-                        owner.and_then(|it| PinnedBytes::new(it, &guard, offset, whole.value));
-                    Ok(PinnedValue(match pinned {
-                        Some(bytes) => Bytes::Mapped { bytes, _lock: lock().ok_or(Error::Closed)? },
-                        None => Bytes::Copied(whole.value.into()),
-                    }))
-                };
-                let is_there = !self.is_expired(record.expires_at);
-                answer = is_there.then(|| self.with_value(&guard, record, &mut take));
-                true
-            })
-        })?;
-        answer.transpose()?.flatten().transpose()
+        let key = key.as_ref();
+        retry_if_file_gone(|| PinnedValue::read(self, key))
     }
 }
 
@@ -184,7 +178,7 @@ mod tests {
         let store = KvStore::open_with(directory.path(), options()).unwrap();
         store.set("long", [7_u8; LONG]).unwrap();
         store.set("next", [7_u8; LONG]).unwrap();
-        let segments = &store.core().segments;
+        let segments = &store.contents().segments;
         let first = segments.all().remove(0);
         assert!(first.is_sealed());
         let value = store.get_pinned("long").unwrap().unwrap();

@@ -9,7 +9,6 @@
 //! The corrupt data stays in the file. `verify` still reports it, and so does an opening without a
 //! valid checkpoint.
 
-use crate::checkpoint;
 use crate::error::{Error, Result};
 use crate::ids::{EntryIndex, ShardId};
 use crate::log::Segment;
@@ -39,7 +38,7 @@ impl KvStore {
     /// [`Error::Closed`].
     pub fn is_quarantined(&self, corruption: &Error) -> Result<bool> {
         let core = self.core();
-        core.check_open()?;
+        core.contents.check_open()?;
         Ok(core
             .place_of(corruption)
             .is_none_or(|(segment, offset)| offset < segment.replay_start()))
@@ -52,7 +51,7 @@ impl KvStore {
     /// [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`], [`Error::Io`].
     pub fn quarantine(&self, corruption: &Error) -> Result<Quarantined> {
         let core = self.core();
-        core.check_open()?;
+        core.contents.check_open()?;
         match core.place_of(corruption) {
             Some((segment, offset)) => core.quarantine(&segment, offset),
             // A removed segment is not read.
@@ -64,7 +63,8 @@ impl KvStore {
 impl Core {
     fn place_of(&self, corruption: &Error) -> Option<(std::sync::Arc<Segment>, u64)> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
-        let segment = self.segments.all().into_iter().find(|segment| segment.path == *path)?;
+        let segment =
+            self.contents.segments.all().into_iter().find(|segment| segment.path == *path)?;
         Some((segment, *offset))
     }
 
@@ -77,19 +77,19 @@ impl Core {
         {
             return Ok(Quarantined::Never);
         }
-        let mut appender = self.appender();
+        let mut appender = self.log_end.lock();
         if appender.active().is_some_and(|active| active.id == segment.id) {
             appender.retire_active_if_used();
         }
         drop(appender);
-        self.seal_filled()?;
+        self.syncer.seal_filled()?;
         // If there is no space for new states, the old ones here are still needed.
         let _ = self.save_states();
         let needed = self.replicas.entries_in(segment.id);
         if !needed.is_empty() {
             return Ok(Quarantined::Needed(needed));
         }
-        checkpoint::write(self)?;
+        self.checkpointer.write()?;
         segment.resume_compaction();
         Ok(if offset < segment.replay_start() { Quarantined::Yes } else { Quarantined::NotYet })
     }

@@ -83,11 +83,11 @@ impl Reader<'_> {
     ) -> Result<Option<R>> {
         let take = |record: &Record<'_>| take(EntryRef::of(record));
         let keyspace = self.keyspace;
-        keyspace.core().read_at(&keyspace.state, key.as_ref(), || self.moment().now, take)
+        keyspace.contents().read_at(&keyspace.state, key.as_ref(), || self.moment().now, take)
     }
 
     fn moment(&self) -> Moment {
-        let clock = &self.keyspace.core().segments.clock;
+        let clock = &self.keyspace.contents().segments.clock;
         let moment = self.moment.get().unwrap_or_else(|| clock.moment());
         self.moment.set(Some(moment));
         moment
@@ -120,7 +120,7 @@ impl Reader<'_> {
     ) -> Result<Option<R>> {
         let take = |record: &Record<'_>| take(EntryRef::of(record));
         let keyspace = self.keyspace;
-        keyspace.core().read_at(&keyspace.state, key, || UnixMillis(0), take)
+        keyspace.contents().read_at(&keyspace.state, key, || UnixMillis(0), take)
     }
 
     /// The time that this reader uses for expiry.
@@ -148,18 +148,18 @@ impl Reader<'_> {
     /// Whether `key` can be read without waiting for the device, as far as the operating system
     /// knows. Costs a system call.
     pub fn is_resident(&self, key: &[u8]) -> bool {
-        let core = self.keyspace.core();
-        core.is_resident(&self.keyspace.state, key, &self.guard)
+        let contents = self.keyspace.contents();
+        contents.is_resident(&self.keyspace.state, key, &self.guard)
     }
 
     /// Loads the data that is needed to read these keys into the CPU cache, for all keys in
     /// parallel. Ignores keys after the first [`MAX_PREFETCH`](Reader::MAX_PREFETCH).
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let (core, state) = (self.keyspace.core(), &*self.keyspace.state);
+        let (contents, state) = (self.keyspace.contents(), &*self.keyspace.state);
         let mut hashed = [None; Self::MAX_PREFETCH];
         for (hashed, key) in hashed.iter_mut().zip(keys) {
-            *hashed = Some((state, core.hash(key), key));
+            *hashed = Some((state, contents.hash(key), key));
         }
-        core.prefetch(hashed.iter().copied().flatten(), &self.guard);
+        contents.prefetch(hashed.iter().copied().flatten(), &self.guard);
     }
 }

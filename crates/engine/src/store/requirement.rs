@@ -6,13 +6,13 @@ use std::sync::MutexGuard;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::log::append::claim_of;
-use crate::log::commit::{Completion, Pending};
 use crate::log::{Appender, Operation};
 use crate::reclaim::pin;
 use crate::store::comparison::{Comparison, Verdict};
 use crate::store::conditional::Expected;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::retry_if_file_gone;
 use crate::store::newest::{Current, Newest};
+use crate::store::write::BatchWriter;
 
 /// A condition on one key.
 #[derive(Clone, Debug)]
@@ -134,7 +134,7 @@ impl Newest<'_> {
     }
 }
 
-impl Core {
+impl BatchWriter {
     /// Writes a batch if all conditions hold.
     ///
     /// # Errors
@@ -147,7 +147,7 @@ impl Core {
         if requirements.all.is_empty() {
             return self.write(operations);
         }
-        self.with_space(
+        self.compactor.with_space(
             || claim_of(operations),
             || self.try_to_write_if_met(requirements, operations),
         )
@@ -161,15 +161,14 @@ impl Core {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let Checked { mut appender, answer, may_be_lost } =
+        let Checked { appender, answer, may_be_lost } =
             self.check_requirements(requirements, operations)?;
         let Some(answer) = answer else {
             return self.write_looked_up(appender, operations, seen, guard);
         };
         drop((seen, guard));
         if may_be_lost {
-            appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
-            self.await_commit(appender)?;
+            self.committer.await_earlier(appender)?;
         }
         answer
     }
@@ -186,20 +185,21 @@ impl Core {
         operations: &[Operation<'_>],
     ) -> Result<Checked<'_>> {
         if requirements.all.is_empty() {
-            return Ok(Checked { appender: self.appender(), answer: None, may_be_lost: false });
+            return Ok(Checked { appender: self.log_end.lock(), answer: None, may_be_lost: false });
         }
         let mut comparisons = Comparisons::default();
         loop {
-            let appender = self.appender();
+            let appender = self.log_end.lock();
             // Checked under the lock, as nothing is committed after the store was closed.
-            self.check_open()?;
-            let newest = Newest::new(self, &appender);
+            self.contents.check_open()?;
+            let newest = Newest::new(&self.contents, &appender);
             let find = || newest.first_obstacle(requirements, &comparisons);
             let obstacle = retry_if_file_gone(find)?;
             let may_be_lost = newest.saw_in_flight();
             drop(newest);
             let Some(obstacle) = obstacle else {
-                let answer = operations.is_empty().then(|| Ok(self.segments.last_sequence()));
+                let answer =
+                    operations.is_empty().then(|| Ok(self.contents.segments.last_sequence()));
                 return Ok(Checked { appender, answer, may_be_lost });
             };
             drop(appender);
@@ -212,16 +212,19 @@ impl Core {
                     // all keys while the lock is held.
                     for number in numbers {
                         let expected = requirements.all[number].expected();
-                        let comparison = comparisons.get_mut(number);
-                        self.compare(requirements.key(number), expected, comparison)?;
+                        comparisons.get_mut(number).compare(
+                            self,
+                            requirements.key(number),
+                            expected,
+                        )?;
                     }
                     None
                 }
             };
             match unmet {
                 Some(unmet) if may_be_lost => {
-                    let appender = self.appender();
-                    self.check_open()?;
+                    let appender = self.log_end.lock();
+                    self.contents.check_open()?;
                     return Ok(Checked { appender, answer: Some(Err(unmet)), may_be_lost });
                 }
                 Some(unmet) => return Err(unmet),
@@ -240,7 +243,7 @@ impl Core {
         let Some(Current { sequence, .. }) = current else {
             return Ok(Some(Error::Mismatch { key: key.to_vec(), current: None }));
         };
-        let entry = self.read_newest(keyspace, key, |record| self.entry(record))?;
+        let entry = self.read_newest(keyspace, key, |record| self.contents.entry(record))?;
         let entry = entry.filter(|entry| entry.version == sequence);
         Ok(entry.map(|entry| Error::Mismatch { key: key.to_vec(), current: Some(Box::new(entry)) }))
     }

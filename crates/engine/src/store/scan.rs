@@ -13,14 +13,11 @@
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis, ValueTag};
 use crate::index::{Entry, Index, TableNumber};
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::read_ahead;
-use crate::reclaim::{Guard, pin};
+use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::Keyspace;
-use crate::store::core::Core;
 use crate::store::reader::EntryRef;
 
 const TAG_BITS: u32 = 24;
@@ -85,8 +82,8 @@ impl Keyspace {
         count: usize,
         mut show: impl FnMut(EntryRef<'_>),
     ) -> Result<Scanned> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         let count = count.max(1);
         let (mut next, mut visited, mut corruption) = (Some(position), 0, None);
         while let Some(from) = next
@@ -95,15 +92,15 @@ impl Keyspace {
             let guard = pin();
             let count = (count - visited).min(MAX_AT_ONCE);
             let (places, behind) = locations_from(self.hashed_index()?, from, count);
-            core.announce(&self.state, &places, &guard);
+            contents.announce(&self.state, &places, &guard);
             for location in &places {
-                let segment = core.segment(*location, &guard);
+                let segment = contents.segment(*location, &guard);
                 let read = segment.record(&guard, location.offset(), |_, record| {
-                    if core.is_expired(record.expires_at) {
+                    if contents.is_expired(record.expires_at) {
                         return Ok(());
                     }
                     let mut show = |record: &Record<'_>| show(EntryRef::of(record));
-                    core.with_value(&guard, record, &mut show).map(drop)
+                    contents.with_value(&guard, record, &mut show).map(drop)
                 });
                 corruption = corruption.or(read.flatten().err());
             }
@@ -123,19 +120,19 @@ impl Keyspace {
         count: usize,
         mut show: impl FnMut(&[u8], UnixMillis),
     ) -> Result<Option<ScanPosition>> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         let guard = pin();
         let (mut places, next) =
             locations_from(self.hashed_index()?, position, count.clamp(1, MAX_AT_ONCE));
-        places.retain(|location| core.segment(*location, &guard).usage().expiring > 0);
-        core.announce(&self.state, &places, &guard);
+        places.retain(|location| contents.segment(*location, &guard).usage().expiring > 0);
+        contents.announce(&self.state, &places, &guard);
         for location in places {
-            let segment = core.segment(location, &guard);
+            let segment = contents.segment(location, &guard);
             // A corrupt record is an error for the readers of its key.
             let _ = segment.record(&guard, location.offset(), |_, record| {
                 if let Some(deadline) = record.expires_at
-                    && !core.is_expired(record.expires_at)
+                    && !contents.is_expired(record.expires_at)
                 {
                     show(record.key, deadline);
                 }
@@ -156,23 +153,23 @@ impl Keyspace {
         accept: impl Fn(ValueTag) -> bool,
         mut show: impl FnMut(EntryRef<'_>),
     ) -> Result<Option<ScanPosition>> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         let guard = pin();
         let (places, next) =
             locations_from(self.hashed_index()?, position, count.clamp(1, MAX_AT_ONCE));
-        core.announce(&self.state, &places, &guard);
+        contents.announce(&self.state, &places, &guard);
         for location in places {
-            let (segment, offset) = (core.segment(location, &guard), location.offset());
+            let (segment, offset) = (contents.segment(location, &guard), location.offset());
             let header = segment.header(&guard, offset);
             if header.is_ok_and(|header| header.expires() || accept(header.tag())) {
                 // A corrupt record is an error for the readers of its key.
                 let _ = segment.record(&guard, offset, |_, record| {
-                    if core.is_expired(record.expires_at) {
+                    if contents.is_expired(record.expires_at) {
                         return Ok(());
                     }
                     let mut show = |record: &Record<'_>| show(EntryRef::of(record));
-                    core.with_value(&guard, record, &mut show).map(drop)
+                    contents.with_value(&guard, record, &mut show).map(drop)
                 });
             }
         }
@@ -203,9 +200,9 @@ impl Keyspace {
                 KeyIndex::Ordered(tree) => tree.view(&guard).nth(number),
             };
             let Some(location) = location else { continue };
-            let segment = self.core().segment(location, &guard);
+            let segment = self.contents().segment(location, &guard);
             let key = segment.record(&guard, location.offset(), |_, record| {
-                (!self.core().is_expired(record.expires_at)).then(|| record.key.to_vec())
+                (!self.contents().is_expired(record.expires_at)).then(|| record.key.to_vec())
             })?;
             if key.is_some() {
                 return Ok(key);
@@ -238,18 +235,6 @@ fn locations_from(
         found.extend(entries[..taken].iter().map(|entry| entry.location()));
     }
     (found, next)
-}
-
-impl Core {
-    /// Starts reading the records of `keyspace` at `places`, unless they are in memory.
-    pub fn announce(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
-        let is_resident = |location: &Location| {
-            self.segment(*location, guard).file().is_resident(location.offset(), 1)
-        };
-        if places.len() > 1 && keyspace.cold_records.expects(places, is_resident) {
-            read_ahead::announce(&self.segments, places.to_vec());
-        }
-    }
 }
 
 /// The number of the first `count` entries, including others with the tag of the last one.

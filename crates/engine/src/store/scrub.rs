@@ -22,7 +22,7 @@ use crate::log::scan::{Scanner, Step};
 use crate::log::segment::{HEADER_LENGTH, check_header, encode_header};
 use crate::reclaim::{Guard, pin};
 use crate::record::{self, Header};
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 use crate::store::shard_scan::ScanStatus;
 use crate::store::{Keyspace, KvStore};
 
@@ -101,9 +101,9 @@ impl KvStore {
     /// # Errors
     /// [`Error::Closed`].
     pub fn begin_scrub(&self) -> Result<Scrub> {
-        let core = self.core();
-        core.check_open()?;
-        let segments = core.segments.all().into_iter();
+        let contents = self.contents();
+        contents.check_open()?;
+        let segments = contents.segments.all().into_iter();
         let left = segments.map(|segment| (segment.id, (HEADER_LENGTH, segment.end())));
         Ok(Scrub { left: left.filter(|(_, (from, to))| from < to).collect() })
     }
@@ -120,18 +120,19 @@ impl KvStore {
         bytes: u64,
         found: impl FnMut(CorruptPlace),
     ) -> Result<ScanStatus> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         let Some((id, (from, end))) = scrub.left.pop_first() else {
             return Ok(ScanStatus::Complete);
         };
         // Prevents this range from being truncated meanwhile.
         let _guard = pin();
         // If the segment was removed, its live records were checked and copied.
-        if let Some(segment) = core.segments.by_id(id) {
+        if let Some(segment) = contents.segments.by_id(id) {
             let end = end.min(segment.end());
             let until = end.min(from + bytes.max(1));
-            let reached = core.scrub(&segment, (from, until, end), found)?;
+            let reached =
+                Scrubber { contents, segment: &segment }.scrub((from, until, end), found)?;
             if reached < end {
                 scrub.left.insert(id, (reached, end));
             }
@@ -148,25 +149,25 @@ impl KvStore {
     /// # Errors
     /// [`Error::Closed`], [`Error::Io`].
     pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         let Error::Corrupt { path, offset, .. } = corruption else { return Ok(Repaired::No) };
-        let segment = core.segments.all().into_iter().find(|segment| segment.path == *path);
+        let segment = contents.segments.all().into_iter().find(|segment| segment.path == *path);
         // A removed segment needs no repair.
-        segment
-            .map_or(Ok(Repaired::Yes), |segment| core.repair_record(&segment, *offset, key, value))
+        let Some(segment) = segment else { return Ok(Repaired::Yes) };
+        Scrubber { contents, segment: &segment }.repair_record(*offset, key, value)
     }
 
     /// Whether a corrupt record was found whose key cannot be determined, since the store was
     /// opened.
     pub fn hides_keys(&self) -> bool {
-        self.core().hides_keys.load(Ordering::Acquire)
+        self.contents().hides_keys.load(Ordering::Acquire)
     }
 
     /// Records that there is a corrupt record whose key cannot be determined, found before the
     /// store was opened.
     pub fn note_hidden_keys(&self) {
-        self.core().hides_keys.store(true, Ordering::Release);
+        self.contents().hides_keys.store(true, Ordering::Release);
     }
 }
 
@@ -177,40 +178,46 @@ impl Keyspace {
     /// # Errors
     /// [`Error::Closed`], [`Error::Io`].
     pub fn condition(&self, key: impl AsRef<[u8]>) -> Result<Condition> {
-        let (core, key) = (self.core(), key.as_ref());
-        let corruption = match core.read(&self.state, key, |_| ()) {
+        let (contents, key) = (self.contents(), key.as_ref());
+        let corruption = match contents.read(&self.state, key, |_| ()) {
             Ok(_) => return Ok(Condition::Intact),
             Err(error @ Error::Corrupt { .. }) => error,
             Err(error) => return Err(error),
         };
         let guard = pin();
-        let found = self.state.index.find(&guard, core.hash(key), key, |location| {
-            Ok::<_, Error>(core.match_key(location, key, &guard)?.is_some())
+        let found = self.state.index.find(&guard, contents.hash(key), key, |location| {
+            Ok::<_, Error>(contents.match_key(location, key, &guard)?.is_some())
         });
         Ok(match found {
             Ok(Some(_)) => Condition::Replaceable(corruption),
             // The record was just replaced.
             Ok(None) => Condition::Intact,
             Err(_) => {
-                core.hides_keys.store(true, Ordering::Release);
+                contents.hides_keys.store(true, Ordering::Release);
                 Condition::Unreadable(corruption)
             }
         })
     }
 }
 
-impl Core {
+/// Checks and repairs one segment.
+struct Scrubber<'a> {
+    contents: &'a Contents,
+    segment: &'a Segment,
+}
+
+impl Scrubber<'_> {
     /// Checks a segment from `from` to the end of the record at `until`, or to `end`. Returns the
     /// offset reached.
     fn scrub(
         &self,
-        segment: &Segment,
         (from, until, end): (u64, u64, u64),
         mut found: impl FnMut(CorruptPlace),
     ) -> Result<u64> {
+        let segment = self.segment;
         let file = segment.file();
         if from == HEADER_LENGTH
-            && let Some(error) = self.restore_header(segment)?
+            && let Some(error) = self.restore_header()?
         {
             found(CorruptPlace { error, content: CorruptContent::SegmentHeader });
         }
@@ -225,18 +232,18 @@ impl Core {
             scanner.seek(part.end);
             let guard = pin();
             let (start, lost, mut lives) = (part.start, part.clone(), false);
-            for offset in self.live_records_in(segment, part) {
+            for offset in self.contents.live_records_in(segment, part) {
                 let error = Error::corrupt(&segment.path, offset, why.describe());
-                let key = self.key_at(segment, offset, &guard);
+                let key = self.key_at(offset, &guard);
                 // The record may have been replaced or moved since it was looked up.
                 if segment.record(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
-                    self.hides_keys.fetch_or(key.is_none(), Ordering::AcqRel);
+                    self.contents.hides_keys.fetch_or(key.is_none(), Ordering::AcqRel);
                     let content = key.map_or(CorruptContent::UnknownKey, CorruptContent::of_key);
                     found(CorruptPlace { error, content });
                 }
             }
-            for (offset, keyspace, key) in self.referenced_values_in(segment, &lost) {
+            for (offset, keyspace, key) in self.contents.referenced_values_in(segment, &lost) {
                 if segment.record(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     let error = Error::corrupt(&segment.path, offset, why.describe());
@@ -252,13 +259,8 @@ impl Core {
         Ok(scanner.offset())
     }
 
-    fn repair_record(
-        &self,
-        segment: &Segment,
-        offset: u64,
-        key: &[u8],
-        value: &[u8],
-    ) -> Result<Repaired> {
+    fn repair_record(&self, offset: u64, key: &[u8], value: &[u8]) -> Result<Repaired> {
+        let segment = self.segment;
         let (file, path) = (segment.file(), &segment.path);
         let read = |length: u64| {
             let length = length.min(segment.end().saturating_sub(offset)) as usize;
@@ -271,52 +273,52 @@ impl Core {
         let Some(restored) = header.restored(bytes, (key, value), segment.salt, offset) else {
             return Ok(Repaired::No);
         };
-        self.rewrite(segment, offset, &restored)?;
+        self.rewrite(offset, &restored)?;
         segment.resume_compaction();
         Ok(Repaired::Yes)
     }
 
     /// Restores the header of a segment if it is corrupt.
-    fn restore_header(&self, segment: &Segment) -> Result<Option<Error>> {
+    fn restore_header(&self) -> Result<Option<Error>> {
+        let segment = self.segment;
         let read = segment.file().read_copy(0, HEADER_LENGTH as usize);
         let header = read.map_err(|error| Error::io("read", &segment.path, error))?;
-        let checked = check_header(&header, &segment.path, self.segments.store, &segment.entry());
+        let checked =
+            check_header(&header, &segment.path, self.contents.segments.store, &segment.entry());
         let Err(error) = checked else { return Ok(None) };
-        let header = encode_header(self.segments.store, segment.id, segment.born, segment.role);
-        self.rewrite(segment, 0, &header)?;
+        let header =
+            encode_header(self.contents.segments.store, segment.id, segment.born, segment.role);
+        self.rewrite(0, &header)?;
         Ok(Some(error))
     }
 
     /// Overwrites part of a segment and syncs it.
-    fn rewrite(&self, segment: &Segment, offset: u64, bytes: &[u8]) -> Result<()> {
-        self.check_writable()?;
+    fn rewrite(&self, offset: u64, bytes: &[u8]) -> Result<()> {
+        let segment = self.segment;
+        self.contents.check_writable()?;
         let (file, path) = (segment.file(), &segment.path);
         let failed = |error| Error::io("write", path, error);
         if !segment.is_sealed() {
             file.write_at(offset, bytes).map_err(failed)?;
-            return segment.sync(&self.segments.fence);
+            return segment.sync(&self.contents.segments.fence);
         }
         // A sealed segment is mapped read-only.
         let access = Access::ReadWrite { capacity: file.length() };
-        let file = self.segments.disk.open(path, access).map_err(failed)?;
+        let file = self.contents.segments.disk.open(path, access).map_err(failed)?;
         file.write_at(offset, bytes).and_then(|()| file.sync()).map_err(failed)
     }
 
     /// The key of a corrupt record, if the index of its keyspace has a record with its hash at this
     /// place.
-    fn key_at(
-        &self,
-        segment: &Segment,
-        offset: u64,
-        guard: &Guard,
-    ) -> Option<(KeyspaceNumber, Vec<u8>)> {
+    fn key_at(&self, offset: u64, guard: &Guard) -> Option<(KeyspaceNumber, Vec<u8>)> {
+        let segment = self.segment;
         let file = segment.file();
         let header = Header::decode(&file.read_copy(offset, record::HEADER_LENGTH).ok()?).ok()?;
         let (key, keyspace) = (header.key_range(), header.keyspace());
         let key = file.read_copy(offset + key.start as u64, key.len()).ok()?;
         let (index, place) =
-            (&self.keyspaces.get(keyspace, guard)?.index, segment.location(offset));
-        let leads_here = index.contains(guard, self.hash(&key), &key, place);
+            (&self.contents.keyspaces.get(keyspace, guard)?.index, segment.location(offset));
+        let leads_here = index.contains(guard, self.contents.hash(&key), &key, place);
         let is_matched = || segment.match_key(guard, offset, &key).is_ok_and(|f| f.is_some());
         (leads_here && is_matched()).then_some((keyspace, key))
     }
@@ -394,7 +396,7 @@ mod tests {
             assert!(scrub(&store).is_empty());
             assert_eq!(store.get(key).unwrap().as_deref(), Some(value));
         }
-        assert!(store.core().segments.all().len() > 1);
+        assert!(store.contents().segments.all().len() > 1);
         // The next opening reads it from disk.
         let disk = disk.crashed_image(CrashPlan::LoseUnsynced);
         assert_eq!(open(&disk).get("key 3").unwrap().as_deref(), Some(&b"value <3>"[..]));
@@ -406,7 +408,7 @@ mod tests {
         let store = open(&disk);
         (0..400).for_each(|number| store.set(format!("key {number}"), "value").unwrap());
         store.checkpoint().unwrap();
-        let segments = store.core().segments.all();
+        let segments = store.contents().segments.all();
         assert!(segments.len() > 1);
         for segment in [segments.first().unwrap(), segments.last().unwrap()] {
             disk.flip_bit(&segment.path, 33, 0);

@@ -19,11 +19,11 @@
 //! updated to it.
 
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::ids::{Location, SegmentId, Sequence, ShardId};
+use crate::ids::{SegmentId, Sequence, ShardId};
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
@@ -31,7 +31,7 @@ use crate::manifest::Role;
 use crate::reclaim::{Guard, pin};
 use crate::record::{Malformed, Record};
 use crate::store::KvStore;
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
 /// The state of a scan. Created by [`KvStore::begin_shard_scan`].
@@ -66,9 +66,9 @@ impl KvStore {
         shards: RangeInclusive<ShardId>,
         older_than: Sequence,
     ) -> Result<ShardScan> {
-        let core = self.core();
-        core.check_open()?;
-        let mut written = core.segments.all();
+        let contents = self.contents();
+        contents.check_open()?;
+        let mut written = contents.segments.all();
         // Survivors may contain old records. All other records are at least as new as their
         // segment.
         written.retain(|segment| segment.role == Role::Log && segment.born < older_than);
@@ -91,17 +91,17 @@ impl KvStore {
         wanted: impl Fn(&[u8]) -> bool,
         mut show: impl FnMut(EntryRef<'_>),
     ) -> Result<ScanStatus> {
-        let core = self.core();
-        core.check_open()?;
+        let contents = self.contents();
+        contents.check_open()?;
         // Keeps the locations of live records valid until the end of the call.
         let guard = pin();
-        let Some((segment, from, end)) = scan.next_part(core) else {
+        let Some((segment, from, end)) = scan.next_part(contents) else {
             return Ok(ScanStatus::Complete);
         };
-        let part = Part { core, segment: &segment, scan, wanted: &wanted, guard: &guard };
+        let part = Part { contents, segment: &segment, scan, wanted: &wanted, guard: &guard };
         let reached = match part.visit(from, end.min(from + bytes.max(1)), end, &mut show) {
             // The segment was removed meanwhile, after its live records were moved.
-            Err(Error::Io { .. }) if core.segments.by_id(segment.id).is_none() => end,
+            Err(Error::Io { .. }) if contents.segments.by_id(segment.id).is_none() => end,
             reached => reached?,
         };
         scan.visited.insert(segment.id, reached);
@@ -111,8 +111,8 @@ impl KvStore {
 
 impl ShardScan {
     /// The next segment to read, with the start and end of the range.
-    fn next_part(&self, core: &Core) -> Option<(Arc<Segment>, u64, u64)> {
-        core.segments.all().into_iter().find_map(|segment| {
+    fn next_part(&self, contents: &Contents) -> Option<(Arc<Segment>, u64, u64)> {
+        contents.segments.all().into_iter().find_map(|segment| {
             let end = match segment.role {
                 Role::Survivors => segment.end(),
                 // Compaction may have truncated it.
@@ -133,7 +133,7 @@ impl ShardScan {
 
 /// A segment that is being read.
 struct Part<'a> {
-    core: &'a Core,
+    contents: &'a Contents,
     segment: &'a Segment,
     scan: &'a ShardScan,
     wanted: &'a dyn Fn(&[u8]) -> bool,
@@ -174,16 +174,16 @@ impl Part<'_> {
         record: &Record<'_>,
         show: &mut impl FnMut(EntryRef<'_>),
     ) -> Result<()> {
-        if self.core.is_expired(record.expires_at) {
+        if self.contents.is_expired(record.expires_at) {
             return Ok(());
         }
-        let (location, hash) = (self.segment.location(offset), self.core.hash(record.key));
-        let Some(keyspace) = self.core.keyspaces.get(record.keyspace, self.guard) else {
+        let (location, hash) = (self.segment.location(offset), self.contents.hash(record.key));
+        let Some(keyspace) = self.contents.keyspaces.get(record.keyspace, self.guard) else {
             return Ok(());
         };
         if keyspace.index.contains(self.guard, hash, record.key, location) {
             let mut show = |record: &Record<'_>| show(EntryRef::of(record));
-            return match self.core.with_value(self.guard, record, &mut show) {
+            return match self.contents.with_value(self.guard, record, &mut show) {
                 // Compaction has just moved the value. It is shown at its new place.
                 Err(error) if error.is_gone() => Ok(()),
                 shown => shown.map(drop),
@@ -193,7 +193,7 @@ impl Part<'_> {
             // If the index has the original of this copy, compaction is about to update it, or has
             // moved the record again. Errors are ignored, because they are reported at the other
             // place.
-            let _ = self.core.read(keyspace, record.key, |current| {
+            let _ = self.contents.read(keyspace, record.key, |current| {
                 if current.sequence == record.sequence {
                     show(EntryRef::of(current));
                 }
@@ -205,31 +205,11 @@ impl Part<'_> {
     /// Skips corrupt data if no key needs it.
     fn pass(&self, scanner: &mut Scanner<'_>, why: Malformed) -> Result<()> {
         let (from, to) = (scanner.offset(), scanner.next_valid()?);
-        if let Some(lost) = self.core.live_records_in(self.segment, from..to).min() {
+        if let Some(lost) = self.contents.live_records_in(self.segment, from..to).min() {
             return Err(Error::corrupt(&self.segment.path, lost, why.describe()));
         }
         scanner.seek(to);
         Ok(())
-    }
-}
-
-impl Core {
-    /// The locations of all current records.
-    pub(crate) fn all_locations(&self) -> impl Iterator<Item = Location> {
-        self.keyspaces.all().into_iter().flat_map(|keyspace| {
-            keyspace.index.parts().flat_map(move |part| keyspace.index.locations(part))
-        })
-    }
-
-    /// The offsets in a part of a segment that an index refers to.
-    pub(crate) fn live_records_in(
-        &self,
-        segment: &Segment,
-        part: Range<u64>,
-    ) -> impl Iterator<Item = u64> {
-        let slot = segment.slot;
-        let places = self.all_locations().filter(move |place| place.slot() == slot);
-        places.map(|place| place.offset()).filter(move |offset| part.contains(offset))
     }
 }
 
@@ -349,7 +329,7 @@ mod tests {
         store.set("other", "whole").unwrap();
         store.set("key", "second").unwrap();
         let corrupt = |value: &[u8]| {
-            let path = store.core().segments.all()[0].path.clone();
+            let path = store.contents().segments.all()[0].path.clone();
             let contents = disk.contents(&path);
             let place = contents.windows(value.len()).position(|bytes| bytes == value).unwrap();
             disk.flip_bit(&path, place as u64, 0);

@@ -7,7 +7,6 @@ use crate::error::{Error, Result};
 use crate::log::reserve::Fullness;
 use crate::options::Maintenance;
 use crate::store::KvStore;
-use crate::store::core::Core;
 
 /// The disk space at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +27,10 @@ impl KvStore {
     /// [`Error::Closed`], [`Error::Io`].
     pub fn space(&self) -> Result<Space> {
         let core = self.core();
-        core.check_open()?;
-        let (reserve, folder) = (&core.segments.reserve, core.segments.names.folder());
-        let free = core.segments.disk.free_space(folder);
+        core.contents.check_open()?;
+        let (reserve, folder) =
+            (&core.contents.segments.reserve, core.contents.segments.names.folder());
+        let free = core.contents.segments.disk.free_space(folder);
         let free = free.map_err(|error| Error::io("look at", folder, error))?;
         Ok(Space { free, reserved: reserve.held(), fullness: reserve.look() })
     }
@@ -38,17 +38,19 @@ impl KvStore {
     /// Lets compaction free space even if that is only a few segments. For stores with limited data, in
     /// which the records that are removed are next to each other.
     pub fn save_space(&self, yes: bool) {
-        self.core().saves_space.store(yes, Ordering::Relaxed);
+        self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
     }
 
     /// How full the disk is. Cheap enough to call before each write.
     pub fn fullness(&self) -> Fullness {
         let core = self.core();
-        if core.options.maintenance != Maintenance::Background && core.segments.reserve.is_short() {
+        if core.options.maintenance != Maintenance::Background
+            && core.contents.segments.reserve.is_short()
+        {
             // Without a maintenance thread, the reserve is restored here.
-            let _ = core.segments.restore_reserve(0);
+            let _ = core.contents.segments.restore_reserve(0);
         }
-        core.segments.reserve.fullness()
+        core.contents.segments.reserve.fullness()
     }
 }
 
@@ -56,13 +58,6 @@ impl KvStore {
 impl KvStore {
     /// Whether there is space for removes and entries of replicated logs.
     pub fn takes_removes(&self) -> bool {
-        self.fullness() < Fullness::Full || self.core().segments.reserve.takes_removes()
-    }
-}
-
-impl Core {
-    /// Whether the disk is so full that compaction should free what it can.
-    pub fn lacks_space(&self) -> bool {
-        self.segments.reserve.look() >= Fullness::Tight
+        self.fullness() < Fullness::Full || self.contents().segments.reserve.takes_removes()
     }
 }

@@ -59,7 +59,7 @@ impl KvStore {
     /// [`Stats::live_bytes`] alone. Cheap enough to call ten times a second.
     #[cfg(feature = "server")]
     pub fn live_bytes(&self) -> u64 {
-        let segments = self.core().segments.all();
+        let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
             let usage = segment.usage();
             (log + segment.records_length(), stale + usage.stale + usage.tombstones)
@@ -70,13 +70,13 @@ impl KvStore {
     /// The version of the last write.
     #[cfg(feature = "server")]
     pub fn last_version(&self) -> Sequence {
-        self.core().segments.last_sequence()
+        self.contents().segments.last_sequence()
     }
 
     /// The current statistics. Cheap enough to call every second.
     pub fn stats(&self) -> Stats {
         let core = self.core();
-        let segments = core.segments.all();
+        let segments = core.contents.segments.all();
         let sum = |of: fn(&crate::log::Segment) -> u64| segments.iter().map(|s| of(s)).sum::<u64>();
         let log_bytes = sum(crate::log::Segment::records_length);
         let stale_bytes = sum(|s| s.usage().stale + s.usage().tombstones);
@@ -84,22 +84,19 @@ impl KvStore {
         let now = core.options.disk.monotonic();
         let quarantined = segments.iter().filter(|segment| segment.is_compaction_paused(now));
         let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-        let counters = &core.counters;
         Stats {
-            keys: core.keyspaces.len(),
+            keys: core.contents.keyspaces.len(),
             live_bytes: log_bytes.saturating_sub(stale_bytes),
             stale_bytes,
             log_bytes,
             segments: segments.len() as u64,
             quarantined_segments: quarantined.count() as u64,
-            index_bytes: core.keyspaces.index_bytes(),
-            user_bytes_written: load(&counters.user_bytes),
-            bytes_written: core.appender().appended
-                + load(&counters.compacted)
-                + load(&counters.checkpointed),
+            index_bytes: core.contents.keyspaces.index_bytes(),
+            user_bytes_written: load(&core.writer.user_bytes),
+            bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
             compaction_debt: stale_bytes.saturating_sub(allowed),
             expiring_records: sum(|s| s.usage().expiring),
-            expired_keys: load(&counters.expired_keys),
+            expired_keys: load(&core.expirer.removed),
         }
     }
 }

@@ -7,10 +7,8 @@ use std::task::{Context, Poll, Waker};
 
 use crate::error::Result;
 use crate::ids::Sequence;
-use crate::log::commit::{Completion, Pending};
 use crate::store::Keyspace;
 use crate::store::batch::WriteBatch;
-use crate::store::core::Core;
 
 /// The result of [`Keyspace::write_async`]. It needs no particular runtime. The batch is written
 /// even if this is dropped.
@@ -51,13 +49,13 @@ impl Keyspace {
     /// take effect in order.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.does_nothing() {
-            return done(Ok(self.core().segments.last_sequence()));
+            return done(Ok(self.contents().segments.last_sequence()));
         }
         if let Err(error) = batch.check_store(self.open.identity) {
             return done(Err(error));
         }
         let operations = self.operations(batch);
-        self.core().submit(batch.requirements(self.number()), &operations, Box::new(done));
+        self.core().writer.submit(batch.requirements(self.number()), &operations, Box::new(done));
     }
 
     /// Writes a batch, and returns a future for its result. The batch is in the log when this
@@ -98,20 +96,6 @@ impl Keyspace {
     /// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown),
     /// [`Error::Fenced`](crate::Error::Fenced), [`Error::Closed`](crate::Error::Closed).
     pub fn flush(&self) -> Result<()> {
-        self.core().flush()
-    }
-}
-
-impl Core {
-    fn flush(&self) -> Result<()> {
-        let mut appender = self.appender();
-        self.check_open()?;
-        self.segments.fence.check_syncs()?;
-        // The leader leaves only after all batches are applied.
-        if !appender.has_leader {
-            return Ok(());
-        }
-        appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
-        self.await_commit(appender)
+        self.core().committer.flush()
     }
 }

@@ -22,8 +22,8 @@ use crate::log::commit::Change;
 use crate::reclaim::pin;
 use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
-use crate::store::core::Core;
 use crate::store::deadline::HeldValues;
+use crate::store::write::BatchWriter;
 
 /// A batch that was appended to the log but not yet applied. If this is dropped, the batch takes
 /// effect when the store is reopened.
@@ -61,7 +61,7 @@ impl KvStore {
     /// [`OutcomeUnknown`](crate::Error::OutcomeUnknown).
     pub fn append(&self, batch: &WriteBatch) -> Result<Appended> {
         batch.check_store(self.open.identity)?;
-        self.core().append_only(batch)
+        self.core().writer.append_only(batch)
     }
 
     /// Applies a batch to the index: the second step of a write. Batches must be applied in the
@@ -74,7 +74,7 @@ impl KvStore {
     /// # Panics
     /// If `appended` belongs to another batch.
     pub fn apply(&self, batch: &WriteBatch, appended: Appended) -> Result<Sequence> {
-        self.core().apply_appended(batch, &appended)?;
+        self.core().writer.apply_appended(batch, &appended)?;
         drop(ManuallyDrop::into_inner(appended.values));
         Ok(appended.last)
     }
@@ -93,23 +93,23 @@ impl KvStore {
             return self.write(batch);
         }
         batch.check_store(self.open.identity)?;
-        self.core().write_unsynced(&batch.to_vec())
+        self.core().writer.write_unsynced(&batch.to_vec())
     }
 }
 
-impl Core {
-    fn append_only(&self, batch: &WriteBatch) -> Result<Appended> {
+impl BatchWriter {
+    pub(super) fn append_only(&self, batch: &WriteBatch) -> Result<Appended> {
         batch.assert_unconditional();
         let operations = batch.to_vec();
         self.check_operations(&operations)?;
         assert!(!self.replicas.in_use(), "replicated logs have the store for themselves");
-        self.with_space(
+        self.compactor.with_space(
             || claim_of(&operations),
             || {
                 let guard = pin();
-                let retirements = self.segments.retirements();
+                let retirements = self.contents.segments.retirements();
                 let seen = self.look_up(&guard, &operations)?;
-                let mut appender = self.appender();
+                let mut appender = self.log_end.lock();
                 let last = self.append(&mut appender, &operations, &seen)?;
                 let (changes, values) = (appender.changes.clone(), ManuallyDrop::new(seen.values));
                 Ok(Appended { changes, last, retirements, values })
@@ -117,22 +117,22 @@ impl Core {
         )
     }
 
-    fn apply_appended(&self, batch: &WriteBatch, appended: &Appended) -> Result<()> {
+    pub(super) fn apply_appended(&self, batch: &WriteBatch, appended: &Appended) -> Result<()> {
         let changes = &appended.changes;
         assert_eq!(changes.len(), batch.len(), "a batch is applied with its own append");
         let guard = pin();
         // The thread was not pinned since the keys were looked up. The locations are valid only if
         // no segment was removed meanwhile.
-        let valid = self.segments.retirements() == appended.retirements;
+        let valid = self.contents.segments.retirements() == appended.retirements;
         let strip = |change: &Change| Change { old: change.old.filter(|_| valid), ..*change };
         let keys = batch.operations().map(|operation| operation.key);
-        self.apply(keys.zip(changes.iter().map(strip)), &guard)?;
+        self.contents.apply(keys.zip(changes.iter().map(strip)), &guard)?;
         // The lock ensures that a checkpoint sees the batch in all segments or in none.
-        let _appender = self.appender();
+        let _appender = self.log_end.lock();
         if let Some(change) = changes.last() {
             let end = change.location.offset() + change.length;
-            self.segment(change.location, &guard).set_applied(end);
-            self.segments.set_applied(self.replicas.reflected(appended.last));
+            self.contents.segment(change.location, &guard).set_applied(end);
+            self.contents.segments.set_applied(self.replicas.reflected(appended.last));
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::options::{Create, Options, StoreAccess};
 use crate::record::Malformed;
 use crate::recovery::{self, OnCorruption, Trust};
 use crate::store::KvStore;
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 
 /// Bytes of a KVS1 log between two progress reports.
 const PROGRESS_STEP: u64 = 4 << 20;
@@ -49,13 +49,13 @@ impl KvStore {
     /// # Errors
     /// [`Error::Closed`], [`Error::Busy`]. Corruption is in the report.
     pub fn verify(&self, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
-        let core = self.core();
-        core.check_may_maintain()?;
+        let (contents, maintenance) = (self.contents(), &self.core().maintenance);
+        maintenance.check_may_lock()?;
         // Prevents segments from being removed meanwhile.
-        let _survivors = core.maintenance();
+        let _survivors = maintenance.lock();
         let mut report = VerifyReport::default();
-        verify_lists(core, &mut report);
-        verify_segments(core, &mut report, progress);
+        verify_lists(contents, &mut report);
+        verify_segments(contents, &mut report, progress);
         Ok(report)
     }
 }
@@ -140,8 +140,8 @@ fn verify_kvs1(
     Ok(report)
 }
 
-fn verify_lists(core: &Core, report: &mut VerifyReport) {
-    let (disk, names) = (&*core.segments.disk, &core.segments.names);
+fn verify_lists(contents: &Contents, report: &mut VerifyReport) {
+    let (disk, names) = (&*contents.segments.disk, &contents.segments.names);
     match Manifest::load(disk, names) {
         Ok(Some(_)) => {}
         Ok(None) => {
@@ -149,18 +149,22 @@ fn verify_lists(core: &Core, report: &mut VerifyReport) {
         }
         Err(error) => report.corruption.push(error),
     }
-    if let Err(error) = Checkpoint::load(disk, names, core.segments.store) {
+    if let Err(error) = Checkpoint::load(disk, names, contents.segments.store) {
         report.corruption.push(error);
     }
 }
 
-fn verify_segments(core: &Core, report: &mut VerifyReport, mut progress: impl FnMut(Progress)) {
-    let segments: Vec<_> = core.segments.all().into_iter().map(|s| (s.end(), s)).collect();
+fn verify_segments(
+    contents: &Contents,
+    report: &mut VerifyReport,
+    mut progress: impl FnMut(Progress),
+) {
+    let segments: Vec<_> = contents.segments.all().into_iter().map(|s| (s.end(), s)).collect();
     let total = segments.iter().map(|(end, _)| end).sum();
     for (end, segment) in &segments {
-        match verify_segment(core, segment, *end, report) {
+        match verify_segment(contents, segment, *end, report) {
             // The segment may have been removed meanwhile.
-            Err(error) if core.segments.by_id(segment.id).is_some() => {
+            Err(error) if contents.segments.by_id(segment.id).is_some() => {
                 report.corruption.push(error)
             }
             _ => {}
@@ -172,13 +176,13 @@ fn verify_segments(core: &Core, report: &mut VerifyReport, mut progress: impl Fn
 }
 
 fn verify_segment(
-    core: &Core,
+    contents: &Contents,
     segment: &Segment,
     end: u64,
     report: &mut VerifyReport,
 ) -> Result<()> {
     let path = &segment.path;
-    let disk = &core.segments.disk;
+    let disk = &contents.segments.disk;
     let file = disk.open(path, crate::disk::Access::ReadOnly);
     let file = file.map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(path, 0, "the file is missing"),
@@ -190,7 +194,7 @@ fn verify_segment(
     }
     let header = file.read_copy(0, HEADER_LENGTH.min(file.length()) as usize);
     let header = header.map_err(|error| segment.read_error(0, error))?;
-    if let Err(error) = check_header(&header, path, core.segments.store, &segment.entry()) {
+    if let Err(error) = check_header(&header, path, contents.segments.store, &segment.entry()) {
         report.corruption.push(error);
     }
     let end = end.min(file.length());

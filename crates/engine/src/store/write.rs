@@ -1,30 +1,51 @@
 //! Appends writes to the log. [`apply`](super::apply) then applies them to the index. If writes
 //! must be synced before they are acknowledged, a commit happens in between.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use crate::compaction::Compactor;
 use crate::error::{Error, Result};
-use crate::expiry;
+use crate::expiry::Expirer;
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::KeyHash;
-use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::limits::MIN_KEY_LENGTH;
 use crate::log::append::{Placed, claim_of};
 use crate::log::commit::{Change, Completion, Pending};
+use crate::log::end::LogEnd;
 use crate::log::in_flight::InFlight;
 use crate::log::{Appender, Effect, Operation, Segment};
 use crate::options::Durability;
 use crate::ordered::PREFETCHED;
 use crate::reclaim::{Guard, pin};
 use crate::record::Kind;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::replicated::tables::Replicas;
+use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::deadline::{DeadlineDraft, HeldValues};
+use crate::store::group_commit::Committer;
 use crate::store::requirement::{Checked, Requirements};
+use crate::store::syncer::Syncer;
 
 /// Capacity for changes that is kept after a large batch.
 const CHANGES_KEPT: usize = 8192;
+
+/// Checks batches, appends them, and applies them or hands them to the committer.
+pub struct BatchWriter {
+    pub(super) durability: Durability,
+    pub(super) max_key_length: usize,
+    pub(super) max_value_length: usize,
+    pub(super) contents: Arc<Contents>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) expirer: Arc<Expirer>,
+    pub(super) log_end: Arc<LogEnd>,
+    pub(super) syncer: Arc<Syncer>,
+    pub(super) committer: Arc<Committer>,
+    /// Makes space for removes on a full disk.
+    pub(super) compactor: Arc<Compactor>,
+    /// Bytes of keys and values written by callers since the store was opened.
+    pub user_bytes: AtomicU64,
+}
 
 /// The index entries of the keys of a batch.
 enum SeenKeys {
@@ -51,7 +72,7 @@ pub(super) struct Lookup {
     pub(super) values: HeldValues,
 }
 
-impl Core {
+impl BatchWriter {
     /// Appends a batch. On return it is applied, and as durable as the options require.
     ///
     /// # Errors
@@ -62,18 +83,18 @@ impl Core {
             let last = self.write_unsynced(operations)?;
             return self.sync_if_asked().map(|()| last);
         }
-        self.with_space(|| claim_of(operations), || self.write_synced(operations))
+        self.compactor.with_space(|| claim_of(operations), || self.write_synced(operations))
     }
 
     fn write_synced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let mut appender = self.appender();
+        let mut appender = self.log_end.lock();
         drop(guard);
         let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
         let last = appended.map_err(|(error, _)| error)?;
-        self.await_commit(appender).map(|()| last)
+        self.committer.await_commit(appender).map(|()| last)
     }
 
     /// Appends a batch and applies it without waiting for the disk.
@@ -81,25 +102,26 @@ impl Core {
     /// # Errors
     /// See [`Keyspace::write`](crate::Keyspace::write).
     pub fn write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
-        self.with_space(|| claim_of(operations), || self.try_to_write_unsynced(operations))
+        self.compactor
+            .with_space(|| claim_of(operations), || self.try_to_write_unsynced(operations))
     }
 
     fn try_to_write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let mut appender = self.appender();
+        let mut appender = self.log_end.lock();
         if !appender.in_flight.is_empty() {
             // Earlier writes wait for a sync before they are applied. This one must not be applied
             // before them.
             drop(guard);
             let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
             let last = appended.map_err(|(error, _)| error)?;
-            return self.await_commit(appender).map(|()| last);
+            return self.committer.await_commit(appender).map(|()| last);
         }
         let last = self.append_and_apply(&mut appender, operations, seen, &guard)?;
         drop((appender, guard));
-        self.after_write();
+        self.syncer.after_write();
         Ok(last)
     }
 
@@ -116,7 +138,7 @@ impl Core {
             return done(self.write_if_met(requirements, operations));
         }
         let mut done = Some(done);
-        let submitted = self.with_space(
+        let submitted = self.compactor.with_space(
             || claim_of(operations),
             || {
                 self.check_operations(operations)
@@ -142,12 +164,12 @@ impl Core {
         if let Some(answer) = answer {
             let call = Box::new(move |outcome: Result<Sequence>| call(outcome.and(answer)));
             appender.gathered.pending.push(Pending::without_changes(Completion::Call(call)));
-            self.find_leader(appender);
+            self.committer.find_leader(appender);
             return Ok(());
         }
         match self.append_pending(&mut appender, operations, seen, Completion::Call(call)) {
             Ok(_) => {
-                self.find_leader(appender);
+                self.committer.find_leader(appender);
                 Ok(())
             }
             Err((error, Completion::Call(call))) => {
@@ -161,12 +183,12 @@ impl Core {
     /// Whether writes are applied only after a sync. With replicated logs, writes outside entries
     /// are rare and applied at once. So the index reflects everything except entries.
     fn applies_after_sync(&self) -> bool {
-        self.options.durability == Durability::Always && !self.replicas.in_use()
+        self.durability == Durability::Always && !self.replicas.in_use()
     }
 
     /// Syncs an applied write if it must be durable before it is acknowledged.
     fn sync_if_asked(&self) -> Result<()> {
-        if self.options.durability == Durability::Always { self.sync() } else { Ok(()) }
+        if self.durability == Durability::Always { self.syncer.sync() } else { Ok(()) }
     }
 
     /// Writes a batch while the caller holds the appender's lock, which ends then.
@@ -181,7 +203,7 @@ impl Core {
         self.write_looked_up(appender, operations, seen, guard)
     }
 
-    /// As [`write_locked`](Core::write_locked), for keys that were already looked up. `guard` must
+    /// As [`write_locked`](BatchWriter::write_locked), for keys that were already looked up. `guard` must
     /// have been taken before that.
     pub(super) fn write_looked_up(
         &self,
@@ -193,18 +215,18 @@ impl Core {
         if !self.applies_after_sync() {
             let last = self.append_and_apply(&mut appender, operations, seen, &guard)?;
             drop((appender, guard));
-            self.after_write();
+            self.syncer.after_write();
             return self.sync_if_asked().map(|()| last);
         }
         drop(guard);
         let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
         let last = appended.map_err(|(error, _)| error)?;
-        self.await_commit(appender).map(|()| last)
+        self.committer.await_commit(appender).map(|()| last)
     }
 
     pub fn check_operations(&self, operations: &[Operation<'_>]) -> Result<()> {
-        self.check_open()?;
-        self.check_writable()?;
+        self.contents.check_open()?;
+        self.contents.check_writable()?;
         let check = |what, actual: usize, minimum: usize, maximum: usize| {
             if (minimum..=maximum).contains(&actual) {
                 return Ok(());
@@ -215,8 +237,8 @@ impl Core {
         for operation in operations {
             let longest = match operation.effect {
                 Effect::Set { value, .. } => {
-                    check("value", value.len(), 0, self.options.max_value_length)?;
-                    self.options.max_key_length
+                    check("value", value.len(), 0, self.max_value_length)?;
+                    self.max_key_length
                 }
                 Effect::Remove => crate::limits::MAX_KEY_LENGTH,
             };
@@ -229,7 +251,7 @@ impl Core {
     fn check_keyspaces(&self, operations: &[Operation<'_>]) -> Result<()> {
         for operation in operations {
             if operation.keyspace != KeyspaceNumber::DEFAULT {
-                self.keyspace(operation.keyspace, &pin())?;
+                self.contents.keyspace(operation.keyspace, &pin())?;
             }
         }
         Ok(())
@@ -255,9 +277,9 @@ impl Core {
 
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
         let look = |operation: &Operation<'_>| {
-            let (hash, key) = (self.hash(operation.key), operation.key);
-            let keyspace = self.keyspace(operation.keyspace, guard)?;
-            Ok((hash, retry_if_file_gone(|| self.find(guard, keyspace, hash, key))?))
+            let (hash, key) = (self.contents.hash(operation.key), operation.key);
+            let keyspace = self.contents.keyspace(operation.keyspace, guard)?;
+            Ok((hash, retry_if_file_gone(|| self.contents.find(guard, keyspace, hash, key))?))
         };
         match operations {
             [operation] => Ok(SeenKeys::One(look(operation)?)),
@@ -274,8 +296,8 @@ impl Core {
         let guard = pin();
         for operations in operations.chunks(PREFETCHED) {
             let place = |operation: &Operation<'_>| {
-                let keyspace = self.keyspaces.get(operation.keyspace, &guard)?;
-                Some((keyspace, self.hash(operation.key)))
+                let keyspace = self.contents.keyspaces.get(operation.keyspace, &guard)?;
+                Some((keyspace, self.contents.hash(operation.key)))
             };
             let places: Vec<_> = operations.iter().map(place).collect();
             let places = places.iter().zip(operations);
@@ -287,23 +309,6 @@ impl Core {
         }
     }
 
-    /// The location and length of the key's record.
-    pub fn find(
-        &self,
-        guard: &Guard,
-        keyspace: &KeyspaceState,
-        hash: KeyHash,
-        key: &[u8],
-    ) -> Result<Option<(Location, u64)>> {
-        let mut length = 0;
-        let found = keyspace.index.find(guard, hash, key, |location| {
-            let found = self.match_key(location, key, guard)?;
-            length = found.map_or(0, |found| found.length);
-            Ok::<_, Error>(found.is_some())
-        });
-        Ok(found?.map(|location| (location, length)))
-    }
-
     /// Appends a batch. The changes to apply are then in `appender.changes`.
     pub(super) fn append(
         &self,
@@ -311,9 +316,9 @@ impl Core {
         operations: &[Operation<'_>],
         seen: &Lookup,
     ) -> Result<Sequence> {
-        self.check_open()?;
+        self.contents.check_open()?;
         // No keyspace is dropped while the appender is locked.
-        self.check_indexes(
+        self.contents.check_indexes(
             operations.iter().copied(),
             |number, _| Ok(seen.keys.get(number).1.is_none()),
             |keyspace| appender.in_flight.count(keyspace),
@@ -348,7 +353,7 @@ impl Core {
                 old,
             };
             if let Some(deadline) = expires_at {
-                expiry::note(self, &change, deadline);
+                self.expirer.note(&change, deadline);
             }
             changes.push(change);
         };
@@ -360,7 +365,7 @@ impl Core {
             }
         };
         appender.changes = changes;
-        self.counters.user_bytes.fetch_add(user_bytes, Ordering::Relaxed);
+        self.user_bytes.fetch_add(user_bytes, Ordering::Relaxed);
         last
     }
 
@@ -375,11 +380,11 @@ impl Core {
     ) -> Result<Sequence> {
         let last = self.append(appender, operations, &seen)?;
         let keys = operations.iter().map(|operation| operation.key);
-        self.apply(keys.zip(appender.changes.iter().copied()), guard)?;
+        self.contents.apply(keys.zip(appender.changes.iter().copied()), guard)?;
         for segment in appender.filled.iter().chain(appender.active()) {
             segment.set_applied(self.replicas.reflected_end(segment));
         }
-        self.segments.set_applied(self.replicas.reflected(last));
+        self.contents.segments.set_applied(self.replicas.reflected(last));
         Ok(last)
     }
 
@@ -388,10 +393,10 @@ impl Core {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let mut appender = self.appender();
+        let mut appender = self.log_end.lock();
         self.append_and_apply(&mut appender, operations, seen, &guard)?;
         drop(appender);
-        self.seal_filled()
+        self.syncer.seal_filled()
     }
 
     fn append_pending(
@@ -415,9 +420,7 @@ impl Core {
             let in_flight = InFlight { sequence: change.sequence, location };
             appender.in_flight.insert(change.keyspace, key.clone(), in_flight);
         }
-        let pending = &mut appender.gathered.pending;
-        pending.push(Pending { changes, values: seen.values, last, completion });
-        self.gathering.arrived(pending.len());
+        self.committer.add(appender, Pending { changes, values: seen.values, last, completion });
         Ok(last)
     }
 }

@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
 use super::open;
+use crate::compaction::Effort;
 use crate::compaction::tests::copy_one;
-use crate::compaction::{Effort, run_background};
 use crate::disk::Disk;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::{
@@ -240,7 +240,9 @@ impl World {
                 self.store.sync().unwrap();
                 self.store.compact().unwrap();
             }
-            Step::CompactOne => drop(run_background(self.store.core(), Effort::Full).unwrap()),
+            Step::CompactOne => {
+                drop(self.store.core().compactor.run_background(Effort::Full).unwrap())
+            }
             Step::CutCompaction => {
                 copy_one(self.store.core());
                 self.reopen(CrashPlan::KillProcess, &BTreeSet::new());

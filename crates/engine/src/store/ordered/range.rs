@@ -20,7 +20,7 @@ use crate::log::segment::MappedRecords;
 use crate::ordered::{Cursor, Cut, Version, View};
 use crate::reclaim::{Guard, pin};
 use crate::record::{Kind, Record};
-use crate::store::core::retry_if_file_gone;
+use crate::store::contents::retry_if_file_gone;
 use crate::store::iterate::{Keys, Values};
 use crate::store::reader::EntryRef;
 use crate::store::snapshot::Snapshot;
@@ -159,7 +159,7 @@ impl Range {
     /// A copy of the next entry from an end on.
     fn copy_next(&mut self, end: End) -> Option<Result<Entry>> {
         let moved = self.step(end);
-        moved.map(|moved| moved.then(|| self.keyspace.core().copy(self.entry()))).transpose()
+        moved.map(|moved| moved.then(|| self.keyspace.contents().copy(self.entry()))).transpose()
     }
 
     /// Moves to the next entry from an end on. Returns `false` if there is none.
@@ -216,8 +216,8 @@ impl Range {
     /// Replaces the content of `stretch`. Returns the ranks of the keys behind it.
     fn read(&self, end: End, stretch: &mut Stretch) -> Result<Ranks> {
         stretch.clear();
-        let (core, tree) = (self.keyspace.core(), self.keyspace.tree()?);
-        core.check_open()?;
+        let (contents, tree) = (self.keyspace.contents(), self.keyspace.tree()?);
+        contents.check_open()?;
         let guard = pin();
         let view = match &self.snapshot {
             None => tree.view(&guard),
@@ -226,16 +226,16 @@ impl Range {
                 None => return Ok(Ranks { version: Version(0), ranks: 0..0 }),
             },
         };
-        let keys = LogKeys { segments: &core.segments, guard: &guard };
+        let keys = LogKeys { segments: &contents.segments, guard: &guard };
         let (mut cursor, ranks) = self.seek(&view, &keys, end)?;
         let mut left = ranks.end - ranks.start;
-        let mut records = MappedRecords::new(&core.segments, &guard);
+        let mut records = MappedRecords::new(&contents.segments, &guard);
         let mut places: Vec<Location> = Vec::with_capacity(self.length.min(left as usize));
         while stretch.last_key().is_none() && left > 0 {
             let count = self.length.min(left as usize);
             places.clear();
             places.extend((0..count).filter_map(|_| end.step(&mut cursor)));
-            core.announce(&self.keyspace.state, &places, &guard);
+            contents.announce(&self.keyspace.state, &places, &guard);
             stretch.reserve(places.len());
             places.iter().take(PREFETCHED).for_each(|place| records.prefetch(*place));
             for (number, place) in places.iter().enumerate() {
@@ -279,10 +279,11 @@ impl Range {
     }
 
     fn is_expired(&self, expires_at: Option<UnixMillis>) -> bool {
-        let core = self.keyspace.core();
-        self.snapshot
-            .as_ref()
-            .map_or_else(|| core.is_expired(expires_at), |snapshot| snapshot.is_expired(expires_at))
+        let contents = self.keyspace.contents();
+        self.snapshot.as_ref().map_or_else(
+            || contents.is_expired(expires_at),
+            |snapshot| snapshot.is_expired(expires_at),
+        )
     }
 
     /// Adds a record to a stretch.
@@ -319,8 +320,8 @@ impl Range {
         guard: &Guard,
         stretch: &mut Stretch,
     ) -> Result<()> {
-        let (core, start) = (self.keyspace.core(), stretch.length());
-        let read = core.segment(place, guard).record(guard, place.offset(), |_, record| {
+        let (contents, start) = (self.keyspace.contents(), stretch.length());
+        let read = contents.segment(place, guard).record(guard, place.offset(), |_, record| {
             // If the device fails, this is called twice, and so is `copy`.
             stretch.truncate(start);
             if self.is_expired(record.expires_at) {
@@ -331,7 +332,7 @@ impl Range {
                 stretch.truncate(start);
                 stretch.copy(record, self.values)
             };
-            Some(core.with_value(guard, record, &mut copy))
+            Some(contents.with_value(guard, record, &mut copy))
         });
         match read.and_then(Option::transpose) {
             Ok(Some(Some(entry))) => stretch.push(entry),

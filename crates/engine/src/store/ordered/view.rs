@@ -12,12 +12,12 @@ use crate::log::keys::LogKeys;
 use crate::ordered::{Cut, Records, View};
 use crate::record::Record;
 use crate::store::Keyspace;
-use crate::store::core::Core;
+use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
 /// One version of an ordered keyspace. Expired keys count until the store removes them.
 pub struct OrderedView<'v> {
-    core: &'v Core,
+    contents: &'v Contents,
     tree: View<'v>,
     records: &'v LogKeys<'v>,
 }
@@ -30,18 +30,20 @@ impl Keyspace {
     /// # Errors
     /// As [`rank`](Keyspace::rank), and those of `read`.
     pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
-        let core = self.core();
-        self.look(|tree, records| read(&OrderedView::new(core, tree.view(records.guard), records)))
+        let contents = self.contents();
+        self.look(|tree, records| {
+            read(&OrderedView::new(contents, tree.view(records.guard), records))
+        })
     }
 }
 
 impl<'v> OrderedView<'v> {
     pub(in crate::store) fn new(
-        core: &'v Core,
+        contents: &'v Contents,
         tree: View<'v>,
         records: &'v LogKeys<'v>,
     ) -> OrderedView<'v> {
-        OrderedView { core, tree, records }
+        OrderedView { contents, tree, records }
     }
 }
 
@@ -122,12 +124,12 @@ impl OrderedView<'_> {
         location: Location,
         take: &mut impl FnMut(EntryRef<'_>) -> T,
     ) -> Result<Option<T>> {
-        let (core, guard) = (self.core, self.records.guard);
+        let (contents, guard) = (self.contents, self.records.guard);
         let mut take = |record: &Record<'_>| take(EntryRef::of(record));
-        let segment = core.segment(location, guard);
+        let segment = contents.segment(location, guard);
         let read = segment.record(guard, location.offset(), |_, record| {
-            let is_shown = !core.is_expired(record.expires_at);
-            is_shown.then(|| core.with_value(guard, record, &mut take))
+            let is_shown = !contents.is_expired(record.expires_at);
+            is_shown.then(|| contents.with_value(guard, record, &mut take))
         })?;
         Ok(read.transpose()?.flatten())
     }

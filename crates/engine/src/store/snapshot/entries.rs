@@ -17,7 +17,7 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadAhead;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::core::retry_if_file_gone;
+use crate::store::contents::retry_if_file_gone;
 use crate::store::iterate::{CHUNK, MAX_CHUNKS, Values};
 use crate::store::{Entry, Keyspace};
 
@@ -118,7 +118,7 @@ impl FormerEntries {
         retry_if_file_gone(|| {
             let guard = pin();
             self.snapshot.check()?;
-            let segment = self.snapshot.core().segment(location, &guard);
+            let segment = self.snapshot.contents().segment(location, &guard);
             let read = segment.record(&guard, location.offset(), |_, record| take(record));
             self.snapshot.check()?;
             read
@@ -127,22 +127,22 @@ impl FormerEntries {
 
     /// Reads the next entry of the chunk. `None` if it is not shown.
     fn read_next(&mut self) -> Result<Option<Found>> {
-        let (core, location) = (self.snapshot.core(), self.chunk[self.next]);
-        self.read_ahead.reach(&core.segments, &self.chunk, self.next, |location| *location);
+        let (contents, location) = (self.snapshot.contents(), self.chunk[self.next]);
+        self.read_ahead.reach(&contents.segments, &self.chunk, self.next, |location| *location);
         self.next += 1;
         let (prefix, values, guard) = (&self.prefix, self.values, pin());
         let found = self.read(location, |record| {
             if !record.key.starts_with(prefix) {
                 return Ok(None);
             }
-            if !self.changed.is_empty() && self.changed.contains(&core.hash(record.key)) {
+            if !self.changed.is_empty() && self.changed.contains(&contents.hash(record.key)) {
                 return Ok(Some(Found::Changed(record.key.to_vec())));
             }
             if self.snapshot.is_expired(record.expires_at) {
                 return Ok(None);
             }
-            let mut copy = |record: &Record<'_>| Found::Entry(values.entry(core, record));
-            core.with_value(&guard, record, &mut copy)
+            let mut copy = |record: &Record<'_>| Found::Entry(values.entry(contents, record));
+            contents.with_value(&guard, record, &mut copy)
         });
         found.flatten()
     }
@@ -151,8 +151,8 @@ impl FormerEntries {
         if !key.starts_with(&self.prefix) {
             return Ok(None);
         }
-        let (core, values) = (self.snapshot.core(), self.values);
-        self.snapshot.read(&self.keyspace, key, &mut |record| values.entry(core, record))
+        let (contents, values) = (self.snapshot.contents(), self.values);
+        self.snapshot.read(&self.keyspace, key, &mut |record| values.entry(contents, record))
     }
 
     /// The next entry. `None` if the next key is not shown, or if there is none.

@@ -33,7 +33,7 @@ use crate::options::Maintenance;
 use crate::ordered::{KeptVersion, View};
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::iterate::Iter;
 
 /// All keyspaces of a store at one moment: a read transaction.
@@ -105,13 +105,13 @@ impl Snapshot {
     /// # Errors
     /// [`Error::Closed`].
     pub(super) fn begin(store: &KvStore) -> Result<Snapshot> {
-        let core = store.core();
-        core.check_open()?;
+        let contents = store.contents();
+        contents.check_open()?;
         // Begins before the indexes are read, so that no segment that they refer to is deleted.
-        let snapshots = &core.segments.snapshots;
-        let number = snapshots.begin(core.options.disk.monotonic());
+        let snapshots = &contents.segments.snapshots;
+        let number = snapshots.begin(contents.segments.disk.monotonic());
         let guard = pin();
-        let locked = core.keyspaces.lock_all(&guard);
+        let locked = contents.keyspaces.lock_all(&guard);
         let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| FormerKeyspace {
             state: Arc::clone(state),
             len: state.index.len(),
@@ -124,7 +124,7 @@ impl Snapshot {
             },
         };
         let keyspaces = locked.iter().map(former).collect();
-        let now = core.segments.clock.now();
+        let now = contents.segments.clock.now();
         drop(locked);
         let open = Arc::clone(&store.open);
         Ok(Snapshot(Arc::new(Begun { open, number, now, keyspaces })))
@@ -133,8 +133,8 @@ impl Snapshot {
 
 impl Drop for Begun {
     fn drop(&mut self) {
-        let core = &self.open.core;
-        core.segments.snapshots.end(self.number);
+        let contents = &self.open.core.contents;
+        contents.segments.snapshots.end(self.number);
         for FormerKeyspace { state, version, .. } in &self.keyspaces {
             match (version, &state.index) {
                 (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => tree.release(kept),
@@ -143,9 +143,9 @@ impl Drop for Begun {
             }
         }
         // Otherwise the maintenance thread does this, because it may take long.
-        if core.options.maintenance != Maintenance::Background {
-            core.segments.delete_unneeded();
-            core.keyspaces.free_history();
+        if self.open.core.options.maintenance != Maintenance::Background {
+            contents.segments.delete_unneeded();
+            contents.keyspaces.free_history();
         }
     }
 }
@@ -166,7 +166,7 @@ impl Snapshot {
     /// # Errors
     /// As [`get`](Snapshot::get).
     pub fn get_entry(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.read(keyspace, key.as_ref(), &mut |record| self.core().entry(record))
+        self.read(keyspace, key.as_ref(), &mut |record| self.contents().entry(record))
     }
 
     /// Whether `key` has a value.
@@ -240,11 +240,11 @@ impl Snapshot {
         mut read: impl FnMut(&OrderedView<'_>) -> Result<T>,
     ) -> Result<T> {
         retry_if_file_gone(|| {
-            let (core, guard) = (self.core(), pin());
+            let (contents, guard) = (self.contents(), pin());
             let view = self.view(keyspace, &guard)?;
             let tree = view.ok_or(Error::WrongKind { needed: KeyspaceKind::Ordered })?;
-            let records = LogKeys { segments: &core.segments, guard: &guard };
-            let result = read(&OrderedView::new(core, tree, &records));
+            let records = LogKeys { segments: &contents.segments, guard: &guard };
+            let result = read(&OrderedView::new(contents, tree, &records));
             self.check()?;
             result
         })
@@ -257,19 +257,19 @@ impl Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn core(&self) -> &Core {
-        &self.0.open.core
+    pub(super) fn contents(&self) -> &Contents {
+        &self.0.open.core.contents
     }
 
     /// Fails if the data of the snapshot may be gone. Call this after reading, too.
     pub(super) fn check(&self) -> Result<()> {
-        self.core().check_open()?;
-        let has_ended = self.core().segments.snapshots.limits.has_ended(self.0.number);
+        self.contents().check_open()?;
+        let has_ended = self.contents().segments.snapshots.limits.has_ended(self.0.number);
         if has_ended { Err(Error::SnapshotEnded) } else { Ok(()) }
     }
 
     pub(super) fn is_expired(&self, expires_at: Option<UnixMillis>) -> bool {
-        let clock = &self.core().segments.clock;
+        let clock = &self.contents().segments.clock;
         expires_at.is_some_and(|at| clock.has_passed(at, self.0.now))
     }
 
@@ -305,7 +305,7 @@ impl Snapshot {
         let is_current = match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
-                let keys = LogKeys { segments: &self.core().segments, guard: &guard };
+                let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
                 let (then, now) = (tree.view_of(kept, &guard), tree.view(&guard));
                 then.equals_in(&now, range.bounds(), &keys)
             }
@@ -368,14 +368,14 @@ impl Snapshot {
         key: &[u8],
         guard: &Guard,
     ) -> Result<Option<Location>> {
-        let core = self.core();
-        let is_of_key = |location| Ok(core.match_key(location, key, guard)?.is_some());
+        let contents = self.contents();
+        let is_of_key = |location| Ok(contents.match_key(location, key, guard)?.is_some());
         match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 find_in_order(&tree.view_of(kept, guard), key, is_of_key)
             }
             (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
-                locate_hashed(core, index, *start, key, guard, is_of_key)
+                locate_hashed(contents, index, *start, key, guard, is_of_key)
             }
             _ => Ok(None),
         }
@@ -388,25 +388,25 @@ impl Snapshot {
         guard: &Guard,
         take: &mut impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        let core = self.core();
-        let segment = core.segment(location, guard);
+        let contents = self.contents();
+        let segment = contents.segment(location, guard);
         let read = segment.record(guard, location.offset(), |_, record| {
             let is_there = !self.is_expired(record.expires_at);
-            is_there.then(|| core.with_value(guard, record, take))
+            is_there.then(|| contents.with_value(guard, record, take))
         })?;
         Ok(read.transpose()?.flatten())
     }
 }
 
 fn locate_hashed(
-    core: &Core,
+    contents: &Contents,
     index: &Index,
     mut start: u64,
     key: &[u8],
     guard: &Guard,
     is_of_key: impl Fn(Location) -> Result<bool>,
 ) -> Result<Option<Location>> {
-    let hash = core.hash(key);
+    let hash = contents.hash(key);
     let now = index.find(guard, hash, &is_of_key);
     loop {
         match index.former(start, hash) {

@@ -23,10 +23,10 @@ pub use self::entries::TransactionEntries;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 use crate::log::append::claim_of;
-use crate::log::commit::{Completion, Pending};
 use crate::log::{Appender, Effect, Operation};
 use crate::reclaim::pin;
-use crate::store::core::{Core, retry_if_file_gone};
+use crate::store::contents::retry_if_file_gone;
+use crate::store::core::Core;
 use crate::store::newest::Newest;
 use crate::store::ordered::{KeyRange, Owned};
 use crate::store::snapshot::Snapshot;
@@ -233,7 +233,7 @@ impl Transaction {
     fn begin(store: &KvStore, source: Source) -> Result<Transaction> {
         let snapshot = store.snapshot()?;
         // Read afterwards, so it includes all that the snapshot has.
-        let last = store.core().segments.last_sequence();
+        let last = store.contents().segments.last_sequence();
         Ok(Transaction {
             snapshot,
             source,
@@ -264,9 +264,9 @@ impl Transaction {
         key: &[u8],
     ) -> Result<Option<(Sequence, Vec<u8>)>> {
         let (core, number) = (keyspace.core(), keyspace.number());
-        let removal = core.appender().in_flight.get(number, key);
+        let removal = core.log_end.lock().in_flight.get(number, key);
         let removal = removal.filter(|newest| newest.location.is_none());
-        let found = core.newest_entry(&keyspace.state, key)?;
+        let found = core.writer.newest_entry(&keyspace.state, key)?;
         let is_newer = match (&found, removal) {
             (Some(entry), _) => entry.version > self.last,
             (None, Some(removal)) => removal.sequence > self.last,
@@ -304,7 +304,7 @@ impl Transaction {
     }
 
     fn operations(&self, core: &Core) -> Vec<Operation<'_>> {
-        let clock = &core.segments.clock;
+        let clock = &core.contents.segments.clock;
         let mut operations = Vec::new();
         for (&keyspace, writes) in &self.writes {
             operations.extend(writes.iter().map(|(key, written)| {
@@ -332,41 +332,41 @@ impl Transaction {
             // A snapshot is valid whatever has changed since.
             return if self.source == Source::Applied { Ok(None) } else { self.confirm(core) };
         }
-        core.with_space(|| claim_of(&operations), || self.try_to_commit(core, &operations))
+        core.compactor
+            .with_space(|| claim_of(&operations), || self.try_to_commit(core, &operations))
     }
 
     fn try_to_commit(&self, core: &Core, operations: &[Operation<'_>]) -> Result<Option<Source>> {
-        core.check_operations(operations)?;
+        core.writer.check_operations(operations)?;
         let guard = pin();
-        let seen = core.look_up(&guard, operations)?;
-        let appender = core.appender();
+        let seen = core.writer.look_up(&guard, operations)?;
+        let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
-        core.check_open()?;
+        core.contents.check_open()?;
         if !self.is_valid(core, &appender)?.0 {
             return Ok(Some(self.source));
         }
-        core.write_looked_up(appender, operations, seen, guard).map(|_| None)
+        core.writer.write_looked_up(appender, operations, seen, guard).map(|_| None)
     }
 
     /// Ends a transaction that writes nothing. What it has read must be durable, and must have
     /// existed at one moment.
     fn confirm(&self, core: &Core) -> Result<Option<Source>> {
-        let mut appender = core.appender();
-        core.check_open()?;
+        let appender = core.log_end.lock();
+        core.contents.check_open()?;
         let (is_valid, may_be_lost) = self.is_valid(core, &appender)?;
         if !is_valid {
             return Ok(Some(self.source));
         }
         if may_be_lost {
-            appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
-            core.await_commit(appender)?;
+            core.committer.await_earlier(appender)?;
         }
         Ok(None)
     }
 
     /// Whether nothing that was read has changed, and whether any of it may still be lost.
     fn is_valid(&self, core: &Core, appender: &Appender) -> Result<(bool, bool)> {
-        let newest = Newest::new(core, appender);
+        let newest = Newest::new(&core.contents, appender);
         let check = || {
             for ((keyspace, key), version) in &self.reads {
                 let current = newest.get(*keyspace, key)?;

@@ -1,0 +1,265 @@
+//! The data of an open store: its segments, and the indexes that point into them. Reads need
+//! nothing else, and take no lock.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::error::{Error, Result};
+use crate::ids::{KeyspaceNumber, Location, UnixMillis};
+use crate::index::KeyHash;
+use crate::keyspaces::key_index::KeyIndex;
+use crate::keyspaces::{KeyspaceState, Keyspaces};
+use crate::log::segment::{Found, MappedRecords};
+use crate::log::{Appender, Segment, Segments, read_ahead};
+use crate::options::StoreAccess;
+use crate::reclaim::{Guard, pin};
+use crate::record::Record;
+use crate::store::Entry;
+use crate::store::reader::EntryRef;
+
+/// The segments and indexes of an open store. [`apply`](super::apply) changes the indexes.
+#[derive(Debug)]
+// Every read uses these fields, so they must not share a cache line with a lock of the writers.
+#[repr(align(128))]
+pub struct Contents {
+    pub segments: Arc<Segments>,
+    pub keyspaces: Keyspaces,
+    /// Whether a corrupt record was found whose key cannot be read.
+    pub hides_keys: AtomicBool,
+    access: StoreAccess,
+    closed: AtomicBool,
+}
+
+impl Contents {
+    pub fn new(segments: Arc<Segments>, keyspaces: Keyspaces, access: StoreAccess) -> Contents {
+        let (hides_keys, closed) = (AtomicBool::new(false), AtomicBool::new(false));
+        Contents { segments, keyspaces, hides_keys, access, closed }
+    }
+
+    /// Fails if the store is closed.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub fn check_open(&self) -> Result<()> {
+        if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
+    }
+
+    /// Fails if the store was opened read-only.
+    ///
+    /// # Errors
+    /// [`Error::ReadOnly`].
+    pub fn check_writable(&self) -> Result<()> {
+        match self.access {
+            StoreAccess::ReadWrite => Ok(()),
+            // The fence was raised with this error when the store was opened.
+            StoreAccess::ReadOnly => self.segments.fence.check(),
+        }
+    }
+
+    /// Marks the store as closed. The caller holds the appender, so nothing is appended afterwards.
+    pub fn mark_closed(&self, _held: &Appender) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    pub fn hash(&self, key: &[u8]) -> KeyHash {
+        KeyHash::of(self.segments.hash_seed, key)
+    }
+
+    /// The keyspace with this number.
+    ///
+    /// # Errors
+    /// [`Error::NoKeyspace`].
+    #[inline]
+    pub fn keyspace<'g>(
+        &'g self,
+        number: KeyspaceNumber,
+        guard: &'g Guard,
+    ) -> Result<&'g KeyspaceState> {
+        let keyspace = self.keyspaces.get(number, guard);
+        keyspace.map(|keyspace| &**keyspace).ok_or(Error::NoKeyspace { number })
+    }
+
+    /// Passes the record of `key` to `take`. `None` if there is none or it has expired.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`], [`Error::Io`], [`Error::Closed`].
+    pub fn read<R>(
+        &self,
+        keyspace: &KeyspaceState,
+        key: &[u8],
+        take: impl FnMut(&Record<'_>) -> R,
+    ) -> Result<Option<R>> {
+        self.read_at(keyspace, key, || self.segments.clock.now(), take)
+    }
+
+    /// As [`read`](Contents::read), but uses the time that `now` returns.
+    ///
+    /// # Errors
+    /// As [`read`](Contents::read).
+    pub fn read_at<R>(
+        &self,
+        keyspace: &KeyspaceState,
+        key: &[u8],
+        now: impl Fn() -> UnixMillis,
+        mut take: impl FnMut(&Record<'_>) -> R,
+    ) -> Result<Option<R>> {
+        retry_if_file_gone(|| self.try_read(keyspace, key, &now, &mut take))
+    }
+
+    fn try_read<R>(
+        &self,
+        keyspace: &KeyspaceState,
+        key: &[u8],
+        now: &impl Fn() -> UnixMillis,
+        take: &mut impl FnMut(&Record<'_>) -> R,
+    ) -> Result<Option<R>> {
+        self.check_open()?;
+        let guard = pin();
+        let mut answer = None;
+        keyspace.index.find(&guard, self.hash(key), key, |location| {
+            self.segment(location, &guard).record(&guard, location.offset(), |_, record| {
+                if record.key != key {
+                    return false;
+                }
+                let has_passed = |at| self.segments.clock.has_passed(at, now());
+                let is_there = !record.expires_at.is_some_and(has_passed);
+                answer = is_there.then(|| self.with_value(&guard, record, take));
+                true
+            })
+        })?;
+        Ok(answer.transpose()?.flatten())
+    }
+
+    /// The location and length of the key's record.
+    pub fn find(
+        &self,
+        guard: &Guard,
+        keyspace: &KeyspaceState,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Result<Option<(Location, u64)>> {
+        let mut length = 0;
+        let found = keyspace.index.find(guard, hash, key, |location| {
+            let found = self.match_key(location, key, guard)?;
+            length = found.map_or(0, |found| found.length);
+            Ok::<_, Error>(found.is_some())
+        });
+        Ok(found?.map(|location| (location, length)))
+    }
+
+    /// Whether all records that may belong to `key` can be read without waiting for the device.
+    pub fn is_resident(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) -> bool {
+        let mut resident = true;
+        let look = |location: Location| {
+            resident &= self.segment(location, guard).is_resident(guard, location.offset());
+            if resident
+                && let Some(place) = self.value_place(guard, location)
+                && let Some(owner) = self.segments.referenced(place.segment, guard)
+            {
+                resident &= owner.is_resident(guard, place.offset);
+            }
+            Ok::<_, std::convert::Infallible>(false)
+        };
+        let Ok(_) = keyspace.index.find(guard, self.hash(key), key, look);
+        resident
+    }
+
+    /// Loads the index buckets or leaves of these keys, and the start of the records that may
+    /// match, into the CPU cache. All loads run in parallel.
+    pub fn prefetch<'k>(
+        &self,
+        keys: impl Iterator<Item = (&'k KeyspaceState, KeyHash, &'k [u8])> + Clone,
+        guard: &Guard,
+    ) {
+        let indexes = keys.clone().map(|(keyspace, hash, key)| (&keyspace.index, hash, key));
+        KeyIndex::prefetch(indexes, guard);
+        let mut records = MappedRecords::new(&self.segments, guard);
+        for (keyspace, hash, key) in keys {
+            let load = |location: Location| {
+                records.prefetch(location);
+                Ok::<_, std::convert::Infallible>(false)
+            };
+            let Ok(_) = keyspace.index.find(guard, hash, key, load);
+        }
+    }
+
+    /// Starts reading the records of `keyspace` at `places`, unless they are in memory.
+    pub fn announce(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
+        let is_resident = |location: &Location| {
+            self.segment(*location, guard).file().is_resident(location.offset(), 1)
+        };
+        if places.len() > 1 && keyspace.cold_records.expects(places, is_resident) {
+            read_ahead::announce(&self.segments, places.to_vec());
+        }
+    }
+
+    /// The segment of a location that the index returned while `guard` was held.
+    pub fn segment<'g>(&'g self, location: Location, guard: &'g Guard) -> &'g Arc<Segment> {
+        self.segments.get(location, guard).expect("segments outlive the readers of their locations")
+    }
+
+    /// Whether this expiry time has passed.
+    pub fn is_expired(&self, expires_at: Option<UnixMillis>) -> bool {
+        let clock = &self.segments.clock;
+        expires_at.is_some_and(|at| clock.has_passed(at, clock.now()))
+    }
+
+    /// The record at `location` if it belongs to `key`.
+    pub fn match_key(
+        &self,
+        location: Location,
+        key: &[u8],
+        guard: &Guard,
+    ) -> Result<Option<Found>> {
+        self.segment(location, guard).match_key(guard, location.offset(), key)
+    }
+
+    /// A copy of a record, for the user.
+    pub fn entry(&self, record: &Record<'_>) -> Entry {
+        self.copy(EntryRef::of(record))
+    }
+
+    /// A copy of an entry, with its expiry time as a time of day.
+    pub fn copy(&self, entry: EntryRef<'_>) -> Entry {
+        let time_of_day = |at| self.segments.clock.time_of_day(at);
+        Entry {
+            key: entry.key.to_vec(),
+            value: entry.value.to_vec(),
+            tag: entry.tag,
+            version: entry.version,
+            expires_at: entry.expires_at.map(time_of_day),
+        }
+    }
+
+    /// The locations of all current records.
+    pub fn all_locations(&self) -> impl Iterator<Item = Location> {
+        self.keyspaces.all().into_iter().flat_map(|keyspace| {
+            keyspace.index.parts().flat_map(move |part| keyspace.index.locations(part))
+        })
+    }
+
+    /// The offsets in a part of a segment that an index refers to.
+    pub fn live_records_in(
+        &self,
+        segment: &Segment,
+        part: Range<u64>,
+    ) -> impl Iterator<Item = u64> {
+        let slot = segment.slot;
+        let places = self.all_locations().filter(move |place| place.slot() == slot);
+        places.map(|place| place.offset()).filter(move |offset| part.contains(offset))
+    }
+}
+
+/// Repeats `look` if a file was missing. Files that are not mapped are opened by name, and
+/// compaction may have just removed them.
+pub fn retry_if_file_gone<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
+    const LOOKS: usize = 4;
+    for _ in 1..LOOKS {
+        let seen = look();
+        if !seen.as_ref().is_err_and(Error::is_gone) {
+            return seen;
+        }
+    }
+    look()
+}

@@ -1,0 +1,185 @@
+//! Creates, clears, renames and drops keyspaces, and removes ranges of keys.
+//!
+//! ```text
+//!  lock the appender ─▶ sync what was appended ─▶ new manifest ─▶ keyspaces and indexes in memory
+//! ```
+//!
+//! The sync comes first, so that a power failure never removes an earlier write and keeps the
+//! change.
+
+use std::ops::Bound;
+use std::sync::MutexGuard;
+
+use crate::error::{Error, Result};
+use crate::ids::{KeyspaceNumber, Sequence};
+use crate::keyspaces::KeyspaceState;
+use crate::keyspaces::catalog::{CatalogEntry, KeyspaceKind};
+use crate::keyspaces::removed_ranges::Span;
+use crate::log::keys::LogKeys;
+use crate::log::{Appender, Segments};
+use crate::ordered::Tree;
+use crate::reclaim::{collect, pin};
+use crate::store::abandoned::AbandonedRecords;
+use crate::store::contents::Contents;
+use crate::store::core::Core;
+
+/// One change of the list of keyspaces. The log is synced, and nothing is appended until it ends.
+pub struct KeyspaceChange<'a> {
+    contents: &'a Contents,
+    abandoned: &'a AbandonedRecords,
+    appender: MutexGuard<'a, Appender>,
+}
+
+/// Whether no keyspace has this name.
+pub fn lacks_keyspace(segments: &Segments, name: &str) -> bool {
+    segments.keyspaces(|catalog| catalog.find(name).is_none())
+}
+
+impl KeyspaceChange<'_> {
+    /// Begins a change that only adds keyspaces.
+    pub fn adding(core: &Core) -> Result<KeyspaceChange<'_>> {
+        core.contents.check_writable()?;
+        let appender = core.syncer.sync_and_hold()?;
+        let (contents, abandoned) = (&*core.contents, &core.maintenance.abandoned);
+        Ok(KeyspaceChange { contents, abandoned, appender })
+    }
+
+    /// Begins a change that removes keys, or removes or renames keyspaces.
+    pub fn removing(core: &Core) -> Result<KeyspaceChange<'_>> {
+        // Entries that were appended before the change may be applied after it, and other replicas
+        // would not change.
+        assert!(!core.replicas.in_use(), "a store with replicated logs is changed through them");
+        core.contents.check_open()?;
+        KeyspaceChange::adding(core)
+    }
+
+    /// Creates those of the `wanted` keyspaces that do not exist, with these numbers or any.
+    pub fn create(
+        self,
+        wanted: &[(Option<KeyspaceNumber>, &str)],
+        kind: KeyspaceKind,
+    ) -> Result<()> {
+        // Another thread may have created some of them meanwhile.
+        let missing = wanted
+            .iter()
+            .copied()
+            .filter(|(_, name)| lacks_keyspace(&self.contents.segments, name));
+        let missing: Vec<(Option<KeyspaceNumber>, &str)> = missing.collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let last = self.contents.segments.last_sequence();
+        let created = self.contents.segments.change_keyspaces(|catalog| {
+            let mut created = Vec::with_capacity(missing.len());
+            for (number, name) in &missing {
+                let free = self.contents.keyspaces.free_number(catalog, *number);
+                created.push(catalog.create(name, kind, free, last)?);
+            }
+            Ok(created)
+        })?;
+        for number in created {
+            self.contents.keyspaces.add(number, &CatalogEntry { kind, name: None, removed: last });
+        }
+        Ok(())
+    }
+
+    pub fn clear(mut self, keyspace: &KeyspaceState) -> Result<()> {
+        let (number, last) = (keyspace.number, self.contents.segments.last_sequence());
+        self.contents.keyspace(number, &pin())?;
+        self.contents.segments.change_keyspaces(|catalog| {
+            catalog.clear(number, last);
+            Ok(())
+        })?;
+        self.empty(keyspace, last);
+        drop(self);
+        collect();
+        Ok(())
+    }
+
+    pub fn remove(mut self, name: &str) -> Result<bool> {
+        let Some((number, _)) = self.contents.segments.keyspaces(|catalog| catalog.find(name))
+        else {
+            return Ok(false);
+        };
+        if number == KeyspaceNumber::DEFAULT {
+            return Err(Error::DefaultKeyspace);
+        }
+        let keyspace = self.contents.keyspaces.get(number, &pin()).cloned();
+        let keyspace = keyspace.ok_or(Error::NoKeyspace { number })?;
+        let last = self.contents.segments.last_sequence();
+        self.contents.segments.change_keyspaces(|catalog| {
+            catalog.mark_dropped(number, last);
+            Ok(())
+        })?;
+        self.contents.keyspaces.remove(&keyspace);
+        self.empty(&keyspace, last);
+        drop(self);
+        collect();
+        Ok(true)
+    }
+
+    pub fn swap(self, one: &str, other: &str) -> Result<bool> {
+        let find = |name| self.contents.segments.keyspaces(|catalog| catalog.find(name));
+        let (Some((one, _)), Some((other, _))) = (find(one), find(other)) else {
+            return Ok(false);
+        };
+        if one == other {
+            return Ok(true);
+        }
+        self.contents.segments.change_keyspaces(|catalog| {
+            catalog.swap(one, other);
+            Ok(true)
+        })
+    }
+
+    /// Removes all keys of a range, and returns their number. `None` if the manifest has no room for
+    /// another range.
+    pub fn remove_range(
+        mut self,
+        keyspace: &KeyspaceState,
+        tree: &Tree,
+        range: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> Result<Option<u64>> {
+        let (number, last, guard) =
+            (keyspace.number, self.contents.segments.last_sequence(), pin());
+        self.contents.keyspace(number, &guard)?;
+        let (ranges, has_room) = self
+            .contents
+            .segments
+            .keyspaces(|catalog| (catalog.removed_ranges(number), catalog.has_room_for_range()));
+        if !has_room {
+            return Ok(None);
+        }
+        let records = LogKeys { segments: &self.contents.segments, guard: &guard };
+        // Locked before the manifest is written, so that nothing can fail afterwards.
+        let mut batch = tree.batch();
+        let before = tree.view(&guard);
+        let span = ranges.widen(Span::new(range), |gap| {
+            let ranks = before.ranks(gap.bounds(), &records)?;
+            Ok::<_, Error>(
+                !ranks.is_empty() || self.appender.in_flight.any(number, |key| gap.contains(key)),
+            )
+        })?;
+        let ranks = before.ranks(span.bounds(), &records)?;
+        let removed = batch.remove_range(span.bounds(), &records)?;
+        let ranges = self.contents.segments.change_keyspaces(|catalog| {
+            catalog.remove_range(number, &span, last);
+            Ok(catalog.removed_ranges(number))
+        })?;
+        keyspace.set_removed_ranges(ranges);
+        batch.commit();
+        self.appender.in_flight.remove_all(number, |key| span.contains(key));
+        self.abandoned.add(before.cursor(ranks.start).take(removed as usize), &guard);
+        drop((self, guard));
+        collect();
+        Ok(Some(removed))
+    }
+
+    /// Removes all keys from the index of a keyspace.
+    fn empty(&mut self, keyspace: &KeyspaceState, last: Sequence) {
+        self.appender.in_flight.clear(keyspace.number);
+        let guard = pin();
+        let removed = keyspace.clear(last, &guard);
+        self.abandoned.add(removed, &guard);
+    }
+}
