@@ -129,8 +129,8 @@ impl Checkpointer {
         self.uncovered() * 4 >= self.options.checkpoint_interval
     }
 
-    /// Bytes of the log that no checkpoint covers: those replayed when the store was opened, and those
-    /// written later.
+    /// Bytes of the log that no checkpoint covers: those replayed when the store was opened, and
+    /// those written later.
     fn uncovered(&self) -> u64 {
         let since = self.log_end.written().saturating_sub(self.begun_at.load(Ordering::Relaxed));
         since + self.replayed.load(Ordering::Relaxed)

@@ -92,7 +92,8 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Chooses segments and rewrites them. Its output, the [`Survivors`], is behind the maintenance lock.
+/// Chooses segments and rewrites them. Its output, the [`Survivors`], is behind the maintenance
+/// lock.
 pub struct Compactor {
     pub options: Options,
     pub segments: Arc<Segments>,
@@ -131,8 +132,8 @@ impl Compactor {
         Ok(done)
     }
 
-    /// Ends the segments being written if much of them is stale. In an idle store they would never be
-    /// filled, so the stale data would stay.
+    /// Ends the segments being written if much of them is stale. In an idle store they would never
+    /// be filled, so the stale data would stay.
     fn end_stale_segments(
         &self,
         survivors: &mut Survivors,
@@ -149,9 +150,10 @@ impl Compactor {
         self.syncer.seal_filled()
     }
 
-    /// Compaction for `Maintenance::OnClose`. Rewrites segments if the log is more than about 2.5 times
-    /// as large as its live records. Copies about as many bytes as were written since the store was
-    /// opened, or one segment. So closing is quick, and the log stays small over many openings.
+    /// Compaction for `Maintenance::OnClose`. Rewrites segments if the log is more than about 2.5
+    /// times as large as its live records. Copies about as many bytes as were written since the
+    /// store was opened, or one segment. So closing is quick, and the log stays small over many
+    /// openings.
     ///
     /// # Errors
     /// As [`run_background`](Compactor::run_background).
@@ -211,8 +213,8 @@ impl Compactor {
         })
     }
 
-    /// Rewrites all current segments with stale data. Skips those that need more disk space than there
-    /// is.
+    /// Rewrites all current segments with stale data. Skips those that need more disk space than
+    /// there is.
     fn compact_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         let mut survivors = self.maintenance.lock();
         let newest = self.segments.all().last().map(|segment| segment.id);
@@ -240,8 +242,8 @@ impl Compactor {
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
     }
 
-    /// The throttle for compaction. With little to do, it yields to all other threads. The more stale
-    /// data there is, the less it yields.
+    /// The throttle for compaction. With little to do, it yields to all other threads. The more
+    /// stale data there is, the less it yields.
     fn throttle(&self, effort: Effort) -> Throttle<'_> {
         let survey = Survey::of(&self.segments);
         let total = survey.records_length();

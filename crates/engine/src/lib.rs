@@ -117,7 +117,7 @@ mod for_servers {
         LoggedEntry, LoggedPayload, NewEntry, Payload, Pledge, ReplicatedLog, ReplicatedState,
         ResetWrites, check_effects,
     };
-    pub use crate::store::for_servers::MARKS;
+    pub use crate::store::for_servers::{MARKS, Space};
     pub use crate::store::inspect::{BatchPlace, LogOperation, LogRecord, read_log};
     pub use crate::store::log_walk::{CurrentRecord, LogPosition, Visited, WalkStep};
     pub use crate::store::ordered::{End as RangeEnd, OrderedView};
@@ -125,7 +125,6 @@ mod for_servers {
     pub use crate::store::scan::{ScanPosition, Scanned};
     pub use crate::store::scrub::{Condition, CorruptContent, CorruptPlace, Repaired, Scrub};
     pub use crate::store::shard_scan::{ScanStatus, ShardScan};
-    pub use crate::store::space::Space;
     pub use crate::store::two_step::Appended;
 }
 

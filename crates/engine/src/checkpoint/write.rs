@@ -38,8 +38,8 @@ impl Checkpointer {
         self.write_during_maintenance(&mut self.maintenance.lock())
     }
 
-    /// As [`write_slowly`](Checkpointer::write_slowly), for a caller that holds the maintenance lock. All records that it copied
-    /// must be applied.
+    /// As [`write_slowly`](Checkpointer::write_slowly), for a caller that holds the maintenance
+    /// lock. All records that it copied must be applied.
     ///
     /// # Errors
     /// As [`write`](Checkpointer::write).

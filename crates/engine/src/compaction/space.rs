@@ -47,8 +47,8 @@ impl Compactor {
         }
     }
 
-    /// Rewrites segments until `is_enough`, starting with the most stale ones. The reserve grows back
-    /// at the same time.
+    /// Rewrites segments until `is_enough`, starting with the most stale ones. The reserve grows
+    /// back at the same time.
     ///
     /// # Errors
     /// As [`run_background`](Compactor::run_background), but without errors for a full disk.
@@ -90,8 +90,8 @@ impl Compactor {
         Ok(())
     }
 
-    /// The space of a deleted file is freed after its last reader has left. First wait for readers of
-    /// the segment, then for readers of the file.
+    /// The space of a deleted file is freed after its last reader has left. First wait for readers
+    /// of the segment, then for readers of the file.
     pub(super) fn free_removed_files(&self) {
         if reclaim::wait_for_readers() {
             self.segments.release_retired();

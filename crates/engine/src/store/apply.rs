@@ -40,8 +40,8 @@ impl Contents {
         })
     }
 
-    /// As [`apply`](Contents::apply), but a failed call can be repeated. Readers see all changes at the
-    /// same moment, and only the last one for each key.
+    /// As [`apply`](Contents::apply), but a failed call can be repeated. Readers see all changes at
+    /// the same moment, and only the last one for each key.
     ///
     /// # Errors
     /// If a record that may belong to one of the keys cannot be read. The index is then unchanged.

@@ -46,28 +46,19 @@ pub struct BackupReport {
     pub bytes: u64,
 }
 
-impl KvStore {
-    /// Copies the current content of this store to `directory`, which must be empty or missing.
-    /// Writes continue meanwhile. A backup is a store: it can be opened, verified and restored.
-    ///
-    /// # Errors
-    /// [`Error::NotEmpty`]; [`Error::CopyTooLarge`] if the disk of `directory` is too small;
-    /// [`Error::Locked`] if another copy is being written there; [`Error::Io`]; the errors of
-    /// [`sync`](KvStore::sync).
-    pub fn backup(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
-        let core = self.core();
-        core.maintenance.check_may_lock()?;
-        refuse_other_owner(core, directory.as_ref())?;
-        if core.options.access == StoreAccess::ReadOnly {
-            return copy_unchanging(core, directory.as_ref(), &mut |_| {});
-        }
-        write_copy(&*core.contents.segments.disk, directory.as_ref(), |copy| core.back_up(copy))
-    }
-}
-
 impl Core {
+    /// Copies the store to `directory`.
+    pub(super) fn backup(&self, directory: &Path) -> Result<BackupReport> {
+        self.maintenance.check_may_lock()?;
+        refuse_other_owner(self, directory)?;
+        if self.options.access == StoreAccess::ReadOnly {
+            return copy_unchanging(self, directory, &mut |_| {});
+        }
+        write_copy(&*self.contents.segments.disk, directory, |copy| self.link_segments(copy))
+    }
+
     /// Seals all segments, and links or copies them.
-    fn back_up(&self, copy: &mut StoreCopy<'_>) -> Result<(Manifest, BackupReport)> {
+    fn link_segments(&self, copy: &mut StoreCopy<'_>) -> Result<(Manifest, BackupReport)> {
         let disk = &*self.contents.segments.disk;
         let mut survivors = self.maintenance.lock();
         survivors.seal(&self.contents.segments)?;

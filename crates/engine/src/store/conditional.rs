@@ -1,5 +1,6 @@
 //! Conditional writes. Each is decided on the newest state of its key, durable or not, and no other
-//! write can intervene. A refusal is returned only after that state is durable.
+//! write can intervene. A refusal is returned only after that state is durable. A change of an
+//! expiry time is such a write, because it must keep the value.
 
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use crate::error::Result;
 use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::log::{Effect, Operation};
 use crate::store::comparison::{Comparison, Verdict};
-use crate::store::lifetime::Lifetime;
 use crate::store::newest::{Current, Decision};
 use crate::store::{Entry, Keyspace};
 
@@ -88,6 +88,18 @@ impl<'a> SetOptions<'a> {
     pub fn only_if_present(self) -> SetOptions<'a> {
         self.only_if(Expected::Present)
     }
+}
+
+/// How long a value lasts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Lifetime {
+    #[default]
+    Forever,
+    After(Duration),
+    /// A time of day.
+    Until(UnixMillis),
+    /// As long as the value that it replaces.
+    Unchanged,
 }
 
 /// The result of a conditional write to one key.
@@ -232,6 +244,79 @@ impl Keyspace {
             })?;
             if matches!(decided, Decision::Write(_)) {
                 return Ok(new);
+            }
+        }
+    }
+}
+
+/// Expiry.
+impl Keyspace {
+    /// Makes `key` expire after this time, in milliseconds. Returns whether the key exists. Values
+    /// of 4 KiB or more are not written again, so the cost does not depend on their length.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let store = aryavarth::KvStore::open(directory.path())?;
+    /// store.set("film", vec![1_u8; 1 << 20])?;
+    /// assert!(store.expire_in("film", Duration::from_secs(60))?);
+    /// assert!(store.persist("film")?);
+    /// assert!(!store.persist("nothing")?);
+    /// # Ok::<(), aryavarth::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`write`](Keyspace::write), and as [`get`](Keyspace::get).
+    pub fn expire_in(&self, key: impl AsRef<[u8]>, time_to_live: Duration) -> Result<bool> {
+        self.change_lifetime(key.as_ref(), Lifetime::After(time_to_live))
+    }
+
+    /// Makes `key` expire at this time of day. Returns whether the key exists. See
+    /// [`expire_in`](Keyspace::expire_in).
+    ///
+    /// # Errors
+    /// As [`expire_in`](Keyspace::expire_in).
+    pub fn expire_at(&self, key: impl AsRef<[u8]>, moment: impl Into<UnixMillis>) -> Result<bool> {
+        self.change_lifetime(key.as_ref(), Lifetime::Until(moment.into()))
+    }
+
+    /// Removes the expiry time of `key`. Returns whether the key exists. See
+    /// [`expire_in`](Keyspace::expire_in).
+    ///
+    /// # Errors
+    /// As [`expire_in`](Keyspace::expire_in).
+    pub fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.change_lifetime(key.as_ref(), Lifetime::Forever)
+    }
+
+    fn change_lifetime(&self, key: &[u8], lifetime: Lifetime) -> Result<bool> {
+        let (core, keyspace) = (self.core(), self.number());
+        loop {
+            let found = core.contents.read(&self.state, key, |record| {
+                (record.value.to_vec(), record.tag, record.sequence)
+            })?;
+            let Some((value, tag, version)) = found else { return Ok(false) };
+            let expires_at = self.end_of(lifetime, None);
+            let effect = Effect::Set { value: &value, tag, expires_at };
+            if core.writer.write_if_current(Operation { keyspace, key, effect }, version)?.is_some()
+            {
+                return Ok(true);
+            }
+            // Another thread wrote the key meanwhile: try again.
+        }
+    }
+
+    /// When a value expires that is written now and replaces `current`, as a time of the expiry
+    /// clock.
+    fn end_of(&self, lifetime: Lifetime, current: Option<Current>) -> Option<UnixMillis> {
+        match lifetime {
+            Lifetime::Forever => None,
+            Lifetime::Unchanged => current.and_then(|current| current.expires_at),
+            Lifetime::Until(moment) => Some(self.contents().segments.clock.at_time_of_day(moment)),
+            Lifetime::After(time_to_live) => {
+                let now = self.contents().segments.clock.now();
+                let millis = u64::try_from(time_to_live.as_millis()).unwrap_or(u64::MAX);
+                Some(UnixMillis(now.0.saturating_add(millis)))
             }
         }
     }

@@ -31,24 +31,6 @@ pub struct Export<'a> {
     _keep: MaintenanceGuard<'a>,
 }
 
-impl Keyspace {
-    /// Iterates over all keys in the order of their versions. Keys that are written meanwhile may
-    /// be missing.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::Busy`]. The iterator returns an error for each record that
-    /// cannot be read.
-    pub fn export(&self) -> Result<Export<'_>> {
-        let (contents, keyspace) = (self.contents(), &*self.state);
-        let maintenance = &self.core().maintenance;
-        maintenance.check_may_lock()?;
-        let keep = maintenance.lock();
-        let (places, failed) = places_by_version(contents, &keyspace.index);
-        let read_ahead = ReadAhead::default();
-        Ok(Export { contents, keyspace, places, next: 0, read_ahead, failed, _keep: keep })
-    }
-}
-
 /// The places of all records in an index, sorted by version, and the errors of those whose header
 /// cannot be read. The caller holds the maintenance lock.
 fn places_by_version(contents: &Contents, index: &KeyIndex) -> (Vec<Location>, Vec<Error>) {
@@ -70,6 +52,16 @@ fn places_by_version(contents: &Contents, index: &KeyIndex) -> (Vec<Location>, V
 }
 
 impl Export<'_> {
+    pub(super) fn new(keyspace: &Keyspace) -> Result<Export<'_>> {
+        let (contents, maintenance) = (keyspace.contents(), &keyspace.core().maintenance);
+        let keyspace = &*keyspace.state;
+        maintenance.check_may_lock()?;
+        let keep = maintenance.lock();
+        let (places, failed) = places_by_version(contents, &keyspace.index);
+        let read_ahead = ReadAhead::default();
+        Ok(Export { contents, keyspace, places, next: 0, read_ahead, failed, _keep: keep })
+    }
+
     /// Number of keys to export.
     pub fn total(&self) -> u64 {
         self.places.len() as u64

@@ -1,23 +1,43 @@
 //! What only servers and command-line tools need of a store.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use crate::clock::ExpiryClock;
 use crate::compaction::{Compacted, Progress};
 use crate::disk::{Disk, DiskLock};
 use crate::error::{Error, Result};
 use crate::expiry::{self, Removal};
-use crate::ids::UnixMillis;
+use crate::ids::{Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::key_index::KeyIndex;
-use crate::options::Options;
+use crate::log::reserve::Fullness;
+use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
 use crate::recovery::{self, RecoveryReport};
+use crate::store::batch::WriteBatch;
+use crate::store::quarantine::Quarantined;
+use crate::store::reader::EntryRef;
+use crate::store::scrub::{self, Condition, CorruptPlace, Repaired, Scrub};
+use crate::store::shard_scan::{ScanStatus, ShardScan};
+use crate::store::two_step::Appended;
 use crate::store::{Keyspace, KvStore};
 
 /// The number of different marks.
 pub const MARKS: usize = MAX_MARK as usize + 1;
+
+/// The disk space at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    /// Free space in bytes.
+    pub free: u64,
+    /// Bytes reserved for removes and compaction. Not included in `free`.
+    pub reserved: u64,
+    /// What the free space means for writes.
+    pub fullness: Fullness,
+}
 
 impl KvStore {
     /// Locks the store in `directory` until the result is dropped, so that it cannot be opened.
@@ -63,6 +83,11 @@ impl KvStore {
         &self.contents().segments.clock
     }
 
+    /// The version of the last write.
+    pub fn last_version(&self) -> Sequence {
+        self.contents().segments.last_sequence()
+    }
+
     /// Whether any key may have an expiry time.
     pub fn may_expire(&self) -> bool {
         expiry::anything_expires(&self.contents().segments)
@@ -101,6 +126,217 @@ impl KvStore {
     }
 }
 
+/// Writes whose sync is left to the caller.
+impl KvStore {
+    /// Appends a batch, which must not be empty, to the log: the first step of a write. The batch
+    /// is not synced, and readers see it only after [`apply`](KvStore::apply). Until then the
+    /// caller must be the only writer. Expiry times are those of the
+    /// [expiry clock](ExpiryClock), not times of day.
+    ///
+    /// # Panics
+    /// If the batch has conditions.
+    ///
+    /// # Errors
+    /// As [`write`](Keyspace::write), without
+    /// [`OutcomeUnknown`](Error::OutcomeUnknown).
+    pub fn append(&self, batch: &WriteBatch) -> Result<Appended> {
+        batch.check_store(self.open.identity)?;
+        self.core().writer.append_only(batch)
+    }
+
+    /// Applies a batch to the index: the second step of a write. Batches must be applied in the
+    /// order of their appends.
+    ///
+    /// # Errors
+    /// [`OutcomeUnknown`](Error::OutcomeUnknown). The store then accepts no more writes,
+    /// because the log has records that the index lacks.
+    ///
+    /// # Panics
+    /// If `appended` belongs to another batch.
+    pub fn apply(&self, batch: &WriteBatch, appended: Appended) -> Result<Sequence> {
+        self.core().writer.apply_appended(batch, appended)
+    }
+
+    /// Writes a batch without waiting for the disk, regardless of the store's durability option.
+    /// [`sync`](KvStore::sync) makes it durable. Expiry times as for [`append`](KvStore::append).
+    ///
+    /// # Panics
+    /// If the batch has conditions.
+    ///
+    /// # Errors
+    /// As [`write`](Keyspace::write).
+    pub fn write_unsynced(&self, batch: &WriteBatch) -> Result<Sequence> {
+        batch.assert_unconditional();
+        if batch.is_empty() {
+            return self.write(batch);
+        }
+        batch.check_store(self.open.identity)?;
+        self.core().writer.write_unsynced(&batch.to_vec())
+    }
+}
+
+/// Disk space.
+impl KvStore {
+    /// The free space on the disk.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], [`Error::Io`].
+    pub fn space(&self) -> Result<Space> {
+        let core = self.core();
+        core.contents.check_open()?;
+        let (reserve, folder) =
+            (&core.contents.segments.reserve, core.contents.segments.names.folder());
+        let free = core.contents.segments.disk.free_space(folder);
+        let free = free.map_err(|error| Error::io("look at", folder, error))?;
+        Ok(Space { free, reserved: reserve.held(), fullness: reserve.look() })
+    }
+
+    /// Lets compaction free space even if that is only a few segments. For stores with limited
+    /// data, in which the records that are removed are next to each other.
+    pub fn save_space(&self, yes: bool) {
+        self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
+    }
+
+    /// How full the disk is. Cheap enough to call before each write.
+    pub fn fullness(&self) -> Fullness {
+        let core = self.core();
+        if core.options.maintenance != Maintenance::Background
+            && core.contents.segments.reserve.is_short()
+        {
+            // Without a maintenance thread, the reserve is restored here.
+            let _ = core.contents.segments.restore_reserve(0);
+        }
+        core.contents.segments.reserve.fullness()
+    }
+
+    /// Whether there is space for removes and entries of replicated logs.
+    pub fn takes_removes(&self) -> bool {
+        self.fullness() < Fullness::Full || self.contents().segments.reserve.takes_removes()
+    }
+
+    /// [`Stats::live_bytes`](crate::Stats::live_bytes) alone. Cheap enough to call ten times a
+    /// second.
+    pub fn live_bytes(&self) -> u64 {
+        let segments = self.contents().segments.all();
+        let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
+            let usage = segment.usage();
+            (log + segment.records_length(), stale + usage.stale + usage.tombstones)
+        });
+        log.saturating_sub(stale)
+    }
+}
+
+/// Scans in the order of the log.
+impl KvStore {
+    /// Starts a scan of the live records written through the logs of `shards`, or outside any
+    /// replicated log, before version `older_than`.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub fn begin_shard_scan(
+        &self,
+        shards: RangeInclusive<ShardId>,
+        older_than: Sequence,
+    ) -> Result<ShardScan> {
+        ShardScan::begin(self.contents(), shards, older_than)
+    }
+
+    /// Reads about `bytes` of the log and passes live records to `show`. `wanted` selects the keys.
+    /// The index is not searched for other keys, which saves most of the work.
+    ///
+    /// Records that are live from the start of the scan to its end are shown at least once. Records
+    /// that are replaced, removed or expire meanwhile may be shown.
+    ///
+    /// # Errors
+    /// [`Error::Closed`]; [`Error::Corrupt`] if a live record cannot be read; [`Error::Io`].
+    pub fn scan_shard(
+        &self,
+        scan: &mut ShardScan,
+        bytes: u64,
+        wanted: impl Fn(&[u8]) -> bool,
+        show: impl FnMut(EntryRef<'_>),
+    ) -> Result<ScanStatus> {
+        scan.step(self.contents(), bytes, wanted, show)
+    }
+}
+
+/// Finding and repairing corruption.
+impl KvStore {
+    /// Starts to check all current records.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub fn begin_scrub(&self) -> Result<Scrub> {
+        Scrub::begin(self.contents())
+    }
+
+    /// Checks about `bytes` of the log and passes each corrupt place to `found`: every affected
+    /// key, and every place that no key needs.
+    ///
+    /// # Errors
+    /// [`Error::Closed`]; [`Error::Io`] or [`Error::Corrupt`] if a segment cannot be read at all.
+    /// The next call continues with the next segment.
+    pub fn scrub(
+        &self,
+        scrub: &mut Scrub,
+        bytes: u64,
+        found: impl FnMut(CorruptPlace),
+    ) -> Result<ScanStatus> {
+        scrub.step(self.contents(), bytes, found)
+    }
+
+    /// Restores a corrupt record, given its original key and value. The checksum of the record
+    /// proves that they are correct. Durable on return.
+    ///
+    /// Records that were replaced meanwhile are also restored, because the next opening may read
+    /// them.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], [`Error::Io`].
+    pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
+        scrub::repair_record(self.contents(), corruption, key, value)
+    }
+
+    /// Whether a corrupt record was found whose key cannot be determined, since the store was
+    /// opened.
+    pub fn hides_keys(&self) -> bool {
+        self.contents().hides_keys.load(Ordering::Acquire)
+    }
+
+    /// Records that there is a corrupt record whose key cannot be determined, found before the
+    /// store was opened.
+    pub fn note_hidden_keys(&self) {
+        self.contents().hides_keys.store(true, Ordering::Release);
+    }
+
+    /// Whether the next opening skips this corrupt place.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub fn is_quarantined(&self, corruption: &Error) -> Result<bool> {
+        let core = self.core();
+        core.contents.check_open()?;
+        Ok(core
+            .place_of(corruption)
+            .is_none_or(|(segment, offset)| offset < segment.replay_start()))
+    }
+
+    /// Makes the next opening skip this corrupt place if no data there is needed. Writes a
+    /// checkpoint that covers it.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`], [`Error::Io`].
+    pub fn quarantine(&self, corruption: &Error) -> Result<Quarantined> {
+        let core = self.core();
+        core.contents.check_open()?;
+        match core.place_of(corruption) {
+            Some((segment, offset)) => core.quarantine(&segment, offset),
+            // A removed segment is not read.
+            None => Ok(Quarantined::Yes),
+        }
+    }
+}
+
 impl Keyspace {
     /// Number of keys other than `keys`, which must be distinct. Writers wait during the count.
     ///
@@ -134,5 +370,13 @@ impl Keyspace {
             mark
         });
         found.get()
+    }
+
+    /// Checks the record of `key`.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], [`Error::Io`].
+    pub fn condition(&self, key: impl AsRef<[u8]>) -> Result<Condition> {
+        Condition::of(self.contents(), &self.state, key.as_ref())
     }
 }

@@ -94,38 +94,6 @@ struct Turn {
     entry: index::Entry,
 }
 
-/// Iteration.
-impl Keyspace {
-    /// Iterates over all keys without blocking writers. See [`Iter`] for the guarantees.
-    pub fn iter(&self) -> Iter {
-        self.iter_prefix("")
-    }
-
-    /// Iterates over all keys, without copying their values.
-    ///
-    /// ```
-    /// # let directory = tempfile::tempdir().unwrap();
-    /// # let store = aryavarth::KvStore::open(directory.path())?;
-    /// store.set("user/1", "john")?;
-    /// store.set("film/1", vec![0; 1 << 20])?;
-    /// assert_eq!(store.keys().count(), 2);
-    /// let users = store.iter_prefix("user/").keys().collect::<Result<Vec<_>, _>>()?;
-    /// assert_eq!(users, [b"user/1"]);
-    /// # Ok::<(), aryavarth::Error>(())
-    /// ```
-    pub fn keys(&self) -> Keys {
-        self.iter().keys()
-    }
-
-    /// Iterates over the keys that begin with `prefix`.
-    pub fn iter_prefix(&self, prefix: impl AsRef<[u8]>) -> Iter {
-        Iter(match self.kind() {
-            KeyspaceKind::Hashed => Source::Hashed(Chunks::new(self, prefix.as_ref())),
-            KeyspaceKind::Ordered => Source::Ordered(Box::new(self.prefix(prefix))),
-        })
-    }
-}
-
 impl IntoIterator for &Keyspace {
     type Item = Result<Entry>;
     type IntoIter = Iter;
@@ -145,6 +113,13 @@ impl IntoIterator for &KvStore {
 }
 
 impl Iter {
+    pub(super) fn new(keyspace: &Keyspace, prefix: &[u8]) -> Iter {
+        Iter(match keyspace.kind() {
+            KeyspaceKind::Hashed => Source::Hashed(Chunks::new(keyspace, prefix)),
+            KeyspaceKind::Ordered => Source::Ordered(Box::new(keyspace.prefix(prefix))),
+        })
+    }
+
     /// The rest of the keys, without copying their values.
     pub fn keys(self) -> Keys {
         Keys(Iter(match self.0 {

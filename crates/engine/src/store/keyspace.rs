@@ -1,18 +1,26 @@
-//! A keyspace of an open store: reads and writes of single keys, and batches.
+//! A keyspace of an open store: reads and writes of single keys, batches, and iteration.
 
 use std::sync::Arc;
 
 use super::Open;
 use super::batch::WriteBatch;
 use super::core::Core;
+use super::keyspace_change::KeyspaceChange;
 use super::newest::Decision;
+#[cfg(doc)]
+use crate::error::Error;
 use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::{Effect, Operation};
 use crate::store::Entry;
-use crate::store::contents::Contents;
+use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::export::Export;
+use crate::store::iterate::{Iter, Keys};
+use crate::store::pinned::PinnedValue;
+use crate::store::reader::Reader;
+use crate::store::submit::PendingWrite;
 
 /// A set of keys of a store. Different keyspaces may have the same keys.
 ///
@@ -59,6 +67,11 @@ impl Keyspace {
         self.state.number
     }
 
+    /// The current name. `None` if the keyspace was dropped.
+    pub fn name(&self) -> Option<String> {
+        self.contents().segments.keyspaces(|catalog| catalog.name(self.number()))
+    }
+
     pub(crate) fn core(&self) -> &Core {
         &self.open.core
     }
@@ -84,6 +97,41 @@ impl Keyspace {
     /// As [`get`](Keyspace::get).
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         self.contents().read(&self.state, key.as_ref(), |record| self.contents().entry(record))
+    }
+
+    /// The value of `key`, or `None`. Values of 4 KiB or more are not copied.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let store = aryavarth::KvStore::open(directory.path())?;
+    /// store.set("film", vec![7; 1 << 20])?;
+    /// let film = store.get_pinned("film")?.unwrap();
+    /// store.remove("film")?;
+    /// assert_eq!(film.len(), 1 << 20);
+    /// assert_eq!(film[1000], 7);
+    /// # Ok::<(), aryavarth::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`get`](Keyspace::get).
+    pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<PinnedValue>> {
+        let key = key.as_ref();
+        retry_if_file_gone(|| PinnedValue::read(self, key))
+    }
+
+    /// Starts a [`Reader`]. Its reads take no lock and copy nothing.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let store = aryavarth::KvStore::open(directory.path())?;
+    /// store.set("name", "john")?;
+    /// let reader = store.reader();
+    /// assert_eq!(reader.read("name", |entry| entry.value.len())?, Some(4));
+    /// assert_eq!(reader.read("missing", |entry| entry.value.len())?, None);
+    /// # Ok::<(), aryavarth::Error>(())
+    /// ```
+    pub fn reader(&self) -> Reader<'_> {
+        Reader::new(self)
     }
 
     /// Whether `key` has a value.
@@ -151,6 +199,17 @@ impl Keyspace {
         batch.operations_in(self.number()).map(translated).collect()
     }
 
+    /// Removes all keys. Durable on return. Takes milliseconds, however many keys there are:
+    /// compaction frees their space later.
+    #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
+    ///
+    /// # Errors
+    /// As [`KvStore::keyspace`](crate::KvStore::keyspace), and [`Error::NoKeyspace`] if the
+    /// keyspace was dropped.
+    pub fn clear(&self) -> Result<()> {
+        KeyspaceChange::removing(self.core())?.clear(&self.state)
+    }
+
     /// Number of keys. Expired keys count until the store removes them; see
     /// [`sweep_expired`](crate::KvStore::sweep_expired).
     pub fn len(&self) -> u64 {
@@ -160,5 +219,96 @@ impl Keyspace {
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+}
+
+/// Writes without blocking.
+impl Keyspace {
+    /// Writes a batch without blocking. `done` is called when the batch is applied and as durable
+    /// as the options require, or when it has failed. `done` runs on a thread of the store, or on
+    /// this one if there is nothing to wait for. It must not block. Batches submitted by one thread
+    /// take effect in order.
+    pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
+        if batch.does_nothing() {
+            return done(Ok(self.contents().segments.last_sequence()));
+        }
+        if let Err(error) = batch.check_store(self.open.identity) {
+            return done(Err(error));
+        }
+        let operations = self.operations(batch);
+        self.core().writer.submit(batch.requirements(self.number()), &operations, Box::new(done));
+    }
+
+    /// Writes a batch, and returns a future for its result. The batch is in the log when this
+    /// returns, so batches of one thread take effect in order, whether the futures are awaited or
+    /// not. The future resolves when the batch is applied and as durable as the options require.
+    ///
+    /// ```
+    /// use aryavarth::{KvStore, WriteBatch};
+    ///
+    /// async fn rename(store: &KvStore, from: &str, to: &str) -> aryavarth::Result<()> {
+    ///     let Some(value) = store.get(from)? else { return Ok(()) };
+    ///     let mut batch = WriteBatch::new();
+    ///     batch.remove(from).set(to, value);
+    ///     store.write_async(&batch).await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// The future has the errors of [`write`](Keyspace::write).
+    pub fn write_async(&self, batch: &WriteBatch) -> PendingWrite {
+        let (pending, done) = PendingWrite::new();
+        self.submit(batch, done);
+        pending
+    }
+
+    /// Waits until everything that was submitted before is applied and as durable as the options
+    /// require. Callbacks may still run.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`],
+    /// [`Error::Fenced`], [`Error::Closed`].
+    pub fn flush(&self) -> Result<()> {
+        self.core().committer.flush()
+    }
+}
+
+/// Iteration.
+impl Keyspace {
+    /// Iterates over all keys without blocking writers. See [`Iter`] for the guarantees.
+    pub fn iter(&self) -> Iter {
+        self.iter_prefix("")
+    }
+
+    /// Iterates over all keys, without copying their values.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let store = aryavarth::KvStore::open(directory.path())?;
+    /// store.set("user/1", "john")?;
+    /// store.set("film/1", vec![0; 1 << 20])?;
+    /// assert_eq!(store.keys().count(), 2);
+    /// let users = store.iter_prefix("user/").keys().collect::<Result<Vec<_>, _>>()?;
+    /// assert_eq!(users, [b"user/1"]);
+    /// # Ok::<(), aryavarth::Error>(())
+    /// ```
+    pub fn keys(&self) -> Keys {
+        self.iter().keys()
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn iter_prefix(&self, prefix: impl AsRef<[u8]>) -> Iter {
+        Iter::new(self, prefix.as_ref())
+    }
+
+    /// Iterates over all keys in the order of their versions. Keys that are written meanwhile may
+    /// be missing.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], [`Error::Busy`]. The iterator returns an error for each record that
+    /// cannot be read.
+    pub fn export(&self) -> Result<Export<'_>> {
+        Export::new(self)
     }
 }

@@ -132,8 +132,8 @@ impl KeyspaceChange<'_> {
         })
     }
 
-    /// Removes all keys of a range, and returns their number. `None` if the manifest has no room for
-    /// another range.
+    /// Removes all keys of a range, and returns their number. `None` if the manifest has no room
+    /// for another range.
     pub fn remove_range(
         mut self,
         keyspace: &KeyspaceState,

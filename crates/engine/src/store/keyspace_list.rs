@@ -149,20 +149,3 @@ impl KvStore {
         Ok(self.contents().keyspaces.get(number, &pin()).cloned())
     }
 }
-
-impl Keyspace {
-    /// The current name. `None` if the keyspace was dropped.
-    pub fn name(&self) -> Option<String> {
-        self.contents().segments.keyspaces(|catalog| catalog.name(self.number()))
-    }
-
-    /// Removes all keys. Durable on return. Takes milliseconds, however many keys there are:
-    /// compaction frees their space later.
-    #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
-    ///
-    /// # Errors
-    /// As [`KvStore::keyspace`], and [`Error::NoKeyspace`] if the keyspace was dropped.
-    pub fn clear(&self) -> Result<()> {
-        KeyspaceChange::removing(self.core())?.clear(&self.state)
-    }
-}

@@ -21,9 +21,9 @@ pub mod iterate;
 pub mod keyspace;
 mod keyspace_change;
 pub mod keyspace_list;
-pub mod lifetime;
 #[cfg(feature = "server")]
 pub mod log_walk;
+pub mod maintenance;
 pub mod maintenance_lock;
 #[cfg(test)]
 #[cfg(feature = "server")]
@@ -39,7 +39,6 @@ pub mod scrub;
 pub mod shard_scan;
 pub mod signals;
 pub mod snapshot;
-pub mod space;
 pub mod stats;
 pub mod submit;
 pub mod superseded;
@@ -55,7 +54,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::compaction::Compacted;
 use crate::disk::{DiskLock, MemoryDisk};
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis, ValueTag};
@@ -127,7 +125,7 @@ impl Open {
     }
 }
 
-/// Opening a store.
+/// Opening and closing a store.
 impl KvStore {
     /// Opens the store in `directory` with [`Options::default`]. Creates it if there is none.
     #[cfg_attr(
@@ -237,6 +235,17 @@ impl KvStore {
         Ok(KvStore { default: Keyspace { open: Arc::new(open), state } })
     }
 
+    /// Closes the store for all handles: waits for running operations, syncs, and records a clean
+    /// shutdown. If the store is already closed, returns the result of that. The directory stays
+    /// locked while there is a [`PinnedValue`](crate::PinnedValue).
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] or [`Error::Io`] if the last writes may not be durable. The store
+    /// is closed even then, but not after [`Error::Busy`].
+    pub fn close(self) -> Result<()> {
+        self.open.close()
+    }
+
     /// The directory of the store.
     pub fn directory(&self) -> &Path {
         &self.open.directory
@@ -297,66 +306,5 @@ impl KvStore {
         run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
         transaction::run(self, run)
-    }
-}
-
-/// Maintenance.
-impl KvStore {
-    /// Removes all expired keys, so that [`len`](Keyspace::len) does not count them. Returns their
-    /// number. In the background, the store removes most keys about 100 ms after they expire.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub fn sweep_expired(&self) -> Result<u64> {
-        self.contents().check_open()?;
-        Ok(self.core().expirer.sweep_all())
-    }
-
-    /// Makes all acknowledged writes durable.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`], [`Error::Fenced`], [`Error::Closed`].
-    pub fn sync(&self) -> Result<()> {
-        self.contents().check_open()?;
-        self.core().syncer.sync()
-    }
-
-    /// The failure after which the store accepts no more writes, if there was one. Writes work
-    /// again after the store is reopened. [`Error::ReadOnly`] if it was opened read-only.
-    pub fn failure(&self) -> Option<Error> {
-        self.contents().segments.fence.check().err()
-    }
-
-    /// Rewrites all segments with stale data, within the budget of the options.
-    ///
-    /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
-    pub fn compact(&self) -> Result<Compacted> {
-        self.core().compact(&mut |_| {})
-    }
-
-    /// Writes a checkpoint of the index, so that the next opening has little to replay.
-    ///
-    /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
-    pub fn checkpoint(&self) -> Result<()> {
-        self.core().maintenance.check_may_lock()?;
-        #[cfg(feature = "simulation")]
-        assert!(
-            !crate::planted::is_planted(crate::planted::Planted::CheckpointPanics),
-            "a panic was planted"
-        );
-        self.core().checkpointer.write()
-    }
-
-    /// Closes the store for all handles: waits for running operations, syncs, and records a clean
-    /// shutdown. If the store is already closed, returns the result of that. The directory stays
-    /// locked while there is a [`PinnedValue`](crate::PinnedValue).
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] or [`Error::Io`] if the last writes may not be durable. The store
-    /// is closed even then, but not after [`Error::Busy`].
-    pub fn close(self) -> Result<()> {
-        self.open.close()
     }
 }

@@ -207,6 +207,20 @@ impl Keyspace {
         key.map_or(Ok(None), |key| Range::new(self, Owned::new(key..)).only(End::Start))
     }
 
+    /// Calls `read` with the current version. It should take only microseconds, because no memory
+    /// that it may use is freed meanwhile. `read` may be called again if compaction has just
+    /// removed a file; the last result counts.
+    ///
+    /// # Errors
+    /// As [`rank`](Keyspace::rank), and those of `read`.
+    #[cfg(feature = "server")]
+    pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
+        let contents = self.contents();
+        self.look(|tree, records| {
+            read(&OrderedView::new(contents, tree.view(records.guard), records))
+        })
+    }
+
     /// Searches the tree, while no record that it refers to is removed.
     fn look<T>(&self, mut search: impl FnMut(&Tree, &LogKeys<'_>) -> Result<T>) -> Result<T> {
         let (contents, tree) = (self.contents(), self.tree()?);

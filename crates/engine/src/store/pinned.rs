@@ -11,7 +11,6 @@ use crate::options::Writers;
 use crate::reclaim::pin;
 use crate::record::{Record, ValuePlace};
 use crate::store::Keyspace;
-use crate::store::contents::retry_if_file_gone;
 
 /// A value, borrowed from the store's files. Created by [`Keyspace::get_pinned`].
 ///
@@ -93,28 +92,6 @@ impl AsRef<[u8]> for PinnedValue {
 impl fmt::Debug for PinnedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PinnedValue").field("length", &self.len()).finish_non_exhaustive()
-    }
-}
-
-impl Keyspace {
-    /// The value of `key`, or `None`. Values of 4 KiB or more are not copied.
-    ///
-    /// ```
-    /// # let directory = tempfile::tempdir().unwrap();
-    /// # let store = aryavarth::KvStore::open(directory.path())?;
-    /// store.set("film", vec![7; 1 << 20])?;
-    /// let film = store.get_pinned("film")?.unwrap();
-    /// store.remove("film")?;
-    /// assert_eq!(film.len(), 1 << 20);
-    /// assert_eq!(film[1000], 7);
-    /// # Ok::<(), aryavarth::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
-    pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<PinnedValue>> {
-        let key = key.as_ref();
-        retry_if_file_gone(|| PinnedValue::read(self, key))
     }
 }
 

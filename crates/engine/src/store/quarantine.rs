@@ -13,7 +13,6 @@ use crate::error::{Error, Result};
 use crate::ids::{EntryIndex, ShardId};
 use crate::log::Segment;
 use crate::replicated::read_entry;
-use crate::store::KvStore;
 use crate::store::core::Core;
 
 /// Whether recovery skips a corrupt place.
@@ -30,45 +29,16 @@ pub enum Quarantined {
     Never,
 }
 
-#[cfg(feature = "server")]
-impl KvStore {
-    /// Whether the next opening skips this corrupt place.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub fn is_quarantined(&self, corruption: &Error) -> Result<bool> {
-        let core = self.core();
-        core.contents.check_open()?;
-        Ok(core
-            .place_of(corruption)
-            .is_none_or(|(segment, offset)| offset < segment.replay_start()))
-    }
-
-    /// Makes the next opening skip this corrupt place if no data there is needed. Writes a
-    /// checkpoint that covers it.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`], [`Error::Io`].
-    pub fn quarantine(&self, corruption: &Error) -> Result<Quarantined> {
-        let core = self.core();
-        core.contents.check_open()?;
-        match core.place_of(corruption) {
-            Some((segment, offset)) => core.quarantine(&segment, offset),
-            // A removed segment is not read.
-            None => Ok(Quarantined::Yes),
-        }
-    }
-}
-
 impl Core {
-    fn place_of(&self, corruption: &Error) -> Option<(std::sync::Arc<Segment>, u64)> {
+    /// The segment and offset of a corrupt place. `None` if the segment was removed.
+    pub(super) fn place_of(&self, corruption: &Error) -> Option<(std::sync::Arc<Segment>, u64)> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
         let segment =
             self.contents.segments.all().into_iter().find(|segment| segment.path == *path)?;
         Some((segment, *offset))
     }
 
-    fn quarantine(&self, segment: &Segment, offset: u64) -> Result<Quarantined> {
+    pub(super) fn quarantine(&self, segment: &Segment, offset: u64) -> Result<Quarantined> {
         if offset < segment.replay_start() {
             return Ok(Quarantined::Yes);
         }
@@ -104,6 +74,7 @@ mod tests {
     use crate::ids::{EntryId, Term};
     use crate::options::{Maintenance, Options};
     use crate::replicated::{NewEntry, Payload};
+    use crate::store::KvStore;
     use crate::store::batch::WriteBatch;
     use crate::store::scrub::{CorruptContent, CorruptPlace};
     use crate::store::shard_scan::ScanStatus;

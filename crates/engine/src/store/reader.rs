@@ -52,24 +52,11 @@ impl<'a> EntryRef<'a> {
     }
 }
 
-impl Keyspace {
-    /// Starts a [`Reader`]. Its reads take no lock and copy nothing.
-    ///
-    /// ```
-    /// # let directory = tempfile::tempdir().unwrap();
-    /// # let store = aryavarth::KvStore::open(directory.path())?;
-    /// store.set("name", "john")?;
-    /// let reader = store.reader();
-    /// assert_eq!(reader.read("name", |entry| entry.value.len())?, Some(4));
-    /// assert_eq!(reader.read("missing", |entry| entry.value.len())?, None);
-    /// # Ok::<(), aryavarth::Error>(())
-    /// ```
-    pub fn reader(&self) -> Reader<'_> {
-        Reader { keyspace: self, guard: pin(), moment: Cell::new(None) }
-    }
-}
-
 impl Reader<'_> {
+    pub(super) fn new(keyspace: &Keyspace) -> Reader<'_> {
+        Reader { keyspace, guard: pin(), moment: Cell::new(None) }
+    }
+
     /// Passes the entry of `key` to `take`. `None` if the key has no value. `take` may be called
     /// twice; the last result is returned.
     ///

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 use crate::disk::Access;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, SegmentId};
+use crate::keyspaces::KeyspaceState;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::{HEADER_LENGTH, check_header, encode_header};
@@ -24,9 +25,8 @@ use crate::reclaim::{Guard, pin};
 use crate::record::{self, Header};
 use crate::store::contents::Contents;
 use crate::store::shard_scan::ScanStatus;
-use crate::store::{Keyspace, KvStore};
 
-/// The position of a scrub. Created by [`KvStore::begin_scrub`].
+/// The position of a scrub. Created by [`KvStore::begin_scrub`](crate::KvStore::begin_scrub).
 #[derive(Clone, Debug)]
 pub struct Scrub {
     /// The range of each segment that is still to be read.
@@ -51,7 +51,8 @@ pub enum CorruptContent {
     KeyIn(KeyspaceNumber, Vec<u8>),
     /// The record of a key that cannot be determined.
     UnknownKey,
-    /// Nothing that any key needs. [`KvStore::quarantine`] makes the next opening skip it.
+    /// Nothing that any key needs. [`KvStore::quarantine`](crate::KvStore::quarantine) makes the
+    /// next opening skip it.
     Unused,
     /// The header of a segment, which is needed to open the store. It was restored from known data.
     SegmentHeader,
@@ -78,6 +79,33 @@ pub enum Condition {
     Unreadable(Error),
 }
 
+impl Condition {
+    pub(super) fn of(
+        contents: &Contents,
+        keyspace: &KeyspaceState,
+        key: &[u8],
+    ) -> Result<Condition> {
+        let corruption = match contents.read(keyspace, key, |_| ()) {
+            Ok(_) => return Ok(Condition::Intact),
+            Err(error @ Error::Corrupt { .. }) => error,
+            Err(error) => return Err(error),
+        };
+        let guard = pin();
+        let found = keyspace.index.find(&guard, contents.hash(key), key, |location| {
+            Ok::<_, Error>(contents.match_key(location, key, &guard)?.is_some())
+        });
+        Ok(match found {
+            Ok(Some(_)) => Condition::Replaceable(corruption),
+            // The record was just replaced.
+            Ok(None) => Condition::Intact,
+            Err(_) => {
+                contents.hides_keys.store(true, Ordering::Release);
+                Condition::Unreadable(corruption)
+            }
+        })
+    }
+}
+
 impl CorruptContent {
     fn of_key((keyspace, key): (KeyspaceNumber, Vec<u8>)) -> CorruptContent {
         match keyspace {
@@ -92,37 +120,23 @@ impl Scrub {
     pub fn left(&self) -> u64 {
         self.left.values().map(|(from, to)| to - from).sum()
     }
-}
 
-#[cfg(feature = "server")]
-impl KvStore {
-    /// Starts to check all current records.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub fn begin_scrub(&self) -> Result<Scrub> {
-        let contents = self.contents();
+    pub(super) fn begin(contents: &Contents) -> Result<Scrub> {
         contents.check_open()?;
         let segments = contents.segments.all().into_iter();
         let left = segments.map(|segment| (segment.id, (HEADER_LENGTH, segment.end())));
         Ok(Scrub { left: left.filter(|(_, (from, to))| from < to).collect() })
     }
 
-    /// Checks about `bytes` of the log and passes each corrupt place to `found`: every affected
-    /// key, and every place that no key needs.
-    ///
-    /// # Errors
-    /// [`Error::Closed`]; [`Error::Io`] or [`Error::Corrupt`] if a segment cannot be read at all.
-    /// The next call continues with the next segment.
-    pub fn scrub(
-        &self,
-        scrub: &mut Scrub,
+    /// Checks about `bytes` of the log.
+    pub(super) fn step(
+        &mut self,
+        contents: &Contents,
         bytes: u64,
         found: impl FnMut(CorruptPlace),
     ) -> Result<ScanStatus> {
-        let contents = self.contents();
         contents.check_open()?;
-        let Some((id, (from, end))) = scrub.left.pop_first() else {
+        let Some((id, (from, end))) = self.left.pop_first() else {
             return Ok(ScanStatus::Complete);
         };
         // Prevents this range from being truncated meanwhile.
@@ -134,70 +148,26 @@ impl KvStore {
             let reached =
                 Scrubber { contents, segment: &segment }.scrub((from, until, end), found)?;
             if reached < end {
-                scrub.left.insert(id, (reached, end));
+                self.left.insert(id, (reached, end));
             }
         }
         Ok(ScanStatus::InProgress)
     }
-
-    /// Restores a corrupt record, given its original key and value. The checksum of the record
-    /// proves that they are correct. Durable on return.
-    ///
-    /// Records that were replaced meanwhile are also restored, because the next opening may read
-    /// them.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::Io`].
-    pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
-        let contents = self.contents();
-        contents.check_open()?;
-        let Error::Corrupt { path, offset, .. } = corruption else { return Ok(Repaired::No) };
-        let segment = contents.segments.all().into_iter().find(|segment| segment.path == *path);
-        // A removed segment needs no repair.
-        let Some(segment) = segment else { return Ok(Repaired::Yes) };
-        Scrubber { contents, segment: &segment }.repair_record(*offset, key, value)
-    }
-
-    /// Whether a corrupt record was found whose key cannot be determined, since the store was
-    /// opened.
-    pub fn hides_keys(&self) -> bool {
-        self.contents().hides_keys.load(Ordering::Acquire)
-    }
-
-    /// Records that there is a corrupt record whose key cannot be determined, found before the
-    /// store was opened.
-    pub fn note_hidden_keys(&self) {
-        self.contents().hides_keys.store(true, Ordering::Release);
-    }
 }
 
-#[cfg(feature = "server")]
-impl Keyspace {
-    /// Checks the record of `key`.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::Io`].
-    pub fn condition(&self, key: impl AsRef<[u8]>) -> Result<Condition> {
-        let (contents, key) = (self.contents(), key.as_ref());
-        let corruption = match contents.read(&self.state, key, |_| ()) {
-            Ok(_) => return Ok(Condition::Intact),
-            Err(error @ Error::Corrupt { .. }) => error,
-            Err(error) => return Err(error),
-        };
-        let guard = pin();
-        let found = self.state.index.find(&guard, contents.hash(key), key, |location| {
-            Ok::<_, Error>(contents.match_key(location, key, &guard)?.is_some())
-        });
-        Ok(match found {
-            Ok(Some(_)) => Condition::Replaceable(corruption),
-            // The record was just replaced.
-            Ok(None) => Condition::Intact,
-            Err(_) => {
-                contents.hides_keys.store(true, Ordering::Release);
-                Condition::Unreadable(corruption)
-            }
-        })
-    }
+/// Restores the record at a corrupt place, if this is its original key and value.
+pub(super) fn repair_record(
+    contents: &Contents,
+    corruption: &Error,
+    key: &[u8],
+    value: &[u8],
+) -> Result<Repaired> {
+    contents.check_open()?;
+    let Error::Corrupt { path, offset, .. } = corruption else { return Ok(Repaired::No) };
+    let segment = contents.segments.all().into_iter().find(|segment| segment.path == *path);
+    // A removed segment needs no repair.
+    let Some(segment) = segment else { return Ok(Repaired::Yes) };
+    Scrubber { contents, segment: &segment }.repair_record(*offset, key, value)
 }
 
 /// Checks and repairs one segment.
@@ -331,6 +301,7 @@ mod tests {
     use super::*;
     use crate::disk::sim::{CrashPlan, SimDisk};
     use crate::options::Options;
+    use crate::store::KvStore;
 
     fn open(disk: &SimDisk) -> KvStore {
         KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()

@@ -30,11 +30,10 @@ use crate::log::segment::HEADER_LENGTH;
 use crate::manifest::Role;
 use crate::reclaim::{Guard, pin};
 use crate::record::{Malformed, Record};
-use crate::store::KvStore;
 use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
-/// The state of a scan. Created by [`KvStore::begin_shard_scan`].
+/// The state of a scan. Created by [`KvStore::begin_shard_scan`](crate::KvStore::begin_shard_scan).
 #[derive(Clone, Debug)]
 pub struct ShardScan {
     shards: RangeInclusive<ShardId>,
@@ -54,19 +53,12 @@ pub enum ScanStatus {
     Complete,
 }
 
-#[cfg(feature = "server")]
-impl KvStore {
-    /// Starts a scan of the live records written through the logs of `shards`, or outside any
-    /// replicated log, before version `older_than`.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub fn begin_shard_scan(
-        &self,
+impl ShardScan {
+    pub(super) fn begin(
+        contents: &Contents,
         shards: RangeInclusive<ShardId>,
         older_than: Sequence,
     ) -> Result<ShardScan> {
-        let contents = self.contents();
         contents.check_open()?;
         let mut written = contents.segments.all();
         // Survivors may contain old records. All other records are at least as new as their
@@ -76,40 +68,30 @@ impl KvStore {
         Ok(ShardScan { shards, older_than, written, visited: BTreeMap::new() })
     }
 
-    /// Reads about `bytes` of the log and passes live records to `show`. `wanted` selects the keys.
-    /// The index is not searched for other keys, which saves most of the work.
-    ///
-    /// Records that are live from the start of the scan to its end are shown at least once. Records
-    /// that are replaced, removed or expire meanwhile may be shown.
-    ///
-    /// # Errors
-    /// [`Error::Closed`]; [`Error::Corrupt`] if a live record cannot be read; [`Error::Io`].
-    pub fn scan_shard(
-        &self,
-        scan: &mut ShardScan,
+    /// Reads about `bytes` of the log.
+    pub(super) fn step(
+        &mut self,
+        contents: &Contents,
         bytes: u64,
         wanted: impl Fn(&[u8]) -> bool,
         mut show: impl FnMut(EntryRef<'_>),
     ) -> Result<ScanStatus> {
-        let contents = self.contents();
         contents.check_open()?;
         // Keeps the locations of live records valid until the end of the call.
         let guard = pin();
-        let Some((segment, from, end)) = scan.next_part(contents) else {
+        let Some((segment, from, end)) = self.next_part(contents) else {
             return Ok(ScanStatus::Complete);
         };
-        let part = Part { contents, segment: &segment, scan, wanted: &wanted, guard: &guard };
+        let part = Part { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
         let reached = match part.visit(from, end.min(from + bytes.max(1)), end, &mut show) {
             // The segment was removed meanwhile, after its live records were moved.
             Err(Error::Io { .. }) if contents.segments.by_id(segment.id).is_none() => end,
             reached => reached?,
         };
-        scan.visited.insert(segment.id, reached);
+        self.visited.insert(segment.id, reached);
         Ok(ScanStatus::InProgress)
     }
-}
 
-impl ShardScan {
     /// The next segment to read, with the start and end of the range.
     fn next_part(&self, contents: &Contents) -> Option<(Arc<Segment>, u64, u64)> {
         contents.segments.all().into_iter().find_map(|segment| {
@@ -222,6 +204,7 @@ mod tests {
     use crate::ids::{EntryId, EntryIndex, Term};
     use crate::options::Options;
     use crate::replicated::{NewEntry, Payload};
+    use crate::store::KvStore;
     use crate::store::batch::WriteBatch;
 
     const ALL: Sequence = Sequence(u64::MAX);

@@ -2,9 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-#[cfg(feature = "server")]
-use crate::ids::Sequence;
-use crate::store::KvStore;
+use crate::store::core::Core;
 
 /// Statistics at one moment. In bytes, unless stated otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -38,44 +36,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Bytes written to disk per byte written by callers. `None` if nothing was written.
-    pub fn write_amplification(&self) -> Option<f64> {
-        let user = self.user_bytes_written;
-        (user > 0).then(|| self.bytes_written as f64 / user as f64)
-    }
-
-    /// Size of the log relative to its current records. `None` if there are none.
-    pub fn space_amplification(&self) -> Option<f64> {
-        (self.live_bytes > 0).then(|| self.log_bytes as f64 / self.live_bytes as f64)
-    }
-
-    /// Bytes of the index per key. `None` if there are no keys.
-    pub fn index_bytes_per_key(&self) -> Option<f64> {
-        (self.keys > 0).then(|| self.index_bytes as f64 / self.keys as f64)
-    }
-}
-
-impl KvStore {
-    /// [`Stats::live_bytes`] alone. Cheap enough to call ten times a second.
-    #[cfg(feature = "server")]
-    pub fn live_bytes(&self) -> u64 {
-        let segments = self.contents().segments.all();
-        let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
-            let usage = segment.usage();
-            (log + segment.records_length(), stale + usage.stale + usage.tombstones)
-        });
-        log.saturating_sub(stale)
-    }
-
-    /// The version of the last write.
-    #[cfg(feature = "server")]
-    pub fn last_version(&self) -> Sequence {
-        self.contents().segments.last_sequence()
-    }
-
-    /// The current statistics. Cheap enough to call every second.
-    pub fn stats(&self) -> Stats {
-        let core = self.core();
+    pub(super) fn of(core: &Core) -> Stats {
         let segments = core.contents.segments.all();
         let sum = |of: fn(&crate::log::Segment) -> u64| segments.iter().map(|s| of(s)).sum::<u64>();
         let log_bytes = sum(crate::log::Segment::records_length);
@@ -98,5 +59,21 @@ impl KvStore {
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),
         }
+    }
+
+    /// Bytes written to disk per byte written by callers. `None` if nothing was written.
+    pub fn write_amplification(&self) -> Option<f64> {
+        let user = self.user_bytes_written;
+        (user > 0).then(|| self.bytes_written as f64 / user as f64)
+    }
+
+    /// Size of the log relative to its current records. `None` if there are none.
+    pub fn space_amplification(&self) -> Option<f64> {
+        (self.live_bytes > 0).then(|| self.log_bytes as f64 / self.live_bytes as f64)
+    }
+
+    /// Bytes of the index per key. `None` if there are no keys.
+    pub fn index_bytes_per_key(&self) -> Option<f64> {
+        (self.keys > 0).then(|| self.index_bytes as f64 / self.keys as f64)
     }
 }

@@ -1,4 +1,4 @@
-//! Writes that do not block the caller: with a callback, or as a future.
+//! The future of a write that does not block the caller.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,11 +7,9 @@ use std::task::{Context, Poll, Waker};
 
 use crate::error::Result;
 use crate::ids::Sequence;
-use crate::store::Keyspace;
-use crate::store::batch::WriteBatch;
 
-/// The result of [`Keyspace::write_async`]. It needs no particular runtime. The batch is written
-/// even if this is dropped.
+/// The result of [`Keyspace::write_async`](crate::Keyspace::write_async). It needs no particular
+/// runtime. The batch is written even if this is dropped.
 #[derive(Debug)]
 #[must_use = "the batch may fail, and is durable only after this resolves"]
 pub struct PendingWrite {
@@ -28,6 +26,22 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+impl PendingWrite {
+    /// A future, and the function that resolves it.
+    pub(super) fn new() -> (PendingWrite, impl FnOnce(Result<Sequence>) + Send + 'static) {
+        let state = Arc::<Mutex<State>>::default();
+        let shared = Arc::clone(&state);
+        let done = move |outcome| {
+            let mut state = lock(&shared);
+            state.outcome = Some(outcome);
+            let waker = state.waker.take();
+            drop(state);
+            waker.into_iter().for_each(Waker::wake);
+        };
+        (PendingWrite { state }, done)
+    }
+}
+
 impl Future for PendingWrite {
     type Output = Result<Sequence>;
 
@@ -38,64 +52,5 @@ impl Future for PendingWrite {
         }
         state.waker = Some(context.waker().clone());
         Poll::Pending
-    }
-}
-
-/// Writes without blocking.
-impl Keyspace {
-    /// Writes a batch without blocking. `done` is called when the batch is applied and as durable
-    /// as the options require, or when it has failed. `done` runs on a thread of the store, or on
-    /// this one if there is nothing to wait for. It must not block. Batches submitted by one thread
-    /// take effect in order.
-    pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
-        if batch.does_nothing() {
-            return done(Ok(self.contents().segments.last_sequence()));
-        }
-        if let Err(error) = batch.check_store(self.open.identity) {
-            return done(Err(error));
-        }
-        let operations = self.operations(batch);
-        self.core().writer.submit(batch.requirements(self.number()), &operations, Box::new(done));
-    }
-
-    /// Writes a batch, and returns a future for its result. The batch is in the log when this
-    /// returns, so batches of one thread take effect in order, whether the futures are awaited or
-    /// not. The future resolves when the batch is applied and as durable as the options require.
-    ///
-    /// ```
-    /// use aryavarth::{KvStore, WriteBatch};
-    ///
-    /// async fn rename(store: &KvStore, from: &str, to: &str) -> aryavarth::Result<()> {
-    ///     let Some(value) = store.get(from)? else { return Ok(()) };
-    ///     let mut batch = WriteBatch::new();
-    ///     batch.remove(from).set(to, value);
-    ///     store.write_async(&batch).await?;
-    ///     Ok(())
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    /// The future has the errors of [`write`](Keyspace::write).
-    pub fn write_async(&self, batch: &WriteBatch) -> PendingWrite {
-        let state = Arc::<Mutex<State>>::default();
-        let shared = Arc::clone(&state);
-        self.submit(batch, move |outcome| {
-            let mut state = lock(&shared);
-            state.outcome = Some(outcome);
-            let waker = state.waker.take();
-            drop(state);
-            waker.into_iter().for_each(Waker::wake);
-        });
-        PendingWrite { state }
-    }
-
-    /// Waits until everything that was submitted before is applied and as durable as the options
-    /// require. Callbacks may still run.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown),
-    /// [`Error::Fenced`](crate::Error::Fenced), [`Error::Closed`](crate::Error::Closed).
-    pub fn flush(&self) -> Result<()> {
-        self.core().committer.flush()
     }
 }

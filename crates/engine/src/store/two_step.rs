@@ -20,7 +20,6 @@ use crate::ids::Sequence;
 use crate::log::append::claim_of;
 use crate::log::commit::Change;
 use crate::reclaim::pin;
-use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
 use crate::store::deadline::HeldValues;
 use crate::store::write::BatchWriter;
@@ -46,57 +45,6 @@ impl Appended {
     }
 }
 
-#[cfg(feature = "server")]
-impl KvStore {
-    /// Appends a batch, which must not be empty, to the log: the first step of a write. The batch
-    /// is not synced, and readers see it only after [`apply`](KvStore::apply). Until then the
-    /// caller must be the only writer. Expiry times are those of the
-    /// [expiry clock](crate::ExpiryClock), not times of day.
-    ///
-    /// # Panics
-    /// If the batch has conditions.
-    ///
-    /// # Errors
-    /// As [`write`](crate::Keyspace::write), without
-    /// [`OutcomeUnknown`](crate::Error::OutcomeUnknown).
-    pub fn append(&self, batch: &WriteBatch) -> Result<Appended> {
-        batch.check_store(self.open.identity)?;
-        self.core().writer.append_only(batch)
-    }
-
-    /// Applies a batch to the index: the second step of a write. Batches must be applied in the
-    /// order of their appends.
-    ///
-    /// # Errors
-    /// [`OutcomeUnknown`](crate::Error::OutcomeUnknown). The store then accepts no more writes,
-    /// because the log has records that the index lacks.
-    ///
-    /// # Panics
-    /// If `appended` belongs to another batch.
-    pub fn apply(&self, batch: &WriteBatch, appended: Appended) -> Result<Sequence> {
-        self.core().writer.apply_appended(batch, &appended)?;
-        drop(ManuallyDrop::into_inner(appended.values));
-        Ok(appended.last)
-    }
-
-    /// Writes a batch without waiting for the disk, regardless of the store's durability option.
-    /// [`sync`](KvStore::sync) makes it durable. Expiry times as for [`append`](KvStore::append).
-    ///
-    /// # Panics
-    /// If the batch has conditions.
-    ///
-    /// # Errors
-    /// As [`write`](crate::Keyspace::write).
-    pub fn write_unsynced(&self, batch: &WriteBatch) -> Result<Sequence> {
-        batch.assert_unconditional();
-        if batch.is_empty() {
-            return self.write(batch);
-        }
-        batch.check_store(self.open.identity)?;
-        self.core().writer.write_unsynced(&batch.to_vec())
-    }
-}
-
 impl BatchWriter {
     pub(super) fn append_only(&self, batch: &WriteBatch) -> Result<Appended> {
         batch.assert_unconditional();
@@ -117,7 +65,17 @@ impl BatchWriter {
         )
     }
 
-    pub(super) fn apply_appended(&self, batch: &WriteBatch, appended: &Appended) -> Result<()> {
+    pub(super) fn apply_appended(
+        &self,
+        batch: &WriteBatch,
+        appended: Appended,
+    ) -> Result<Sequence> {
+        self.apply_changes(batch, &appended)?;
+        drop(ManuallyDrop::into_inner(appended.values));
+        Ok(appended.last)
+    }
+
+    fn apply_changes(&self, batch: &WriteBatch, appended: &Appended) -> Result<()> {
         let changes = &appended.changes;
         assert_eq!(changes.len(), batch.len(), "a batch is applied with its own append");
         let guard = pin();
@@ -146,6 +104,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
     use crate::error::Error;
     use crate::options::Options;
+    use crate::store::KvStore;
 
     fn store() -> KvStore {
         let options = Options::tiny().disk(Arc::new(SimDisk::new()));

@@ -15,8 +15,8 @@ use crate::names::Names;
 use crate::options::{Create, Options, StoreAccess};
 use crate::record::Malformed;
 use crate::recovery::{self, OnCorruption, Trust};
-use crate::store::KvStore;
 use crate::store::contents::Contents;
+use crate::store::core::Core;
 
 /// Bytes of a KVS1 log between two progress reports.
 const PROGRESS_STEP: u64 = 4 << 20;
@@ -42,27 +42,24 @@ impl VerifyReport {
     }
 }
 
-impl KvStore {
-    /// Reads the manifest, the checkpoint and all records of the log, and checks their checksums.
-    /// Writes continue, and records written meanwhile are not checked.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::Busy`]. Corruption is in the report.
-    pub fn verify(&self, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
-        let (contents, maintenance) = (self.contents(), &self.core().maintenance);
-        maintenance.check_may_lock()?;
-        // Prevents segments from being removed meanwhile.
-        let _survivors = maintenance.lock();
-        let mut report = VerifyReport::default();
-        verify_lists(contents, &mut report);
-        verify_segments(contents, &mut report, progress);
-        Ok(report)
-    }
+/// Verifies an open store.
+pub(super) fn verify_open(core: &Core, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
+    let (contents, maintenance) = (&*core.contents, &core.maintenance);
+    maintenance.check_may_lock()?;
+    // Prevents segments from being removed meanwhile.
+    let _survivors = maintenance.lock();
+    let mut report = VerifyReport::default();
+    verify_lists(contents, &mut report);
+    verify_segments(contents, &mut report, progress);
+    Ok(report)
 }
 
 /// Verifies the store in `directory` without opening it. Also works if the store is too corrupt to
-/// be opened. Changes nothing. For a KVS1 store that is not yet converted, checks every line, and
-/// counts each file as a segment.
+/// be opened. Changes nothing.
+#[cfg_attr(
+    feature = "server",
+    doc = "For a KVS1 store, checks every line, and counts each file as a segment."
+)]
 ///
 /// # Errors
 /// [`Error::NoStore`], [`Error::Locked`], and [`Error::Io`] if the directory cannot be read at all.

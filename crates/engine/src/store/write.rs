@@ -203,8 +203,8 @@ impl BatchWriter {
         self.write_looked_up(appender, operations, seen, guard)
     }
 
-    /// As [`write_locked`](BatchWriter::write_locked), for keys that were already looked up. `guard` must
-    /// have been taken before that.
+    /// As [`write_locked`](BatchWriter::write_locked), for keys that were already looked up.
+    /// `guard` must have been taken before that.
     pub(super) fn write_looked_up(
         &self,
         mut appender: MutexGuard<'_, Appender>,

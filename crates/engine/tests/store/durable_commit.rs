@@ -232,6 +232,36 @@ fn writers_that_wait_share_one_sync() {
 }
 
 #[test]
+fn transactions_on_a_hot_key_share_one_sync() {
+    let bench = Bench::new(Maintenance::Background);
+    let store = &bench.store;
+    store.set("k", [0]).unwrap();
+    bench.gate().set(true);
+    let (syncs, bytes) = (bench.gate().syncs(), bench.bytes());
+    let add_one = || {
+        store.transaction(|tx| {
+            let count = tx.get(store, "k")?.unwrap()[0];
+            tx.set(store, "k", [count + 1])
+        })
+    };
+    let all_appended = std::thread::scope(|scope| {
+        for _ in 0..THREADS {
+            scope.spawn(|| add_one().unwrap());
+        }
+        let all_appended = (0..6000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            bench.bytes() == bytes + 2 * THREADS
+        });
+        bench.gate().set(false);
+        all_appended
+    });
+    assert!(all_appended, "a transaction waited for the sync of another one");
+    // The sync of the first transaction, and one for all that came while it waited.
+    assert!(bench.gate().syncs() - syncs <= 2);
+    assert_eq!(bench.after_power_cut().get("k").unwrap().unwrap(), [THREADS as u8]);
+}
+
+#[test]
 fn a_write_is_neither_acknowledged_nor_seen_before_its_sync() {
     let bench = Bench::new(Maintenance::Background);
     bench.gate().set(true);

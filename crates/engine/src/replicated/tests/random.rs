@@ -241,7 +241,7 @@ impl World {
                 self.store.compact().unwrap();
             }
             Step::CompactOne => {
-                drop(self.store.core().compactor.run_background(Effort::Full).unwrap())
+                self.store.core().compactor.run_background(Effort::Full).unwrap();
             }
             Step::CutCompaction => {
                 copy_one(self.store.core());

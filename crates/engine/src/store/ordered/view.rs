@@ -11,7 +11,6 @@ use crate::ids::Location;
 use crate::log::keys::LogKeys;
 use crate::ordered::{Cut, Records, View};
 use crate::record::Record;
-use crate::store::Keyspace;
 use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
@@ -20,21 +19,6 @@ pub struct OrderedView<'v> {
     contents: &'v Contents,
     tree: View<'v>,
     records: &'v LogKeys<'v>,
-}
-
-impl Keyspace {
-    /// Calls `read` with the current version. It should take only microseconds, because no memory
-    /// that it may use is freed meanwhile. `read` may be called again if compaction has just
-    /// removed a file; the last result counts.
-    ///
-    /// # Errors
-    /// As [`rank`](Keyspace::rank), and those of `read`.
-    pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
-        let contents = self.contents();
-        self.look(|tree, records| {
-            read(&OrderedView::new(contents, tree.view(records.guard), records))
-        })
-    }
 }
 
 impl<'v> OrderedView<'v> {
@@ -56,7 +40,7 @@ impl OrderedView<'_> {
     /// Number of keys that are less than `key`, which need not exist.
     ///
     /// # Errors
-    /// As [`Keyspace::rank`], also for the next functions.
+    /// As [`Keyspace::rank`](crate::Keyspace::rank), also for the next functions.
     pub fn rank(&self, key: &[u8]) -> Result<u64> {
         self.tree.rank(key, self.records)
     }
