@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::ShardId;
 
+use crate::shards::follower_reads;
 use crate::{ClusterNode, Later, LocalShards, Member, Views};
 
 /// The server's handle to its node.
@@ -70,7 +71,7 @@ impl Clustered {
         let member = self.member().cloned();
         Box::pin(async move {
             match member {
-                Some(member) => member.catch_up(shard).await.is_ok(),
+                Some(member) => follower_reads::catch_up(&member, shard).await.is_ok(),
                 None => false,
             }
         })

@@ -7,20 +7,22 @@
 //!   elections of groups here ────▶ └─────────┘ ─▶ placement/reconciler, on the leader of the meta group
 //! ```
 //!
-//! [`Member::begin`] starts the background tasks. `member/topology.rs` follows and changes the
-//! topology.
+//! [`Member::begin`] starts the background tasks: each is a type with its own state and `run`, in
+//! the file of its subject. `member/topology.rs` follows and changes the topology, and
+//! `member/condition.rs` reports the condition of this node.
 //!
 //! # Invariants
 //! - The known topology is replaced only by a newer one.
 //! - A known leader is replaced only by one of a later term.
 //! - No lock is held across an `await`, except those of `tokio`.
 
+mod condition;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth_replication::{EngineStore, Group, Identity, Node, NodeConfig, PeerHandler, Roster};
@@ -29,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+pub(crate) use self::condition::Liveness;
 use self::topology::fill;
 pub(crate) use self::topology::stored_topology;
 use crate::ClusterOptions;
@@ -37,16 +40,26 @@ use crate::clock::time_marks::TimeMarks;
 use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
 use crate::heartbeat::last_seen::LastSeen;
+use crate::heartbeat::sender::HeartbeatSender;
 use crate::leadership::failed_transfers::FailedTransfers;
+use crate::leadership::takeover::{LeaderWatcher, TimeMarkKeeper};
+use crate::leadership::transfer::{self, ClockWatcher};
+use crate::membership::accidental_cluster::AccidentalClusterDetector;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::membership::saved_topology;
 use crate::node::NodeContext;
 use crate::peers::requests::PeerRequestHandler;
+use crate::placement::reconciler::Reconciler;
 use crate::placement::stalled_copies::StalledCopies;
-use crate::repair::Repairs;
-use crate::repair::rollback::{self, LogPositions};
-use crate::shards::replicas::Relapses;
-use crate::shards::splitting;
+use crate::repair::quarantine::Quarantiner;
+use crate::repair::replacement_request::ReplacementSeeker;
+use crate::repair::rollback::{self, LogPositionSaver, LogPositions};
+use crate::repair::scrub::Scrubber;
+use crate::repair::{Repairer, Repairs};
+use crate::shards::log_purge::LogPurger;
+use crate::shards::replicas::ReplicaMaintainer;
+use crate::shards::splitting::{self, SplitAdopter};
+use crate::shards::startup_catch_up::StartupCatchUp;
 use crate::status::Summary;
 use crate::tasks::spawn;
 use crate::{ClusterView, reserved};
@@ -78,15 +91,11 @@ pub struct Member {
     pub(crate) stopping: watch::Sender<bool>,
     /// Whether this node has announced that it is about to stop.
     pub(crate) leaving: AtomicBool,
-    /// The address of a member, as the operator gave it at the start.
-    pub(crate) contact: OnceLock<String>,
     /// Whether replicas here have stopped because the disk is full.
     pub(crate) is_disk_full: AtomicBool,
     pub(crate) disk_speed: Arc<DiskSpeed>,
     /// Nodes that did not take over a shard from this one.
     pub(crate) failed_transfers: FailedTransfers,
-    /// Replicas here that stop again and again.
-    pub(crate) relapses: Relapses,
     /// The number of heartbeats sent.
     pub(crate) heartbeats: AtomicU64,
     /// Sends a heartbeat at once.
@@ -103,7 +112,7 @@ pub struct Member {
     /// The term of the meta group's replica here when it was opened.
     pub(crate) meta_term_at_start: u64,
     /// How far the logs of other nodes have come.
-    pub(crate) log_positions: Mutex<LogPositions>,
+    log_positions: Mutex<LogPositions>,
     pub(crate) started: Instant,
 }
 
@@ -241,11 +250,9 @@ impl Member {
             acting: Mutex::default(),
             changing: Arc::default(),
             leaving: AtomicBool::new(false),
-            contact: OnceLock::new(),
             is_disk_full: AtomicBool::new(false),
             disk_speed,
             failed_transfers: FailedTransfers::default(),
-            relapses: Relapses::default(),
             heartbeats: AtomicU64::new(0),
             heartbeat_now: Notify::new(),
             clocks,
@@ -270,22 +277,22 @@ impl Member {
         Ok(member)
     }
 
-    /// Starts the background tasks.
-    pub(crate) fn begin(self: &Arc<Self>) {
-        spawn(Arc::clone(self).send_heartbeats());
-        spawn(Arc::clone(self).maintain_replicas());
-        spawn(Arc::clone(self).adopt_split_replicas());
-        spawn(Arc::clone(self).purge_logs());
-        spawn(Arc::clone(self).save_log_positions());
-        spawn(Arc::clone(self).maintain_time_marks());
-        spawn(Arc::clone(self).step_down_if_clock_wrong());
-        spawn(Arc::clone(self).scrub_records());
-        spawn(Arc::clone(self).repair_records());
-        spawn(Arc::clone(self).quarantine_corruption());
-        spawn(Arc::clone(self).seek_replacement());
-        spawn(Arc::clone(self).reconcile());
+    /// Starts the background tasks. `contacts` are the peer addresses that the operator gave.
+    pub(crate) fn begin(self: &Arc<Self>, contacts: &Arc<[String]>) {
+        spawn(HeartbeatSender::new(self, contacts).run());
+        spawn(ReplicaMaintainer::new(self).run());
+        spawn(SplitAdopter::new(self).run());
+        spawn(LogPurger::new(self).run());
+        spawn(LogPositionSaver::new(self).run());
+        spawn(TimeMarkKeeper::new(self).run());
+        spawn(ClockWatcher::new(self).run());
+        spawn(Scrubber::new(self).run());
+        spawn(Repairer::new(self).run());
+        spawn(Quarantiner::new(self).run());
+        spawn(ReplacementSeeker::new(self).run());
+        spawn(Reconciler::new(self).run());
         if self.is_alone() {
-            spawn(Arc::clone(self).detect_accidental_cluster());
+            spawn(AccidentalClusterDetector::new(self, contacts).run());
         }
         // No service manager waits until a simulated node is ready.
         #[cfg(feature = "simulated-cluster")]
@@ -293,7 +300,12 @@ impl Member {
             return;
         }
         self.behind.store(self.node.groups().len().max(1), Ordering::Relaxed);
-        spawn(Arc::clone(self).catch_up_after_start());
+        spawn(StartupCatchUp::new(self).run());
+    }
+
+    /// Transfers all leaderships, as before a stop.
+    pub async fn transfer_all_leaderships(self: &Arc<Self>) {
+        transfer::transfer_all_leaderships(self).await;
     }
 
     /// Stops all groups.
@@ -318,6 +330,14 @@ impl Member {
 
     pub fn topology(&self) -> Option<Arc<Topology>> {
         self.known().topology.clone()
+    }
+
+    pub(crate) fn is_alone(&self) -> bool {
+        self.topology().is_some_and(|topology| topology.nodes().count() == 1)
+    }
+
+    pub(crate) fn log_positions(&self) -> MutexGuard<'_, LogPositions> {
+        self.log_positions.lock()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -345,7 +365,7 @@ impl Member {
     pub(crate) fn follow_group(self: &Arc<Self>, group: &Group) {
         let shard = group.shard();
         self.context.shards.of(shard).set_group(Some(group.clone()));
-        spawn(Arc::clone(self).watch_leader(group.clone()));
+        spawn(LeaderWatcher::new(self, group).run());
         if shard == META_GROUP {
             spawn(Arc::clone(self).follow_topology(group.clone()));
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth_replication::send_join_request;
-use aryavarth_topology::{ClusterId, NodeId, Topology};
+use aryavarth_topology::{ClusterId, NodeId};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 
@@ -169,10 +169,12 @@ impl ClusterNode {
                     );
                 }
                 self.check_alone(&identity_file, node).await?;
-                self.become_member(identity_file, None).await?;
-                if let Start::Join { member } = start {
-                    self.member.get().into_iter().for_each(|it| it.set_contact(&member));
-                }
+                let contacts = match start {
+                    Start::Join { member } => vec![member],
+                    _ => Vec::new(),
+                };
+                let member = Member::start(self.context.clone(), identity_file, None).await?;
+                self.settle_in(member, contacts);
                 Ok(())
             }
         }
@@ -181,17 +183,7 @@ impl ClusterNode {
     async fn found(self: &Arc<Self>, identity_file: IdentityFile) -> Result<(), NodeError> {
         let (identity_file, member) = Member::found(self.context.clone(), identity_file).await?;
         identity_file.write(&self.context.options.home)?;
-        self.settle_in(member);
-        Ok(())
-    }
-
-    async fn become_member(
-        self: &Arc<Self>,
-        identity_file: IdentityFile,
-        topology: Option<Topology>,
-    ) -> Result<(), NodeError> {
-        let member = Member::start(self.context.clone(), identity_file, topology).await?;
-        self.settle_in(member);
+        self.settle_in(member, Vec::new());
         Ok(())
     }
 
@@ -227,8 +219,8 @@ impl ClusterNode {
         }
     }
 
-    fn settle_in(&self, member: Arc<Member>) {
-        member.begin();
+    fn settle_in(&self, member: Arc<Member>, contacts: Vec<String>) {
+        member.begin(&contacts.into());
         // Set once: at the start, or by the one task that joins.
         let _ = self.member.set(member);
     }
@@ -278,7 +270,9 @@ impl ClusterNode {
             joining::ask(options, identity_file.incarnation, None, &self.contacts).await?;
         let settle = || joining::settle(home, identity_file.incarnation, &welcome);
         let (identity_file, topology) = joining::once_there_is_room(settle).await?;
-        self.become_member(identity_file, Some(topology)).await
+        let member = Member::start(self.context.clone(), identity_file, Some(topology)).await?;
+        self.settle_in(member, Vec::new());
+        Ok(())
     }
 
     /// `None` until the node belongs to a cluster.

@@ -10,6 +10,7 @@ use aryavarth_topology::{
 
 use crate::error::NodeError;
 use crate::health::assessment::{Evidence, leaders};
+use crate::heartbeat::receiver;
 use crate::node::ClusterNode;
 use crate::peers::messages::{News, PeerRequest, PeerResponse};
 use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
@@ -23,7 +24,7 @@ impl ClusterNode {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
             let news = match member.ask_meta(PeerRequest::Overview).await {
                 PeerResponse::News(news) => *news,
-                _ => member.overview(),
+                _ => receiver::overview(&member),
             };
             let topology = match news.topology.as_deref().map(Topology::decode) {
                 Some(Ok(newer)) => Arc::new(newer),

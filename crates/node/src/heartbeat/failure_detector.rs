@@ -11,96 +11,80 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aryavarth_replication::Role;
 use aryavarth_topology::{META_GROUP, Node, NodeId, NodeState, Reachability, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, leaders};
 use crate::heartbeat::{FAILURE_TIMEOUT, may_return, votes_in_meta};
 use crate::member::{Known, Member};
-use crate::status::{Condition, Missing, OutageReason, Problem, ShardOutage, Summary};
+use crate::status::{Condition, OutageReason, Problem, ShardOutage, Summary};
 
 /// After this long without a summary from the leader of the meta group, a node makes its own.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(4);
 
-impl Member {
-    /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
-    /// anything changed.
-    pub(crate) fn look(&self, known: &mut Known) -> bool {
-        let Some(topology) = known.topology.clone() else { return false };
-        if !votes_in_meta(known, self.id()) {
-            return false;
-        }
-        let now = Instant::now();
-        // After a start, other nodes may not have sent their first heartbeat yet.
-        let fresh = self.started.elapsed() < FAILURE_TIMEOUT;
-        let reachability = |node: &Node| match (
-            node.state,
-            known.last_seen.reachability(node.id, now, FAILURE_TIMEOUT),
-        ) {
-            (NodeState::Gone, Reachability::Reachable) if may_return(&topology, node.id) => {
-                Reachability::Reachable
-            }
-            (NodeState::Gone, _) => Reachability::Lost,
-            (_, Reachability::Unreachable) if fresh || node.id == self.id() => {
-                Reachability::Reachable
-            }
-            (_, reachability) => reachability,
-        };
-        let node_reachability: BTreeMap<_, _> =
-            topology.nodes().map(|node| (node.id, reachability(node))).collect();
-        let is_recent = |node: &NodeId| known.last_seen.is_recent(*node, now, FAILURE_TIMEOUT);
-        let others = topology.nodes().map(|node| node.id).filter(|node| *node != self.id());
-        let silent_nodes = others.filter(|node| !is_recent(node)).collect();
-        let changed = known.node_reachability != node_reachability;
-        if changed {
-            log_changes(known, &topology, &node_reachability);
-        }
-        (known.node_reachability, known.silent_nodes) = (node_reachability, silent_nodes);
-        known.note_leaderless(&topology, now);
-        changed
+/// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
+/// anything changed.
+pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
+    let Some(topology) = known.topology.clone() else { return false };
+    if !votes_in_meta(known, member.id()) {
+        return false;
     }
-
-    /// The replicas on this node that have stopped, and why.
-    pub(crate) fn stopped_replicas(&self) -> BTreeMap<u16, Missing> {
-        let groups = self.node.groups();
-        let stopped =
-            groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
-        let reason = match (self.is_disk_full(), self.waits_to_be_replaced()) {
-            (true, _) => Missing::DiskFull,
-            (_, true) => Missing::Damaged,
-            _ => Missing::Stopped,
-        };
-        stopped.map(|group| (group.shard().0, reason)).collect()
-    }
-
-    /// Updates the summary, if this node leads the meta group or its leader is silent.
-    pub(crate) fn summarize(&self) {
-        let leads = self.leads_meta();
-        let mut known = self.known();
-        let is_told = known.summarized.is_some_and(|at| at.elapsed() < SUMMARY_TIMEOUT);
-        if is_told && !leads {
-            return;
+    let now = Instant::now();
+    // After a start, other nodes may not have sent their first heartbeat yet.
+    let fresh = member.started.elapsed() < FAILURE_TIMEOUT;
+    let reachability = |node: &Node| match (
+        node.state,
+        known.last_seen.reachability(node.id, now, FAILURE_TIMEOUT),
+    ) {
+        (NodeState::Gone, Reachability::Reachable) if may_return(&topology, node.id) => {
+            Reachability::Reachable
         }
-        let now = Instant::now();
-        let summary = match known.topology.as_deref() {
-            None => return,
-            Some(topology) if votes_in_meta(&known, self.id()) => {
-                known.evidence(topology, now).summary()
-            }
-            // This node has just started.
-            Some(_) if known.answered.unwrap_or(self.started).elapsed() < SUMMARY_TIMEOUT => return,
-            Some(topology) => cut_off(topology),
-        };
-        self.set_summary(&mut known, summary);
-    }
-
-    /// Publishes a summary.
-    pub(crate) fn set_summary(&self, known: &mut Known, summary: Summary) {
-        if known.summary != summary {
-            known.summary = summary;
-            self.publish(known);
+        (NodeState::Gone, _) => Reachability::Lost,
+        (_, Reachability::Unreachable) if fresh || node.id == member.id() => {
+            Reachability::Reachable
         }
+        (_, reachability) => reachability,
+    };
+    let node_reachability: BTreeMap<_, _> =
+        topology.nodes().map(|node| (node.id, reachability(node))).collect();
+    let is_recent = |node: &NodeId| known.last_seen.is_recent(*node, now, FAILURE_TIMEOUT);
+    let others = topology.nodes().map(|node| node.id).filter(|node| *node != member.id());
+    let silent_nodes = others.filter(|node| !is_recent(node)).collect();
+    let changed = known.node_reachability != node_reachability;
+    if changed {
+        log_changes(known, &topology, &node_reachability);
+    }
+    (known.node_reachability, known.silent_nodes) = (node_reachability, silent_nodes);
+    known.note_leaderless(&topology, now);
+    changed
+}
+
+/// Updates the summary, if this node leads the meta group or its leader is silent.
+pub(crate) fn summarize(member: &Member) {
+    let leads = member.leads_meta();
+    let mut known = member.known();
+    let is_told = known.summarized.is_some_and(|at| at.elapsed() < SUMMARY_TIMEOUT);
+    if is_told && !leads {
+        return;
+    }
+    let now = Instant::now();
+    let summary = match known.topology.as_deref() {
+        None => return,
+        Some(topology) if votes_in_meta(&known, member.id()) => {
+            known.evidence(topology, now).summary()
+        }
+        // This node has just started.
+        Some(_) if known.answered.unwrap_or(member.started).elapsed() < SUMMARY_TIMEOUT => return,
+        Some(topology) => cut_off(topology),
+    };
+    set_summary(member, &mut known, summary);
+}
+
+/// Publishes a summary.
+pub(crate) fn set_summary(member: &Member, known: &mut Known, summary: Summary) {
+    if known.summary != summary {
+        known.summary = summary;
+        member.publish(known);
     }
 }
 

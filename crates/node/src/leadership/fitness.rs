@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use aryavarth::Fullness;
 use aryavarth_replication::{Group, GroupStatus, MemberRole, Role};
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
@@ -118,69 +117,52 @@ pub(crate) fn fit_by_report(
     fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms })
 }
 
-impl Member {
-    /// What this node reports about its own fitness.
-    pub(crate) fn health(&self) -> Health {
-        let space = self.context.store.space();
-        let groups = self.node.groups();
-        let blocked = groups.iter().filter(|group| group.is_blocked());
-        Health {
-            leaving: self.is_leaving(),
-            clock_wrong: self.shared_clock.reading().is_wrong(),
-            disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
-            blocked: blocked.map(|group| group.shard().0).collect(),
-            slow_sync_ms: self.slow_sync_ms(),
+/// Whether `node` may lead a group that this node leads. Asks the node.
+pub(crate) async fn check_fitness(
+    member: &Member,
+    group: &Group,
+    node: NodeId,
+) -> Result<(), Unfit> {
+    if member.failed_transfers.avoided(Instant::now()).contains(&node) {
+        return Err(Unfit::Avoided);
+    }
+    let leader_sync_ms = member.slow_sync_ms();
+    // Do not wait for a node that is known to be silent.
+    fit_by_status(&group.status(), node, &Health::default(), leader_sync_ms)?;
+    let health = match member.ask(node, &PeerRequest::Health, HEALTH_TIMEOUT).await {
+        Ok(PeerResponse::Health(health)) => health,
+        // An earlier release does not know the request.
+        Ok(_) => Health::default(),
+        Err(_) => return Err(Unfit::Unreachable),
+    };
+    fit_by_status(&group.status(), node, &health, leader_sync_ms)
+}
+
+/// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
+/// intact store. `None` if no voter is fit, or this node does not lead.
+pub(crate) async fn successor(member: &Member, group: &Group) -> Option<NodeId> {
+    match intact_successor(member, group).await {
+        Some(node) => Some(node),
+        None => first_fit(member, group, Stores::Damaged).await,
+    }
+}
+
+/// As `successor`, only among nodes with intact stores.
+pub(crate) async fn intact_successor(member: &Member, group: &Group) -> Option<NodeId> {
+    first_fit(member, group, Stores::Intact).await
+}
+
+async fn first_fit(member: &Member, group: &Group, stores: Stores) -> Option<NodeId> {
+    for node in by_preference(&group.status()) {
+        let damage = member.topology().and_then(|topology| topology.corruption(node));
+        if node != member.id()
+            && damage.is_some() == (stores == Stores::Damaged)
+            && check_fitness(member, group, node).await.is_ok()
+        {
+            return Some(node);
         }
     }
-
-    /// Milliseconds that a sync takes here, if the disk is slow.
-    fn slow_sync_ms(&self) -> u64 {
-        self.disk_speed.slow_sync(Instant::now()).map_or(0, |sync| sync.as_millis() as u64)
-    }
-
-    /// Whether `node` may lead a group that this node leads. Asks the node.
-    pub(crate) async fn check_fitness(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
-        if self.failed_transfers.avoided(Instant::now()).contains(&node) {
-            return Err(Unfit::Avoided);
-        }
-        let leader_sync_ms = self.slow_sync_ms();
-        // Do not wait for a node that is known to be silent.
-        fit_by_status(&group.status(), node, &Health::default(), leader_sync_ms)?;
-        let health = match self.ask(node, &PeerRequest::Health, HEALTH_TIMEOUT).await {
-            Ok(PeerResponse::Health(health)) => health,
-            // An earlier release does not know the request.
-            Ok(_) => Health::default(),
-            Err(_) => return Err(Unfit::Unreachable),
-        };
-        fit_by_status(&group.status(), node, &health, leader_sync_ms)
-    }
-
-    /// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
-    /// intact store. `None` if no voter is fit, or this node does not lead.
-    pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
-        match self.intact_successor(group).await {
-            Some(node) => Some(node),
-            None => self.first_fit(group, Stores::Damaged).await,
-        }
-    }
-
-    /// As `successor`, only among nodes with intact stores.
-    pub(crate) async fn intact_successor(&self, group: &Group) -> Option<NodeId> {
-        self.first_fit(group, Stores::Intact).await
-    }
-
-    async fn first_fit(&self, group: &Group, stores: Stores) -> Option<NodeId> {
-        for node in by_preference(&group.status()) {
-            let damage = self.topology().and_then(|topology| topology.corruption(node));
-            if node != self.id()
-                && damage.is_some() == (stores == Stores::Damaged)
-                && self.check_fitness(group, node).await.is_ok()
-            {
-                return Some(node);
-            }
-        }
-        None
-    }
+    None
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

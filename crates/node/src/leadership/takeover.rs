@@ -14,13 +14,27 @@ use aryavarth_topology::ShardId;
 
 use crate::clock::time_marks::{self, Refused};
 use crate::error::NodeError;
+use crate::leadership::{fitness, transfer};
 use crate::member::Member;
 use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::placement::orders;
+use crate::repair::replacement_request;
 use crate::tasks::spawn;
 
-impl Member {
+/// The task that follows the elections of one group.
+pub(crate) struct LeaderWatcher {
+    member: Arc<Member>,
+    group: Group,
+}
+
+impl LeaderWatcher {
+    pub(crate) fn new(member: &Arc<Member>, group: &Group) -> LeaderWatcher {
+        LeaderWatcher { member: Arc::clone(member), group: group.clone() }
+    }
+
     /// Watches who leads a group, and takes over when this node does.
-    pub(crate) async fn watch_leader(self: Arc<Self>, group: Group) {
+    pub(crate) async fn run(self) {
+        let group = &self.group;
         let mut leadership = group.leadership();
         let (mut led_in, mut seen) = (None, None);
         loop {
@@ -36,35 +50,47 @@ impl Member {
                 }
             }
             if ready && led_in.replace(term) != Some(term) {
-                let (node, shard) = (self.id(), group.shard());
+                let (node, shard) = (self.member.id(), group.shard());
                 tracing::info!("node {node} elected leader of shard {shard} (term {term})");
             }
             if ready {
-                // On failure, `maintain_time_marks` tries again.
-                let _ = self.clocks.take_over(&group, term).await;
-                let (member, group) = (Arc::clone(&self), group.clone());
-                spawn(async move { member.finish_change(&group).await });
+                // On failure, `TimeMarkKeeper` tries again.
+                let _ = self.member.clocks.take_over(group, term).await;
+                let (member, group) = (Arc::clone(&self.member), group.clone());
+                spawn(async move { orders::finish_change(&member, &group).await });
             }
             if let Some(leader) = leader {
-                self.note_leaders([(group.shard(), term, leader)]);
+                self.member.note_leaders([(group.shard(), term, leader)]);
             }
-            self.reconcile_now.notify_one();
-            self.heartbeat_now.notify_one();
+            self.member.reconcile_now.notify_one();
+            self.member.heartbeat_now.notify_one();
             if leadership.changed().await.is_err() {
-                self.end_if_failed();
+                self.member.end_if_failed();
                 return;
             }
         }
     }
+}
+
+/// The task that renews time marks.
+pub(crate) struct TimeMarkKeeper {
+    member: Arc<Member>,
+    /// Shards and terms whose refusal was reported.
+    reported: BTreeSet<(ShardId, u64)>,
+}
+
+impl TimeMarkKeeper {
+    pub(crate) fn new(member: &Arc<Member>) -> TimeMarkKeeper {
+        TimeMarkKeeper { member: Arc::clone(member), reported: BTreeSet::new() }
+    }
 
     /// Maintains the time marks of the shards that this node leads. Transfers leadership if it
     /// cannot answer for a shard.
-    pub(crate) async fn maintain_time_marks(self: Arc<Self>) {
-        let mut told = BTreeSet::new();
-        while !self.is_stopping() {
-            self.rest(time_marks::INTERVAL).await;
-            for Refused { shard, term, why } in self.clocks.keep().await {
-                if told.insert((shard, term)) {
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
+            self.member.rest(time_marks::INTERVAL).await;
+            for Refused { shard, term, why } in self.member.clocks.keep().await {
+                if self.reported.insert((shard, term)) {
                     self.note_refusal(shard, &why);
                 }
                 // Do not delay the time marks of other shards.
@@ -79,14 +105,14 @@ impl Member {
         if let NodeError::Store(damage) = why
             && (damage.is_corruption() || damage.is_unreadable())
         {
-            self.want_replacement(damage);
+            replacement_request::want_replacement(&self.member, damage);
         }
     }
 
     async fn transfer_to_successor(&self, shard: ShardId) {
-        let Ok(group) = self.node.group(shard) else { return };
-        if let Some(to) = self.successor(&group).await
-            && let Err(error) = self.transfer_leadership(shard, to).await
+        let Ok(group) = self.member.node.group(shard) else { return };
+        if let Some(to) = fitness::successor(&self.member, &group).await
+            && let Err(error) = transfer::transfer_leadership(&self.member, shard, to).await
         {
             tracing::warn!(%shard, %to, %error, "leadership not transferred");
         }

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use crate::LocalShards;
 use crate::error::NodeError;
-use crate::leadership::fitness::Unfit;
+use crate::heartbeat::sender;
+use crate::leadership::fitness::{self, Unfit};
 use crate::member::Member;
 use crate::tasks::spawn;
 
@@ -49,92 +50,101 @@ impl Drop for ClosedShard {
     }
 }
 
-impl Member {
-    /// Transfers the leadership of a shard to `to`, if that node is fit.
-    ///
-    /// # Errors
-    /// Why the node is not fit, or why the group refuses. This node goes on leading, if it can.
-    pub(crate) async fn transfer_leadership(
-        &self,
-        shard: ShardId,
-        to: NodeId,
-    ) -> Result<(), NodeError> {
-        let group = self.node.group(shard)?;
-        if to == self.id() {
-            return Ok(());
-        }
-        let unfit = |why: Unfit| why.refusal(shard, to);
-        self.check_fitness(&group, to).await.map_err(unfit)?;
-        let _leaving = self.clocks.run_out(shard).await;
-        // Checked again: waiting may have taken a second.
-        self.check_fitness(&group, to).await.map_err(unfit)?;
-        let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        while !self.context.host.is_quiet(shard) && Instant::now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let transferred = group.transfer(to).await;
-        match &transferred {
-            Ok(()) => self.failed_transfers.note_success(to),
-            Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
-                let delay = self.failed_transfers.note_failure(to, Instant::now()).as_secs();
-                tracing::warn!(
-                    "node {to} did not take over shard {shard} in time: its disk or the network is \
-                     slow; no further attempt for {delay} s"
-                );
-            }
-            Err(_) => {}
-        }
-        Ok(transferred?)
-    }
+/// The task that watches this node's clock.
+pub(crate) struct ClockWatcher {
+    member: Arc<Member>,
+}
 
-    /// Transfers all leaderships, as before a stop.
-    pub async fn transfer_all_leaderships(self: &Arc<Self>) {
-        self.announce_leaving().await;
-        let handed = async {
-            // An order sent before the announcement may still make this node a leader.
-            while self.transfer_led_groups().await > 0 {}
-        };
-        if tokio::time::timeout(TRANSFERS_TIMEOUT, handed).await.is_err() {
-            tracing::warn!("some leaderships not transferred in time");
-        }
+impl ClockWatcher {
+    pub(crate) fn new(member: &Arc<Member>) -> ClockWatcher {
+        ClockWatcher { member: Arc::clone(member) }
     }
 
     /// Transfers all leaderships while the clock of this node is wrong.
-    pub(crate) async fn step_down_if_clock_wrong(self: Arc<Self>) {
-        while !self.is_stopping() {
-            self.rest(CLOCK_INTERVAL).await;
-            if self.shared_clock.reading().is_wrong() {
-                self.transfer_led_groups().await;
+    pub(crate) async fn run(self) {
+        while !self.member.is_stopping() {
+            self.member.rest(CLOCK_INTERVAL).await;
+            if self.member.shared_clock.reading().is_wrong() {
+                transfer_led_groups(&self.member).await;
             }
         }
     }
+}
 
-    /// Transfers all current leaderships. Returns how many there were.
-    async fn transfer_led_groups(self: &Arc<Self>) -> usize {
-        let mut handed = Vec::new();
-        for group in self.node.groups() {
-            let member = Arc::clone(self);
-            handed.push(spawn(async move {
-                let mut tries = 0;
-                while let Some(to) = member.successor(&group).await {
-                    tries += 1;
-                    let shard = group.shard();
-                    match member.transfer_leadership(shard, to).await {
-                        Ok(()) => break,
-                        Err(error) => {
-                            tracing::warn!(%shard, %to, %error, "leadership not transferred");
-                        }
-                    }
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                tries
-            }));
-        }
-        let mut count = 0;
-        for group in handed {
-            count += usize::from(group.await.is_ok_and(|tries| tries > 0));
-        }
-        count
+/// Transfers the leadership of a shard to `to`, if that node is fit.
+///
+/// # Errors
+/// Why the node is not fit, or why the group refuses. This node goes on leading, if it can.
+pub(crate) async fn transfer_leadership(
+    member: &Member,
+    shard: ShardId,
+    to: NodeId,
+) -> Result<(), NodeError> {
+    let group = member.node.group(shard)?;
+    if to == member.id() {
+        return Ok(());
     }
+    let unfit = |why: Unfit| why.refusal(shard, to);
+    fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
+    let _leaving = member.clocks.run_out(shard).await;
+    // Checked again: waiting may have taken a second.
+    fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
+    let _closed = ClosedShard::new(Arc::clone(&member.context.shards), shard);
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    while !member.context.host.is_quiet(shard) && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let transferred = group.transfer(to).await;
+    match &transferred {
+        Ok(()) => member.failed_transfers.note_success(to),
+        Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
+            let delay = member.failed_transfers.note_failure(to, Instant::now()).as_secs();
+            tracing::warn!(
+                "node {to} did not take over shard {shard} in time: its disk or the network is \
+                 slow; no further attempt for {delay} s"
+            );
+        }
+        Err(_) => {}
+    }
+    Ok(transferred?)
+}
+
+/// Transfers all leaderships, as before a stop.
+pub(crate) async fn transfer_all_leaderships(member: &Arc<Member>) {
+    sender::announce_leaving(member).await;
+    let handed = async {
+        // An order sent before the announcement may still make this node a leader.
+        while transfer_led_groups(member).await > 0 {}
+    };
+    if tokio::time::timeout(TRANSFERS_TIMEOUT, handed).await.is_err() {
+        tracing::warn!("some leaderships not transferred in time");
+    }
+}
+
+/// Transfers all current leaderships. Returns how many there were.
+async fn transfer_led_groups(member: &Arc<Member>) -> usize {
+    let mut handed = Vec::new();
+    for group in member.node.groups() {
+        let member = Arc::clone(member);
+        handed.push(spawn(async move {
+            let mut tries = 0;
+            while let Some(to) = fitness::successor(&member, &group).await {
+                tries += 1;
+                let shard = group.shard();
+                match transfer_leadership(&member, shard, to).await {
+                    Ok(()) => break,
+                    Err(error) => {
+                        tracing::warn!(%shard, %to, %error, "leadership not transferred");
+                    }
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            tries
+        }));
+    }
+    let mut count = 0;
+    for group in handed {
+        count += usize::from(group.await.is_ok_and(|tries| tries > 0));
+    }
+    count
 }

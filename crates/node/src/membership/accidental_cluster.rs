@@ -24,15 +24,26 @@ const LATER: Duration = Duration::from_secs(2);
 /// More than the reserved keys of any node.
 const RESERVED_KEYS: usize = 100_000;
 
-impl Member {
+/// The task that watches a node while it is alone in its cluster.
+pub(crate) struct AccidentalClusterDetector {
+    member: Arc<Member>,
+    /// The peer addresses that the operator gave at the start.
+    contacts: Arc<[String]>,
+}
+
+impl AccidentalClusterDetector {
+    pub(crate) fn new(member: &Arc<Member>, contacts: &Arc<[String]>) -> AccidentalClusterDetector {
+        AccidentalClusterDetector { member: Arc::clone(member), contacts: Arc::clone(contacts) }
+    }
+
     /// Ends a node that is alone in its cluster, was just started, and belongs to another cluster.
     /// If it may have served clients, it only logs an error.
-    pub(crate) async fn detect_accidental_cluster(self: Arc<Self>) {
+    pub(crate) async fn run(self) {
         let begun = Instant::now();
         let mut asked = None;
-        while self.is_alone() && !self.is_stopping() {
+        while self.member.is_alone() && !self.member.is_stopping() {
             let is_old = begun.elapsed() >= SOON;
-            self.rest(if is_old { LATER } else { AT_FIRST }).await;
+            self.member.rest(if is_old { LATER } else { AT_FIRST }).await;
             let mut mistake = self.is_called_by_others();
             if mistake.is_none() && asked.is_none_or(|at: Instant| at.elapsed() >= LATER) {
                 mistake = self.was_to_join_others().await;
@@ -42,16 +53,12 @@ impl Member {
             if is_old || self.has_keys_of_clients() {
                 return tracing::error!(why, "clients may find two clusters");
             }
-            return self.context.host.end(NodeError::Refused(why));
+            return self.member.context.host.end(NodeError::Refused(why));
         }
     }
 
-    pub(crate) fn is_alone(&self) -> bool {
-        self.topology().is_some_and(|topology| topology.nodes().count() == 1)
-    }
-
     fn is_called_by_others(&self) -> Option<String> {
-        let (cluster, node) = self.node.roster().mistaken_for()?;
+        let (cluster, node) = self.member.node.roster().mistaken_for()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
              empty it and start with --join, once node {node} is removed there as lost; or take another address"
@@ -59,8 +66,8 @@ impl Member {
     }
 
     async fn was_to_join_others(&self) -> Option<String> {
-        let contact = self.contact.get()?;
-        match self.node.hello(contact).await {
+        let contact = self.contacts.first()?;
+        match self.member.node.hello(contact).await {
             Err(Error::Refused(Refusal::AnotherCluster)) => Some(format!(
                 "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
                  join: empty it and start with --join again, or start it without"
@@ -71,11 +78,11 @@ impl Member {
 
     fn has_keys_of_clients(&self) -> bool {
         // The first keyspace is the default one, which has the reserved keys.
-        let others = self.context.store.keyspaces().into_iter().skip(1);
+        let others = self.member.context.store.keyspaces().into_iter().skip(1);
         let mut has = others.map(|keyspace| keyspace.len).sum::<u64>() > 0;
         let show = |entry: EntryRef<'_>| has |= !reserved::is_reserved(entry.key);
         // More keys than are reserved.
-        let looked = self.context.store.scan(ScanPosition::START, RESERVED_KEYS, show);
+        let looked = self.member.context.store.scan(ScanPosition::START, RESERVED_KEYS, show);
         has || !looked.is_ok_and(|looked| looked.corruption.is_none())
     }
 }

@@ -18,6 +18,6 @@ pub(crate) mod admission;
 pub(crate) mod founding;
 pub(crate) mod identity_file;
 pub(crate) mod joining;
-mod moved_nodes;
+pub(crate) mod moved_nodes;
 pub(crate) mod removal;
 pub(crate) mod saved_topology;

@@ -4,20 +4,31 @@ use std::sync::Arc;
 
 use aryavarth_topology::NodeId;
 
+use crate::heartbeat::receiver;
 use crate::member::Member;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 
-impl Member {
-    /// Sets an address to try if all other nodes have moved.
-    pub(crate) fn set_contact(&self, address: &str) {
-        // Set once, at the start.
-        let _ = self.contact.set(address.to_owned());
+/// One search for the other nodes.
+pub(crate) struct MovedNodeFinder {
+    member: Arc<Member>,
+    /// The peer addresses that the operator gave at the start.
+    contacts: Arc<[String]>,
+}
+
+impl MovedNodeFinder {
+    pub(crate) fn new(member: &Arc<Member>, contacts: &Arc<[String]>) -> MovedNodeFinder {
+        MovedNodeFinder { member: Arc::clone(member), contacts: Arc::clone(contacts) }
     }
 
-    /// Asks the node at the operator's address where the nodes are.
-    pub(crate) async fn ask_contact(self: Arc<Self>) {
-        let Some(contact) = self.contact.get() else { return };
+    /// Asks the nodes at the operator's addresses where the nodes are.
+    pub(crate) async fn run(self) {
+        for contact in self.contacts.iter() {
+            self.ask_contact_at(contact).await;
+        }
+    }
+
+    async fn ask_contact_at(&self, contact: &str) {
         let addresses = match tokio::net::lookup_host(contact).await {
             Ok(addresses) => addresses,
             Err(error) => return tracing::debug!(contact, %error, "name not resolved"),
@@ -25,8 +36,8 @@ impl Member {
         // The name may belong to several nodes, as that of a Kubernetes service. Each has its own
         // address.
         for address in addresses.map(|address| address.to_string()) {
-            match self.node.hello(&address).await {
-                Ok(there) if there.node != self.id() => {
+            match self.member.node.hello(&address).await {
+                Ok(there) if there.node != self.member.id() => {
                     tracing::info!(node = %there.node, address, "node found at the address given by the operator");
                     self.ask_at(there.node, address).await;
                 }
@@ -39,12 +50,14 @@ impl Member {
     /// Asks the node at an address where it and the others are. The address may belong to several
     /// nodes.
     async fn ask_at(&self, node: NodeId, address: String) {
-        self.node.roster().set_address(node, address);
-        match self.ask(node, &PeerRequest::Overview, PROMPT_TIMEOUT).await {
-            Ok(PeerResponse::News(news)) => self.apply_news(node, *news),
+        self.member.node.roster().set_address(node, address);
+        match self.member.ask(node, &PeerRequest::Overview, PROMPT_TIMEOUT).await {
+            Ok(PeerResponse::News(news)) => receiver::apply_news(&self.member, node, *news),
             _ => {
-                if let Some(noted) = self.topology().as_ref().and_then(|known| known.node(node)) {
-                    self.node.roster().set_address(node, noted.peer.to_string());
+                if let Some(noted) =
+                    self.member.topology().as_ref().and_then(|known| known.node(node))
+                {
+                    self.member.node.roster().set_address(node, noted.peer.to_string());
                 }
             }
         }

@@ -13,52 +13,50 @@ pub(crate) enum Copies {
     GiveUp,
 }
 
-impl Member {
-    pub(crate) async fn remove(
-        &self,
-        topology: &Topology,
-        node: u64,
-        copies: Copies,
-    ) -> Result<(), NodeError> {
-        if topology.nodes().len() == 1 {
-            let why = "the last node of a cluster cannot be removed";
-            return Err(NodeError::Refused(why.to_owned()));
-        }
-        self.drain(node, copies).await?;
-        // The reconciler removes the node once it is empty.
-        self.log(&Change::note_leaving(NodeId(node))).await
+pub(crate) async fn remove(
+    member: &Member,
+    topology: &Topology,
+    node: u64,
+    copies: Copies,
+) -> Result<(), NodeError> {
+    if topology.nodes().len() == 1 {
+        let why = "the last node of a cluster cannot be removed";
+        return Err(NodeError::Refused(why.to_owned()));
     }
+    drain(member, node, copies).await?;
+    // The reconciler removes the node once it is empty.
+    member.log(&Change::note_leaving(NodeId(node))).await
+}
 
-    /// Moves all replicas off a node, unless it is already drained or removed.
-    pub(crate) async fn drain(&self, node: u64, copies: Copies) -> Result<(), NodeError> {
-        let node = NodeId(node);
-        // Decided on the newest topology: of two concurrent drains, the second must see the first.
-        let decide = |topology: &Topology| {
-            let known = topology.node(node);
-            let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;
-            let state = match known.state {
-                NodeState::Gone => NodeState::Gone,
-                _ => NodeState::Draining,
-            };
-            if copies == Copies::Keep {
-                check_drain(topology, node)?;
-            }
-            Ok(Change::SetNodeState { node, state })
+/// Moves all replicas off a node, unless it is already drained or removed.
+pub(crate) async fn drain(member: &Member, node: u64, copies: Copies) -> Result<(), NodeError> {
+    let node = NodeId(node);
+    // Decided on the newest topology: of two concurrent drains, the second must see the first.
+    let decide = |topology: &Topology| {
+        let known = topology.node(node);
+        let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;
+        let state = match known.state {
+            NodeState::Gone => NodeState::Gone,
+            _ => NodeState::Draining,
         };
-        self.change(decide).await.map(drop)
-    }
-
-    pub(crate) async fn set_state(
-        &self,
-        topology: &Topology,
-        node: u64,
-        state: NodeState,
-    ) -> Result<(), NodeError> {
-        let node = NodeId(node);
-        let known = topology.node(node).ok_or(aryavarth_topology::Error::UnknownNode { node })?;
-        if known.state == state {
-            return Ok(());
+        if copies == Copies::Keep {
+            check_drain(topology, node)?;
         }
-        self.log(&Change::SetNodeState { node, state }).await
+        Ok(Change::SetNodeState { node, state })
+    };
+    member.change(decide).await.map(drop)
+}
+
+pub(crate) async fn set_state(
+    member: &Member,
+    topology: &Topology,
+    node: u64,
+    state: NodeState,
+) -> Result<(), NodeError> {
+    let node = NodeId(node);
+    let known = topology.node(node).ok_or(aryavarth_topology::Error::UnknownNode { node })?;
+    if known.state == state {
+        return Ok(());
     }
+    member.log(&Change::SetNodeState { node, state }).await
 }

@@ -10,11 +10,16 @@ use tokio::time::Instant;
 
 use crate::Later;
 use crate::error::NodeError;
+use crate::heartbeat::{receiver, sender};
+use crate::leadership::fitness;
 use crate::member::Member;
+use crate::membership::{admin_requests, admission};
 use crate::peers::messages::{
     CLIENT_REQUESTS, LeaderReport, PeerRequest, PeerResponse, UNDERSTANDS_RETRY, decode, encode,
     retry_later,
 };
+use crate::placement::orders;
+use crate::repair::{replacement_request, rollback};
 
 /// Timeout of a request that the other node can answer at once.
 pub(crate) const PROMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,10 +80,10 @@ impl PeerHandler for PeerRequestHandler {
         Box::pin(async move {
             let answer = match decode(&body) {
                 Some(PeerRequest::Join(applicant)) if applicant.incarnation == incarnation.0 => {
-                    member.forward_join_request(applicant).await
+                    admission::forward_join_request(&member, applicant).await
                 }
                 Some(PeerRequest::Progress(node)) => {
-                    PeerResponse::Progress(member.progress_of(NodeId(node)))
+                    PeerResponse::Progress(rollback::progress_of(&member, NodeId(node)))
                 }
                 _ => PeerResponse::Refused("a stranger may only ask to join".to_owned()),
             };
@@ -96,7 +101,7 @@ impl PeerHandler for PeerRequestHandler {
 
     fn successor(&self, group: Group) -> Later<Option<NodeId>> {
         let member = self.member();
-        Box::pin(async move { member?.successor(&group).await })
+        Box::pin(async move { fitness::successor(&*member?, &group).await })
     }
 }
 
@@ -168,26 +173,36 @@ impl Member {
     ) -> PeerResponse {
         let answer = match question {
             PeerRequest::Heartbeat(heartbeat) => {
-                return PeerResponse::News(Box::new(self.receive_heartbeat(from, *heartbeat)));
+                return PeerResponse::News(Box::new(receiver::receive_heartbeat(
+                    self, from, *heartbeat,
+                )));
             }
             PeerRequest::Health => return PeerResponse::Health(self.health()),
             PeerRequest::Progress(node) => {
-                return PeerResponse::Progress(self.progress_of(NodeId(node)));
+                return PeerResponse::Progress(rollback::progress_of(self, NodeId(node)));
             }
-            PeerRequest::Overview => return PeerResponse::News(Box::new(self.overview())),
+            PeerRequest::Overview => return PeerResponse::News(Box::new(receiver::overview(self))),
             PeerRequest::Prepare { shard, epoch } => {
-                return self.prepare(ShardId(shard), epoch).await;
+                return orders::prepare(self, ShardId(shard), epoch).await;
             }
             PeerRequest::Members(shard) => {
                 self.led(ShardId(shard)).map(|led| PeerResponse::Members(Box::new(led)))
             }
-            PeerRequest::Join(applicant) => self.admit(&applicant).await.map(PeerResponse::Welcome),
-            PeerRequest::Act(order) => self.execute_order(order).await.map(|()| PeerResponse::Done),
-            PeerRequest::Admin(request) => {
-                self.execute_admin_request(request).await.map(|()| PeerResponse::Done)
+            PeerRequest::Join(applicant) => {
+                admission::admit(self, &applicant).await.map(PeerResponse::Welcome)
             }
-            PeerRequest::MayGo => self.allow_leave(from).await.map(|()| PeerResponse::Done),
-            PeerRequest::Stays => self.revoke_leave(from).await.map(|()| PeerResponse::Done),
+            PeerRequest::Act(order) => {
+                orders::execute_order(self, order).await.map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Admin(request) => admin_requests::execute_admin_request(self, request)
+                .await
+                .map(|()| PeerResponse::Done),
+            PeerRequest::MayGo => {
+                replacement_request::allow_leave(self, from).await.map(|()| PeerResponse::Done)
+            }
+            PeerRequest::Stays => {
+                replacement_request::revoke_leave(self, from).await.map(|()| PeerResponse::Done)
+            }
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
             }
@@ -202,7 +217,7 @@ impl Member {
     /// The state of a group that this node leads.
     pub(crate) fn led(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
         let group = self.node.group(shard)?;
-        self.report_of(&group).ok_or(Error::NotLeader { leader: None }.into())
+        sender::report_of(self, &group).ok_or(Error::NotLeader { leader: None }.into())
     }
 }
 

@@ -17,9 +17,11 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
+use crate::leadership::transfer;
 use crate::member::Member;
 use crate::peers::messages::{Action, Order, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::shards::splitting;
 use crate::tasks::spawn;
 
 /// How long the target of a move may take to create its group.
@@ -29,106 +31,107 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before an incomplete change is continued.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-impl Member {
-    /// Executes an order, unless it is outdated.
-    pub(crate) async fn execute_order(self: &Arc<Self>, order: Order) -> Result<(), NodeError> {
-        let newest = self.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
-        if order.meta_term < newest {
-            return Err(NodeError::Refused("the order is from a deposed leader".into()));
-        }
-        let group = self.node.group(order.action.shard())?;
-        if !is_current(&group, &order) {
-            let why = "the group has changed since the order was made";
-            return Err(NodeError::Refused(why.into()));
-        }
-        let acting = Acting::begin(self, group.shard())?;
-        let member = Arc::clone(self);
-        // In a task of its own: if the sender stops waiting, the order must not be left half done.
-        let doing = spawn(async move {
-            let _acting = acting;
-            member.act(&group, order).await
-        });
-        doing.await.unwrap_or_else(|error| {
-            Err(NodeError::System { operation: "carry out an order", detail: error.to_string() })
-        })
+/// Executes an order, unless it is outdated.
+pub(crate) async fn execute_order(member: &Arc<Member>, order: Order) -> Result<(), NodeError> {
+    let newest = member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
+    if order.meta_term < newest {
+        return Err(NodeError::Refused("the order is from a deposed leader".into()));
     }
+    let group = member.node.group(order.action.shard())?;
+    if !is_current(&group, &order) {
+        let why = "the group has changed since the order was made";
+        return Err(NodeError::Refused(why.into()));
+    }
+    let acting = Acting::begin(member, group.shard())?;
+    let member = Arc::clone(member);
+    // In a task of its own: if the sender stops waiting, the order must not be left half done.
+    let doing = spawn(async move {
+        let _acting = acting;
+        act(&member, &group, order).await
+    });
+    doing.await.unwrap_or_else(|error| {
+        Err(NodeError::System { operation: "carry out an order", detail: error.to_string() })
+    })
+}
 
-    async fn act(self: &Arc<Self>, group: &Group, order: Order) -> Result<(), NodeError> {
-        match order.action {
-            Action::AddLearner { shard, node, address } => {
-                self.have_prepared(NodeId(node), shard, order.epoch).await?;
-                Ok(group.add_learner(NodeId(node), &address).await?)
-            }
-            Action::ChangeVoters { voters, .. } => {
-                let voters = voters.into_iter().map(NodeId).collect();
-                let changed = group.set_voters(&voters).await;
-                // The change may be half done.
-                self.finish_change(group).await;
-                Ok(changed?)
-            }
-            Action::Split { into, .. } => {
-                self.split_group(group, ShardId(into), Term(order.term)).await
-            }
-            Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
-            Action::Transfer { shard, to } => {
-                self.transfer_leadership(ShardId(shard), NodeId(to)).await
-            }
+async fn act(member: &Arc<Member>, group: &Group, order: Order) -> Result<(), NodeError> {
+    match order.action {
+        Action::AddLearner { shard, node, address } => {
+            have_prepared(member, NodeId(node), shard, order.epoch).await?;
+            Ok(group.add_learner(NodeId(node), &address).await?)
+        }
+        Action::ChangeVoters { voters, .. } => {
+            let voters = voters.into_iter().map(NodeId).collect();
+            let changed = group.set_voters(&voters).await;
+            // The change may be half done.
+            finish_change(member, group).await;
+            Ok(changed?)
+        }
+        Action::Split { into, .. } => {
+            splitting::split_group(member, group, ShardId(into), Term(order.term)).await
+        }
+        Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
+        Action::Transfer { shard, to } => {
+            transfer::transfer_leadership(member, ShardId(shard), NodeId(to)).await
         }
     }
+}
 
-    /// Completes a change of voters that was left half done, while this node leads the group. The
-    /// reconciler gives no orders to a group whose membership is changing.
-    pub(crate) async fn finish_change(&self, group: &Group) {
-        while let Err(error) = group.finish_change().await {
-            tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
-            if group.status().leadership.role != Role::Leader || self.is_stopping() {
-                return;
-            }
-            self.rest(RETRY_DELAY).await;
+/// Completes a change of voters that was left half done, while this node leads the group. The
+/// reconciler gives no orders to a group whose membership is changing.
+pub(crate) async fn finish_change(member: &Member, group: &Group) {
+    while let Err(error) = group.finish_change().await {
+        tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
+        if group.status().leadership.role != Role::Leader || member.is_stopping() {
+            return;
         }
+        member.rest(RETRY_DELAY).await;
     }
+}
 
-    /// Waits until a node has a group for the shard and will keep it. A learner must not drop
-    /// entries that may count as a copy later.
-    async fn have_prepared(&self, node: NodeId, shard: u16, epoch: u64) -> Result<(), NodeError> {
-        let deadline = Instant::now() + PREPARE_TIMEOUT;
-        loop {
-            let why = match self
-                .ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
-                .await
-            {
+/// Waits until a node has a group for the shard and will keep it. A learner must not drop
+/// entries that may count as a copy later.
+async fn have_prepared(
+    member: &Member,
+    node: NodeId,
+    shard: u16,
+    epoch: u64,
+) -> Result<(), NodeError> {
+    let deadline = Instant::now() + PREPARE_TIMEOUT;
+    loop {
+        let why =
+            match member.ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT).await {
                 Ok(PeerResponse::Done) => return Ok(()),
                 Ok(PeerResponse::Later(why) | PeerResponse::Refused(why)) => why,
                 Ok(_) => "unexpected response".into(),
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= deadline {
-                return Err(NodeError::Refused(format!("node {node} is not ready: {why}")));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        if Instant::now() >= deadline {
+            return Err(NodeError::Refused(format!("node {node} is not ready: {why}")));
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
 
-    /// Whether this node has a group for a shard, and keeps it while the topology names this node.
-    pub(crate) async fn prepare(&self, shard: ShardId, epoch: u64) -> PeerResponse {
-        // No group is dropped until this has answered. From then on the topology protects it.
-        let Ok(_keeping) =
-            tokio::time::timeout(PROMPT_TIMEOUT / 2, self.replica_changes.lock()).await
-        else {
-            return PeerResponse::Later("it is busy with other groups".into());
-        };
-        let Some(topology) = self.topology().filter(|topology| topology.epoch().0 >= epoch) else {
-            self.heartbeat_now.notify_one();
-            return PeerResponse::Later("the node does not have this topology yet".into());
-        };
-        let group = topology.replicas(shard);
-        if !group.is_some_and(|group| group.holders().any(|holder| holder == self.id())) {
-            return PeerResponse::Refused("the topology does not name this node".into());
-        }
-        match self.context.shards.of(shard).group() {
-            Some(_) => PeerResponse::Done,
-            None => PeerResponse::Later("the group is being created".into()),
-        }
+/// Whether this node has a group for a shard, and keeps it while the topology names this node.
+pub(crate) async fn prepare(member: &Member, shard: ShardId, epoch: u64) -> PeerResponse {
+    // No group is dropped until this has answered. From then on the topology protects it.
+    let Ok(_keeping) =
+        tokio::time::timeout(PROMPT_TIMEOUT / 2, member.replica_changes.lock()).await
+    else {
+        return PeerResponse::Later("it is busy with other groups".into());
+    };
+    let Some(topology) = member.topology().filter(|topology| topology.epoch().0 >= epoch) else {
+        member.heartbeat_now.notify_one();
+        return PeerResponse::Later("the node does not have this topology yet".into());
+    };
+    let group = topology.replicas(shard);
+    if !group.is_some_and(|group| group.holders().any(|holder| holder == member.id())) {
+        return PeerResponse::Refused("the topology does not name this node".into());
+    }
+    match member.context.shards.of(shard).group() {
+        Some(_) => PeerResponse::Done,
+        None => PeerResponse::Later("the group is being created".into()),
     }
 }
 

@@ -28,11 +28,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
+use crate::heartbeat::failure_detector;
 use crate::heartbeat::{FAILURE_TIMEOUT, may_return};
 use crate::leadership::fitness::fit_by_report;
 use crate::member::Member;
 use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
 use crate::peers::requests::{MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
+use crate::placement::orders;
 use crate::tasks::spawn;
 
 /// Interval between two looks, if nothing wakes the reconciler.
@@ -72,27 +74,37 @@ enum Look {
     Nothing,
 }
 
-impl Member {
-    pub(crate) async fn reconcile(self: Arc<Self>) {
-        let mut leadership: Option<MetaLeadership> = None;
-        while !self.is_stopping() {
+/// The task that takes placement steps while this node leads the meta group.
+pub(crate) struct Reconciler {
+    member: Arc<Member>,
+    leadership: Option<MetaLeadership>,
+}
+
+impl Reconciler {
+    pub(crate) fn new(member: &Arc<Member>) -> Reconciler {
+        Reconciler { member: Arc::clone(member), leadership: None }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
             tokio::select! {
                 biased;
-                () = self.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
+                () = self.member.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
                 () = tokio::time::sleep(INTERVAL) => {}
             }
             {
-                let mut known = self.known();
-                if self.look(&mut known) {
-                    self.publish(&known);
+                let mut known = self.member.known();
+                if failure_detector::look(&self.member, &mut known) {
+                    self.member.publish(&known);
                 }
             }
-            let lease = self.context.shards.of(META_GROUP).lease();
-            let Some(term) = lease.map(|lease| lease.term.0).filter(|_| !self.is_leaving()) else {
-                leadership = None;
+            let lease = self.member.context.shards.of(META_GROUP).lease();
+            let Some(term) = lease.map(|lease| lease.term.0).filter(|_| !self.member.is_leaving())
+            else {
+                self.leadership = None;
                 continue;
             };
-            let leadership = match &mut leadership {
+            let leadership = match &mut self.leadership {
                 Some(leadership) if leadership.term == term => leadership,
                 leadership => leadership.insert(MetaLeadership {
                     term,
@@ -104,7 +116,7 @@ impl Member {
                 }),
             };
             for _ in 0..STEPS {
-                match leadership.look(&self).await {
+                match leadership.look(&self.member).await {
                     Ok(Look::Again) => {}
                     Ok(Look::Nothing) => break,
                     Err(error) => {
@@ -115,84 +127,82 @@ impl Member {
             }
         }
     }
+}
 
-    /// Orders the leader of a shard to do something.
-    pub(crate) async fn send_order(
-        self: &Arc<Self>,
-        leader: NodeId,
-        term: u64,
-        config: Option<u64>,
-        action: Action,
-    ) -> Result<(), NodeError> {
-        let lease = self.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
-        let epoch = *self.epoch.borrow();
-        let order = Order { meta_term: lease.term.0, epoch, term, config, action };
-        if leader == self.id() {
-            return self.execute_order(order).await;
-        }
-        match self.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
-            PeerResponse::Done => Ok(()),
-            other => Err(other.refusal()),
-        }
+/// Orders the leader of a shard to do something.
+pub(crate) async fn send_order(
+    member: &Arc<Member>,
+    leader: NodeId,
+    term: u64,
+    config: Option<u64>,
+    action: Action,
+) -> Result<(), NodeError> {
+    let lease = member.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
+    let epoch = *member.epoch.borrow();
+    let order = Order { meta_term: lease.term.0, epoch, term, config, action };
+    if leader == member.id() {
+        return orders::execute_order(member, order).await;
     }
+    match member.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
+        PeerResponse::Done => Ok(()),
+        other => Err(other.refusal()),
+    }
+}
 
-    /// Asks for the state of a shard after a step, so that the next step is not decided by old
-    /// reports.
-    async fn look_again(&self, shard: ShardId, before: NodeId) -> Result<(), NodeError> {
-        for _ in 0..20 {
-            let leader = self.leader_of(shard).unwrap_or(before);
-            let led = match leader == self.id() {
-                true => self.led(shard).ok(),
-                false => {
-                    match self.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await {
-                        Ok(PeerResponse::Members(led)) => Some(*led),
-                        _ => None,
-                    }
+/// Asks for the state of a shard after a step, so that the next step is not decided by old
+/// reports.
+async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(), NodeError> {
+    for _ in 0..20 {
+        let leader = member.leader_of(shard).unwrap_or(before);
+        let led = match leader == member.id() {
+            true => member.led(shard).ok(),
+            false => {
+                match member.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await {
+                    Ok(PeerResponse::Members(led)) => Some(*led),
+                    _ => None,
                 }
-            };
-            if let Some(led) = led {
-                self.note_leaders([(shard, led.term, leader)]);
-                let mut known = self.known();
-                known.last_seen.forget_group(shard.0);
-                known.last_seen.amend(leader, led);
-                return Ok(());
             }
-            tokio::time::sleep(INTERVAL / 4).await;
-        }
-        // Reports from before the step are outdated.
-        self.known().last_seen.forget_group(shard.0);
-        Err(NodeError::Later("no leader reported the shard after the step".to_owned()))
-    }
-
-    /// The change of the topology for a node with a new address or zone.
-    fn moved(&self, topology: &Topology) -> Option<Change> {
-        let (known, now) = (self.known(), Instant::now());
-        let is_heard = |node: NodeId| {
-            node == self.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT)
         };
-        known.last_seen.heartbeats().filter(|(id, _)| is_heard(*id)).find_map(|(id, heartbeat)| {
-            let node = topology.node(id)?;
-            let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
-            let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
-            let change = if (&node.client, &node.peer) != (&client, &peer) {
-                Change::SetAddresses { node: id, client, peer }
-            } else if node.zone != zone {
-                Change::SetZone { node: id, zone }
-            } else {
-                return None;
-            };
-            // If two nodes report the same address, nothing can be done here. Otherwise the other
-            // node has moved or is gone.
-            let mut others =
-                known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_heard(*other));
-            if others
-                .any(|(_, other)| other.client == heartbeat.client || other.peer == heartbeat.peer)
-            {
-                return None;
-            }
-            topology.clone().apply(&change).is_ok().then_some(change)
-        })
+        if let Some(led) = led {
+            member.note_leaders([(shard, led.term, leader)]);
+            let mut known = member.known();
+            known.last_seen.forget_group(shard.0);
+            known.last_seen.amend(leader, led);
+            return Ok(());
+        }
+        tokio::time::sleep(INTERVAL / 4).await;
     }
+    // Reports from before the step are outdated.
+    member.known().last_seen.forget_group(shard.0);
+    Err(NodeError::Later("no leader reported the shard after the step".to_owned()))
+}
+
+/// The change of the topology for a node with a new address or zone.
+fn moved(member: &Member, topology: &Topology) -> Option<Change> {
+    let (known, now) = (member.known(), Instant::now());
+    let is_heard =
+        |node: NodeId| node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT);
+    known.last_seen.heartbeats().filter(|(id, _)| is_heard(*id)).find_map(|(id, heartbeat)| {
+        let node = topology.node(id)?;
+        let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
+        let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
+        let change = if (&node.client, &node.peer) != (&client, &peer) {
+            Change::SetAddresses { node: id, client, peer }
+        } else if node.zone != zone {
+            Change::SetZone { node: id, zone }
+        } else {
+            return None;
+        };
+        // If two nodes report the same address, nothing can be done here. Otherwise the other
+        // node has moved or is gone.
+        let mut others =
+            known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_heard(*other));
+        if others.any(|(_, other)| other.client == heartbeat.client || other.peer == heartbeat.peer)
+        {
+            return None;
+        }
+        topology.clone().apply(&change).is_ok().then_some(change)
+    })
 }
 
 impl MetaLeadership {
@@ -205,7 +215,7 @@ impl MetaLeadership {
         self.note_elections(&member.known().leaders, now);
         self.away().retain(|_, until| until.is_none_or(|until| until > now));
         let Some(topology) = member.topology() else { return Ok(Look::Nothing) };
-        if let Some(change) = member.moved(&topology) {
+        if let Some(change) = moved(member, &topology) {
             member.log(&change).await?;
             return Ok(Look::Again);
         }
@@ -347,8 +357,8 @@ impl MetaLeadership {
         let (member, away) = (Arc::clone(member), Arc::clone(&self.away));
         spawn(async move {
             let done = async {
-                member.send_order(leader, led.term, led.config, action).await?;
-                member.look_again(shard, leader).await
+                send_order(&member, leader, led.term, led.config, action).await?;
+                look_again(&member, shard, leader).await
             };
             let outcome = done.await;
             let mut away = away.lock();

@@ -43,6 +43,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
+use crate::leadership::{fitness, transfer};
 use crate::member::Member;
 use crate::reserved;
 
@@ -130,81 +131,73 @@ impl Repairs {
     }
 }
 
-impl Member {
-    pub fn repair_counts(&self) -> &RepairCounts {
-        &self.repairs.counts
+/// The task that repairs corrupt records, one key at a time.
+pub(crate) struct Repairer {
+    member: Arc<Member>,
+    /// The last key that was tried.
+    tried: Vec<u8>,
+}
+
+impl Repairer {
+    pub(crate) fn new(member: &Arc<Member>) -> Repairer {
+        Repairer { member: Arc::clone(member), tried: Vec::new() }
     }
 
-    /// Reports that a read found a corrupt record.
-    pub fn note_corruption(&self, key: &[u8]) {
-        if self.repairs.note(key) {
-            tracing::error!("corrupt record found by a read; repairing it from another replica");
-        }
-    }
-
-    /// Reports that a record could not be read. A part of the disk may be bad.
-    pub fn note_unreadable(&self) {
-        if !self.waits_to_be_replaced() {
-            self.repairs.look();
-        }
-    }
-
-    pub(crate) async fn repair_records(self: Arc<Self>) {
-        let mut tried = Vec::new();
-        while !self.is_stopping() {
-            let Some(key) = self.repairs.next(&tried) else {
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
+            let Some(key) = self.member.repairs.next(&self.tried) else {
                 tokio::select! {
                     biased;
-                    () = self.repairs.noted.notified() => {}
-                    () = self.rest(RETRY_DELAY) => {}
+                    () = self.member.repairs.noted.notified() => {}
+                    () = self.member.rest(RETRY_DELAY) => {}
                 }
                 continue;
             };
             match self.repair(&key).await {
                 Ok(RepairOutcome::Yes) => {
-                    self.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
-                    self.repairs.keys().remove(&key);
+                    self.member.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
+                    self.member.repairs.keys().remove(&key);
                     tracing::warn!("corrupt record repaired from another replica");
                 }
-                Ok(RepairOutcome::Never) => drop(self.repairs.keys().remove(&key)),
+                Ok(RepairOutcome::Never) => drop(self.member.repairs.keys().remove(&key)),
                 Err(error) => {
                     tracing::warn!(%error, "corrupt record not repaired yet; retrying");
-                    self.rest(RETRY_DELAY).await;
+                    self.member.rest(RETRY_DELAY).await;
                 }
             }
-            tried = key;
+            self.tried = key;
         }
     }
 
     /// Writes the value of a key again if its record here is corrupt. Returns once the record is
     /// intact.
-    async fn repair(self: &Arc<Self>, key: &[u8]) -> Result<RepairOutcome, NodeError> {
-        let shard = reserved::group_of(self.context.shards.slots(), key);
-        let damage = match self.context.store.condition(key)? {
+    async fn repair(&self, key: &[u8]) -> Result<RepairOutcome, NodeError> {
+        let shard = reserved::group_of(self.member.context.shards.slots(), key);
+        let damage = match self.member.context.store.condition(key)? {
             Condition::Intact => return Ok(RepairOutcome::Yes),
             Condition::Replaceable(error) => error,
             Condition::Unreadable(error) => {
-                self.want_replacement(&error);
+                replacement_request::want_replacement(&self.member, &error);
                 return Ok(RepairOutcome::Never);
             }
         };
         // Without a group, the key is a remnant of a dropped replica, and about to be removed.
-        let Ok(group) = self.node.group(shard) else { return Ok(RepairOutcome::Yes) };
-        if let Some(to) = self.successor(&group).await {
+        let Ok(group) = self.member.node.group(shard) else { return Ok(RepairOutcome::Yes) };
+        if let Some(to) = fitness::successor(&self.member, &group).await {
             tracing::warn!(%shard, %to, "corrupt record in a shard led here: transferring leadership");
-            self.transfer_leadership(shard, to).await?;
+            transfer::transfer_leadership(&self.member, shard, to).await?;
         }
         let length = key.len();
         let mut request =
             format!("*3\r\n$7\r\nCLUSTER\r\n$6\r\nREPAIR\r\n${length}\r\n").into_bytes();
         request.extend_from_slice(key);
         request.extend_from_slice(b"\r\n");
-        let reply = self.context.host.ask_leader(shard, request).await;
+        let reply = self.member.context.host.ask_leader(shard, request).await;
         if !reply.starts_with(b":") {
             return Err(NodeError::Later(String::from_utf8_lossy(reply.trim_ascii()).into_owned()));
         }
         let deadline = Instant::now() + ARRIVAL_TIMEOUT;
-        while !matches!(self.context.store.condition(key)?, Condition::Intact) {
+        while !matches!(self.member.context.store.condition(key)?, Condition::Intact) {
             if Instant::now() >= deadline {
                 return Err(NodeError::Later("the repair has not arrived".to_owned()));
             }
@@ -216,12 +209,12 @@ impl Member {
 
     /// Restores the corrupt bytes in place, so that the next start can read them.
     fn put_right(&self, damage: &aryavarth::Error, key: &[u8]) -> Result<(), NodeError> {
-        let store = &self.context.store;
+        let store = &self.member.context.store;
         let value = store.get(key)?;
         let restored = value.map(|value| store.repair_record(damage, key, &value)).transpose()?;
         if restored != Some(Repaired::Yes) {
             // The key was overwritten meanwhile: the old value is gone.
-            self.quarantine_later(damage);
+            quarantine::quarantine_later(&self.member, damage);
         }
         Ok(())
     }

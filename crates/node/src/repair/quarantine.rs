@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use aryavarth::{Error, Quarantined, ShardId};
 use aryavarth_replication::EntryIndex;
-use parking_lot::MutexGuard;
 
 use crate::error::NodeError;
 use crate::member::Member;
+use crate::repair::replacement_request;
 use crate::tasks::blocking;
 
 /// Delay before a place is tried again.
@@ -28,39 +28,36 @@ const MAX_FAILURES: u32 = 5;
 /// Most places that wait. The next scrub finds the others.
 const MAX_PLACES: usize = 256;
 
-impl Member {
-    fn to_quarantine(&self) -> MutexGuard<'_, Vec<Error>> {
-        self.repairs.to_quarantine.lock()
+/// The task that quarantines corrupt places, one at a time.
+pub(crate) struct Quarantiner {
+    member: Arc<Member>,
+    /// Consecutive failures.
+    failures: u32,
+}
+
+impl Quarantiner {
+    pub(crate) fn new(member: &Arc<Member>) -> Quarantiner {
+        Quarantiner { member: Arc::clone(member), failures: 0 }
     }
 
-    /// Adds a corrupt place. Returns whether it is new.
-    pub(crate) fn quarantine_later(&self, damage: &Error) -> bool {
-        let mut places = self.to_quarantine();
-        let is_new = places.len() < MAX_PLACES
-            && places.iter().all(|known| known.place() != damage.place())
-            && !self.context.store.is_quarantined(damage).unwrap_or(true);
-        if is_new {
-            places.push(damage.clone());
-            self.repairs.quarantine_wanted.notify_one();
-        }
-        is_new
-    }
-
-    pub(crate) async fn quarantine_corruption(self: Arc<Self>) {
-        let mut failures = 0;
-        while !self.is_stopping() {
-            let Some(damage) = self.to_quarantine().first().cloned() else {
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
+            let Some(damage) = self.member.repairs.to_quarantine.lock().first().cloned() else {
                 tokio::select! {
                     biased;
-                    () = self.repairs.quarantine_wanted.notified() => {}
-                    () = self.rest(RETRY_DELAY) => {}
+                    () = self.member.repairs.quarantine_wanted.notified() => {}
+                    () = self.member.rest(RETRY_DELAY) => {}
                 }
                 continue;
             };
             let quarantined = self.quarantine(&damage).await;
             // If it is tried again, it comes last.
-            self.to_quarantine().retain(|known| known.place() != damage.place());
-            failures = if quarantined.is_err() { failures + 1 } else { 0 };
+            self.member
+                .repairs
+                .to_quarantine
+                .lock()
+                .retain(|known| known.place() != damage.place());
+            self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
                 Ok(Quarantined::Yes) => {
                     tracing::warn!(
@@ -70,23 +67,23 @@ impl Member {
                     continue;
                 }
                 Ok(Quarantined::Never) => {
-                    self.ask_for_replacement(&damage);
+                    replacement_request::ask_for_replacement(&self.member, &damage);
                     continue;
                 }
                 Ok(Quarantined::Needed(_) | Quarantined::NotYet) => {}
                 // For example a group that has stopped and cannot be reopened, because its log is
                 // corrupt.
-                Err(_) if failures >= MAX_FAILURES && self.has_disk_space() => {
-                    self.ask_for_replacement(&damage);
-                    failures = 0;
+                Err(_) if self.failures >= MAX_FAILURES && self.member.has_disk_space() => {
+                    replacement_request::ask_for_replacement(&self.member, &damage);
+                    self.failures = 0;
                     continue;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "corrupt place not quarantined yet; retrying");
                 }
             }
-            self.to_quarantine().push(damage);
-            self.rest(RETRY_DELAY).await;
+            self.member.repairs.to_quarantine.lock().push(damage);
+            self.member.rest(RETRY_DELAY).await;
         }
     }
 
@@ -100,14 +97,27 @@ impl Member {
     }
 
     async fn quarantine_once(&self, damage: &Error) -> Result<Quarantined, NodeError> {
-        let (store, damage) = (self.context.store.clone(), damage.clone());
+        let (store, damage) = (self.member.context.store.clone(), damage.clone());
         Ok(blocking("have a checkpoint written", move || store.quarantine(&damage)).await??)
     }
 
     /// Purges a log up to an entry, as far as it is applied.
     async fn purge_up_to(&self, shard: ShardId, last: EntryIndex) -> Result<(), NodeError> {
         // Without a group, the entries are remnants of a dropped replica, and about to be removed.
-        let Ok(group) = self.node.group(shard) else { return Ok(()) };
+        let Ok(group) = self.member.node.group(shard) else { return Ok(()) };
         Ok(group.purge(last).await?)
     }
+}
+
+/// Adds a corrupt place. Returns whether it is new.
+pub(crate) fn quarantine_later(member: &Member, damage: &Error) -> bool {
+    let mut places = member.repairs.to_quarantine.lock();
+    let is_new = places.len() < MAX_PLACES
+        && places.iter().all(|known| known.place() != damage.place())
+        && !member.context.store.is_quarantined(damage).unwrap_or(true);
+    if is_new {
+        places.push(damage.clone());
+        member.repairs.quarantine_wanted.notify_one();
+    }
+    is_new
 }

@@ -25,96 +25,57 @@ use aryavarth_settings::OnDamage;
 use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology};
 
 use crate::error::NodeError;
+use crate::leadership::{fitness, transfer};
 use crate::member::Member;
 use crate::membership::admission::only_replica;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::repair::quarantine;
 use crate::repair::replacement;
 
 /// Delay before the node asks again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Whether the identity file notes corruption that hides keys.
-fn is_damaged(identity_file: &IdentityFile) -> bool {
+pub(crate) fn is_damaged(identity_file: &IdentityFile) -> bool {
     matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
 }
 
-impl Member {
-    /// Asks for a replacement because corruption hides unknown keys. Until then the store can be
-    /// reopened: the index has the key, and a start need not read the record.
-    pub(crate) fn want_replacement(&self, damage: &aryavarth::Error) {
-        self.quarantine_later(damage);
-        self.ask_for_replacement(damage);
-    }
+/// The task that asks for the replacement of this node.
+pub(crate) struct ReplacementSeeker {
+    member: Arc<Member>,
+    /// The last error in the log, which is not logged again.
+    logged: String,
+}
 
-    /// Asks for a replacement because corruption cannot be repaired in place.
-    pub(crate) fn ask_for_replacement(&self, damage: &aryavarth::Error) {
-        let damage = damage.place();
-        match self.note_damaged() {
-            Ok(Noted::Anew) => {
-                tracing::error!(
-                    damage,
-                    "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
-                     intact until it can be replaced"
-                );
-                self.repairs.hidden.notify_one();
-            }
-            Ok(Noted::Before) => {}
-            Err(error) => tracing::error!(damage, %error, "corruption not repaired"),
-        }
-    }
-
-    /// Whether this node needs a replacement.
-    pub(crate) fn waits_to_be_replaced(&self) -> bool {
-        is_damaged(&self.identity_file.lock())
-    }
-
-    fn note_damaged(&self) -> Result<Noted, NodeError> {
-        if self.context.host.policy().on_damage == OnDamage::Stop {
-            return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
-        }
-        let topology = self.topology().ok_or(NodeError::NoCluster)?;
-        if let Some(shard) = replacement::alone(&topology, self.id()) {
-            return Err(NodeError::Refused(only_replica(self.id(), shard)));
-        }
-        let mut identity_file = self.identity_file.lock();
-        let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
-            return Ok(Noted::Before);
-        };
-        if replicas == StoreContent::Corrupt {
-            return Ok(Noted::Before);
-        }
-        let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
-        let noted = IdentityFile { phase, ..*identity_file };
-        noted.write(&self.context.options.home)?;
-        *identity_file = noted;
-        Ok(Noted::Anew)
+impl ReplacementSeeker {
+    pub(crate) fn new(member: &Arc<Member>) -> ReplacementSeeker {
+        ReplacementSeeker { member: Arc::clone(member), logged: String::new() }
     }
 
     /// While corruption hides keys, asks for permission to leave, and then leaves.
-    pub(crate) async fn seek_replacement(self: Arc<Self>) {
-        let mut said = String::new();
-        while !self.is_stopping() {
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
             if let Err(error) = self.request_replacement().await {
                 let error = error.to_string();
-                if error != said {
+                if error != self.logged {
                     tracing::warn!(error, "waiting to be replaced; still serving");
-                    said = error;
+                    self.logged = error;
                 }
             }
             tokio::select! {
                 biased;
-                () = self.repairs.hidden.notified() => {}
-                () = self.rest(RETRY_DELAY) => {}
+                () = self.member.repairs.hidden.notified() => {}
+                () = self.member.rest(RETRY_DELAY) => {}
             }
         }
     }
 
-    async fn request_replacement(self: &Arc<Self>) -> Result<(), NodeError> {
-        let Some(topology) = self.topology() else { return Ok(()) };
-        let goes = self.waits_to_be_replaced()
-            && self.context.host.policy().on_damage == OnDamage::Replace;
-        let question = match (goes, topology.corruption(self.id())) {
+    async fn request_replacement(&self) -> Result<(), NodeError> {
+        let Some(topology) = self.member.topology() else { return Ok(()) };
+        let goes = self.member.waits_to_be_replaced()
+            && self.member.context.host.policy().on_damage == OnDamage::Replace;
+        let question = match (goes, topology.corruption(self.member.id())) {
             (true, _) => PeerRequest::MayGo,
             (false, Some(_)) => PeerRequest::Stays,
             (false, None) => return Ok(()),
@@ -122,7 +83,7 @@ impl Member {
         if goes {
             self.transfer_to_intact_nodes().await;
         }
-        match self.ask_meta(question).await {
+        match self.member.ask_meta(question).await {
             PeerResponse::Done if goes => self.end_for_replacement(&topology),
             PeerResponse::Done => Ok(()),
             other => Err(other.refusal()),
@@ -131,10 +92,10 @@ impl Member {
 
     /// Transfers leaderships to intact nodes.
     async fn transfer_to_intact_nodes(&self) {
-        for group in self.node.groups() {
-            let Some(to) = self.intact_successor(&group).await else { continue };
+        for group in self.member.node.groups() {
+            let Some(to) = fitness::intact_successor(&self.member, &group).await else { continue };
             let shard = group.shard();
-            if let Err(error) = self.transfer_leadership(shard, to).await {
+            if let Err(error) = transfer::transfer_leadership(&self.member, shard, to).await {
                 tracing::warn!(%shard, %to, %error, "leadership not transferred to an intact node yet");
             }
         }
@@ -142,45 +103,91 @@ impl Member {
 
     /// Ends the process. The next start replaces the node.
     fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
-        let mut identity_file = self.identity_file.lock();
+        let mut identity_file = self.member.identity_file.lock();
         // It may be ending already.
         if is_damaged(&identity_file) {
             *identity_file =
-                replacement::prepare(&self.context.options.home, *identity_file, topology)?;
+                replacement::prepare(&self.member.context.options.home, *identity_file, topology)?;
             let why = "corruption hides keys on this node, and the other nodes can do without it: start the node \
                        again, and a new one replaces it, which the other nodes fill";
-            self.context.host.end(NodeError::Refused(why.to_owned()));
+            self.member.context.host.end(NodeError::Refused(why.to_owned()));
         }
         Ok(())
     }
+}
 
-    // --- as the leader of the meta group ---
+/// Asks for a replacement because corruption hides unknown keys. Until then the store can be
+/// reopened: the index has the key, and a start need not read the record.
+pub(crate) fn want_replacement(member: &Member, damage: &aryavarth::Error) {
+    quarantine::quarantine_later(member, damage);
+    ask_for_replacement(member, damage);
+}
 
-    /// Allows a node to leave, if every shard can do without it and all nodes that were allowed
-    /// before. Otherwise notes that it waits.
-    pub(crate) async fn allow_leave(&self, node: NodeId) -> Result<(), NodeError> {
-        let mut may_go = Ok(());
-        let decide = |topology: &Topology| {
-            let unknown = aryavarth_topology::Error::UnknownNode { node };
-            let state = topology.node(node).ok_or(unknown)?.state;
-            if state != NodeState::Gone {
-                may_go = self.known().can_do_without(topology, node);
-            }
-            // A node that was allowed before may be gone already: this request may be late.
-            let damage = match (topology.corruption(node), &may_go) {
-                (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
-                _ => Corruption::Waits,
-            };
-            Ok(Change::note_corruption(node, Some(damage)))
+/// Asks for a replacement because corruption cannot be repaired in place.
+pub(crate) fn ask_for_replacement(member: &Member, damage: &aryavarth::Error) {
+    let damage = damage.place();
+    match note_damaged(member) {
+        Ok(Noted::Anew) => {
+            tracing::error!(
+                damage,
+                "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
+                 intact until it can be replaced"
+            );
+            member.repairs.hidden.notify_one();
+        }
+        Ok(Noted::Before) => {}
+        Err(error) => tracing::error!(damage, %error, "corruption not repaired"),
+    }
+}
+
+fn note_damaged(member: &Member) -> Result<Noted, NodeError> {
+    if member.context.host.policy().on_damage == OnDamage::Stop {
+        return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
+    }
+    let topology = member.topology().ok_or(NodeError::NoCluster)?;
+    if let Some(shard) = replacement::alone(&topology, member.id()) {
+        return Err(NodeError::Refused(only_replica(member.id(), shard)));
+    }
+    let mut identity_file = member.identity_file.lock();
+    let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+        return Ok(Noted::Before);
+    };
+    if replicas == StoreContent::Corrupt {
+        return Ok(Noted::Before);
+    }
+    let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
+    let noted = IdentityFile { phase, ..*identity_file };
+    noted.write(&member.context.options.home)?;
+    *identity_file = noted;
+    Ok(Noted::Anew)
+}
+
+// --- as the leader of the meta group ---
+
+/// Allows a node to leave, if every shard can do without it and all nodes that were allowed
+/// before. Otherwise notes that it waits.
+pub(crate) async fn allow_leave(member: &Member, node: NodeId) -> Result<(), NodeError> {
+    let mut may_go = Ok(());
+    let decide = |topology: &Topology| {
+        let unknown = aryavarth_topology::Error::UnknownNode { node };
+        let state = topology.node(node).ok_or(unknown)?.state;
+        if state != NodeState::Gone {
+            may_go = member.known().can_do_without(topology, node);
+        }
+        // A node that was allowed before may be gone already: this request may be late.
+        let damage = match (topology.corruption(node), &may_go) {
+            (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
+            _ => Corruption::Waits,
         };
-        self.change(decide).await?;
-        may_go
-    }
+        Ok(Change::note_corruption(node, Some(damage)))
+    };
+    member.change(decide).await?;
+    may_go
+}
 
-    /// Revokes the permission of a node to leave.
-    pub(crate) async fn revoke_leave(&self, node: NodeId) -> Result<(), NodeError> {
-        self.log(&Change::note_corruption(node, None)).await
-    }
+/// Revokes the permission of a node to leave.
+pub(crate) async fn revoke_leave(member: &Member, node: NodeId) -> Result<(), NodeError> {
+    member.log(&Change::note_corruption(node, None)).await
 }
 
 enum Noted {

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use aryavarth::{KvStore, Sequence, WriteBatch};
 use aryavarth_topology::{ClusterId, NodeId};
-use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -280,42 +279,25 @@ async fn ask_all(
     told
 }
 
-impl Member {
-    pub(crate) fn log_positions(&self) -> MutexGuard<'_, LogPositions> {
-        self.log_positions.lock()
-    }
+/// The task that saves how far the logs of other nodes have come.
+pub(crate) struct LogPositionSaver {
+    member: Arc<Member>,
+}
 
-    /// What this node knows of another node's log.
-    pub(crate) fn progress_of(&self, node: NodeId) -> Progress {
-        let synced = self.log_positions().before(node, 0);
-        let known = self.known();
-        let is_running = known.last_seen.is_running(node, Instant::now(), FAILURE_TIMEOUT);
-        let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
-        Progress { synced, is_running, is_alone }
-    }
-
-    /// Ends this node if another one knew a longer log of it before the start.
-    pub(crate) fn compare_log(&self, synced: u64) {
-        if synced <= self.log_at_start {
-            return;
-        }
-        let rolled_back = NodeError::RolledBack { node: self.id(), end: self.log_at_start, synced };
-        let is_alone = self.topology().is_some_and(|it| alone(&it, self.id()).is_some());
-        if !is_alone {
-            self.context.host.end(rolled_back);
-        } else if !std::mem::replace(&mut self.log_positions().is_told, true) {
-            tracing::error!(%rolled_back, "{GOES_ON}");
-        }
+impl LogPositionSaver {
+    pub(crate) fn new(member: &Arc<Member>) -> LogPositionSaver {
+        LogPositionSaver { member: Arc::clone(member) }
     }
 
     /// Writes the file from time to time, for a restart of all nodes at once.
-    pub(crate) async fn save_log_positions(self: Arc<Self>) {
-        while !self.is_stopping() {
+    pub(crate) async fn run(self) {
+        while !self.member.is_stopping() {
             let now = Instant::now();
-            let silent = self.known().silent_nodes.clone();
-            let written = self.log_positions().take_unsaved(now, |node| silent.contains(&node));
+            let silent = self.member.known().silent_nodes.clone();
+            let written =
+                self.member.log_positions().take_unsaved(now, |node| silent.contains(&node));
             if let Some(written) = written {
-                let home = self.context.options.home.clone();
+                let home = self.member.context.options.home.clone();
                 let save =
                     move || home.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default());
                 match blocking("write a file", save).await {
@@ -325,8 +307,31 @@ impl Member {
                     }
                 }
             }
-            self.rest(INTERVAL).await;
+            self.member.rest(INTERVAL).await;
         }
+    }
+}
+
+/// What this node knows of another node's log.
+pub(crate) fn progress_of(member: &Member, node: NodeId) -> Progress {
+    let synced = member.log_positions().before(node, 0);
+    let known = member.known();
+    let is_running = known.last_seen.is_running(node, Instant::now(), FAILURE_TIMEOUT);
+    let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
+    Progress { synced, is_running, is_alone }
+}
+
+/// Ends this node if another one knew a longer log of it before the start.
+pub(crate) fn compare_log(member: &Member, synced: u64) {
+    if synced <= member.log_at_start {
+        return;
+    }
+    let rolled_back = NodeError::RolledBack { node: member.id(), end: member.log_at_start, synced };
+    let is_alone = member.topology().is_some_and(|it| alone(&it, member.id()).is_some());
+    if !is_alone {
+        member.context.host.end(rolled_back);
+    } else if !std::mem::replace(&mut member.log_positions().is_told, true) {
+        tracing::error!(%rolled_back, "{GOES_ON}");
     }
 }
 

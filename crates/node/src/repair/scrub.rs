@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::member::Member;
+use crate::repair::{quarantine, replacement_request};
 use crate::reserved;
 use crate::tasks::blocking;
 
@@ -32,18 +33,28 @@ impl Round {
     }
 }
 
-impl Member {
-    pub(crate) async fn scrub_records(self: Arc<Self>) {
-        let mut round = None;
-        while !self.is_stopping() {
-            let period = self.context.host.policy().scrub_period;
+/// The task that reads all records.
+pub(crate) struct Scrubber {
+    member: Arc<Member>,
+    /// The periodic scrub in progress.
+    round: Option<Round>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(member: &Arc<Member>) -> Scrubber {
+        Scrubber { member: Arc::clone(member), round: None }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
+            let period = self.member.context.host.policy().scrub_period;
             let scrubbed = tokio::select! {
                 biased;
-                () = self.rest(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
-                    Some(period) => self.go_on(&mut round, period).await,
+                () = self.member.rest(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
+                    Some(period) => self.go_on(period).await,
                     None => Ok(()),
                 },
-                () = self.repairs.wanted.notified() => self.scrub_all().await,
+                () = self.member.repairs.wanted.notified() => self.scrub_all().await,
             };
             if let Err(error) = scrubbed {
                 tracing::warn!(%error, "scrub failed");
@@ -52,30 +63,30 @@ impl Member {
     }
 
     /// Continues a scrub up to where it should be by now.
-    async fn go_on(&self, round: &mut Option<Round>, period: Duration) -> Result<(), NodeError> {
-        let mut now = match round.take() {
+    async fn go_on(&mut self, period: Duration) -> Result<(), NodeError> {
+        let mut now = match self.round.take() {
             Some(now) => now,
-            None => Round::begin(self.context.store.begin_scrub()?),
+            None => Round::begin(self.member.context.store.begin_scrub()?),
         };
         let passed = now.begun.elapsed().as_secs_f64() / period.as_secs_f64();
         let due = (now.total as f64 * passed.min(1.0)) as u64;
-        while now.total - now.scrub.left() < due && !self.is_stopping() {
+        while now.total - now.scrub.left() < due && !self.member.is_stopping() {
             now.scrub = self.scrub_step(now.scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
         }
         if passed < 1.0 {
-            *round = Some(now);
+            self.round = Some(now);
         }
         Ok(())
     }
 
     /// Reads all records as fast as possible.
     async fn scrub_all(&self) -> Result<(), NodeError> {
-        let mut scrub = self.context.store.begin_scrub()?;
-        while scrub.left() > 0 && !self.is_stopping() {
+        let mut scrub = self.member.context.store.begin_scrub()?;
+        while scrub.left() > 0 && !self.member.is_stopping() {
             // Reported without waiting for the end of the scrub.
-            if let Some(damage) = self.repairs.take_blocking() {
-                self.ask_for_replacement(&damage);
+            if let Some(damage) = self.member.repairs.take_blocking() {
+                replacement_request::ask_for_replacement(&self.member, &damage);
             }
             scrub = self.scrub_step(scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
@@ -84,7 +95,7 @@ impl Member {
     }
 
     async fn scrub_step(&self, mut scrub: Scrub) -> Result<Scrub, NodeError> {
-        let (store, before) = (self.context.store.clone(), scrub.left());
+        let (store, before) = (self.member.context.store.clone(), scrub.left());
         let step = blocking("look for corruption", move || {
             let (mut found, again) = (Vec::new(), scrub.clone());
             let mut walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
@@ -97,14 +108,14 @@ impl Member {
             (scrub, walked, found)
         });
         let (scrub, walked, found) = step.await?;
-        self.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
+        self.member.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
         found.into_iter().for_each(|place| self.take_note(place));
         if let Err(error) = walked {
             tracing::error!(%error, "part of the log unreadable");
             // It is unknown which keys were there.
             if error.is_unreadable() {
-                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.want_replacement(&error);
+                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                replacement_request::want_replacement(&self.member, &error);
             }
         }
         Ok(scrub)
@@ -113,7 +124,7 @@ impl Member {
     fn take_note(&self, place: CorruptPlace) {
         match place.content {
             CorruptContent::Key(key) if !reserved::is_reserved(&key) => {
-                if self.repairs.note(&key) {
+                if self.member.repairs.note(&key) {
                     tracing::error!(
                         error = place.error.place(),
                         "corrupt record found by a scrub; repairing it from another replica"
@@ -121,17 +132,17 @@ impl Member {
                 }
             }
             CorruptContent::Key(_) | CorruptContent::KeyIn(..) | CorruptContent::UnknownKey => {
-                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.want_replacement(&place.error);
+                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                replacement_request::want_replacement(&self.member, &place.error);
             }
             CorruptContent::SegmentHeader => {
-                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
+                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                self.member.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(error = place.error.place(), "corrupt segment header repaired");
             }
             CorruptContent::Unused => {
-                if self.quarantine_later(&place.error) {
-                    self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                if quarantine::quarantine_later(&self.member, &place.error) {
+                    self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                     tracing::error!(
                         error = place.error.place(),
                         "corrupt place found that holds no live record"

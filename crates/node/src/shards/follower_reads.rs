@@ -19,29 +19,26 @@ use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::{clock, planted};
 
-impl Member {
-    /// Brings the replica of a shard up to what its leader has acknowledged by now.
-    ///
-    /// # Errors
-    /// If there is no replica here or no leader, or if it takes too long.
-    pub async fn catch_up(&self, shard: ShardId) -> Result<(), NodeError> {
-        let group = self.node.group(shard)?;
-        let leader = self.leader_of(shard).ok_or(NodeError::NoLeader)?;
-        let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
-        let snapshots = group.snapshots().ok_or_else(coming_in)?;
-        let asked = clock::monotonic();
-        let index = match self.ask(leader, &PeerRequest::ReadIndex(shard.0), PROMPT_TIMEOUT).await?
-        {
-            PeerResponse::Index(index) => EntryIndex(index),
-            other => return Err(other.refusal()),
-        };
-        if !planted::follower_does_not_wait() {
-            group.wait_applied(index, PROMPT_TIMEOUT).await?;
-        }
-        if group.snapshots() != Some(snapshots) {
-            return Err(coming_in());
-        }
-        self.context.shards.of(shard).note_fresh(asked, snapshots);
-        Ok(())
+/// Brings the replica of a shard up to what its leader has acknowledged by now.
+///
+/// # Errors
+/// If there is no replica here or no leader, or if it takes too long.
+pub(crate) async fn catch_up(member: &Member, shard: ShardId) -> Result<(), NodeError> {
+    let group = member.node.group(shard)?;
+    let leader = member.leader_of(shard).ok_or(NodeError::NoLeader)?;
+    let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
+    let snapshots = group.snapshots().ok_or_else(coming_in)?;
+    let asked = clock::monotonic();
+    let index = match member.ask(leader, &PeerRequest::ReadIndex(shard.0), PROMPT_TIMEOUT).await? {
+        PeerResponse::Index(index) => EntryIndex(index),
+        other => return Err(other.refusal()),
+    };
+    if !planted::follower_does_not_wait() {
+        group.wait_applied(index, PROMPT_TIMEOUT).await?;
     }
+    if group.snapshots() != Some(snapshots) {
+        return Err(coming_in());
+    }
+    member.context.shards.of(shard).note_fresh(asked, snapshots);
+    Ok(())
 }

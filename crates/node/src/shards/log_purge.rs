@@ -51,7 +51,7 @@ const MOST_KEPT_PART: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotReceivers(BTreeMap<(ShardId, NodeId), SnapshotReceiver>);
+struct SnapshotReceivers(BTreeMap<(ShardId, NodeId), SnapshotReceiver>);
 
 #[derive(Clone, Copy, Debug)]
 struct SnapshotReceiver {
@@ -97,40 +97,49 @@ impl SnapshotReceivers {
     }
 }
 
-impl Member {
-    pub(crate) async fn purge_logs(self: Arc<Self>) {
-        let mut newcomers = SnapshotReceivers::default();
-        while !self.is_stopping() {
-            self.rest(INTERVAL).await;
-            if !self.is_stopping() {
-                self.purge_once(&mut newcomers).await;
+/// The task that purges the Raft logs.
+pub(crate) struct LogPurger {
+    member: Arc<Member>,
+    receivers: SnapshotReceivers,
+}
+
+impl LogPurger {
+    pub(crate) fn new(member: &Arc<Member>) -> LogPurger {
+        LogPurger { member: Arc::clone(member), receivers: SnapshotReceivers::default() }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() {
+            self.member.rest(INTERVAL).await;
+            if !self.member.is_stopping() {
+                self.purge_once().await;
             }
         }
     }
 
     /// Purges all groups, where it is worthwhile.
-    pub(crate) async fn purge_once(&self, newcomers: &mut SnapshotReceivers) {
-        let keep = self.context.host.policy().log_keep;
-        let stats = self.context.store.stats();
+    pub(crate) async fn purge_once(&mut self) {
+        let keep = self.member.context.host.policy().log_keep;
+        let stats = self.member.context.store.stats();
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
         // With some margin: otherwise a little would be purged each time.
         let (old, nearly_old) = (
-            self.context.store.entries_behind(old),
-            self.context.store.entries_behind(old / 4 * 3),
+            self.member.context.store.entries_behind(old),
+            self.member.context.store.entries_behind(old / 4 * 3),
         );
-        let keep = match self.context.store.fullness() {
+        let keep = match self.member.context.store.fullness() {
             // Compaction cannot free kept entries.
             Fullness::Tight | Fullness::Full => keep.min(LEAST),
             _ if crowded => keep / 10,
             _ => keep,
         };
         let mut purges = Vec::new();
-        for group in self.node.groups() {
+        for group in self.member.node.groups() {
             let keep = if group.shard() == META_GROUP { keep.min(META_KEEP) } else { keep };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
             let status = group.status();
-            let Some(goal) = goal(&status, (keep, old), SILENCE, newcomers) else {
+            let Some(goal) = goal(&status, (keep, old), SILENCE, &mut self.receivers) else {
                 continue;
             };
             let applied = next(status.applied.map(|id| id.index.0));

@@ -17,9 +17,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::member::{Liveness, Member};
 use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::shards::splitting;
 use crate::tasks::blocking;
 
 /// Interval between two checks, if the topology does not change.
@@ -32,7 +33,7 @@ const RELAPSE_DELAY: Duration = Duration::from_secs(60);
 
 /// By group: how often it stopped soon after it was reopened, and when last.
 #[derive(Debug, Default)]
-pub(crate) struct Relapses(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
+struct Relapses(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
 
 impl Relapses {
     /// Whether a group may be reopened now. Logs an error once if not.
@@ -59,22 +60,26 @@ impl Relapses {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Liveness {
-    Running,
-    Ending,
+/// The task that creates, drops and reopens replicas.
+pub(crate) struct ReplicaMaintainer {
+    member: Arc<Member>,
+    relapses: Relapses,
 }
 
-impl Member {
-    pub(crate) async fn maintain_replicas(self: Arc<Self>) {
-        let mut epoch = self.epoch.subscribe();
-        while !self.is_stopping() {
+impl ReplicaMaintainer {
+    pub(crate) fn new(member: &Arc<Member>) -> ReplicaMaintainer {
+        ReplicaMaintainer { member: Arc::clone(member), relapses: Relapses::default() }
+    }
+
+    pub(crate) async fn run(self) {
+        let mut epoch = self.member.epoch.subscribe();
+        while !self.member.is_stopping() {
             epoch.borrow_and_update();
             self.clear_left_behind().await;
-            if let Some(topology) = self.topology() {
+            if let Some(topology) = self.member.topology() {
                 self.apply_topology(&topology).await;
             }
-            let mut stopping = self.stopping.subscribe();
+            let mut stopping = self.member.stopping.subscribe();
             tokio::select! {
                 biased;
                 _ = epoch.changed() => {}
@@ -84,18 +89,20 @@ impl Member {
         }
     }
 
-    async fn apply_topology(self: &Arc<Self>, topology: &Topology) {
-        if !self.node.groups().iter().any(is_stopped) {
-            self.is_disk_full.store(false, Ordering::Relaxed);
+    async fn apply_topology(&self, topology: &Topology) {
+        if !self.member.node.groups().iter().any(is_stopped) {
+            self.member.is_disk_full.store(false, Ordering::Relaxed);
         }
         for (shard, _) in topology.groups() {
-            let wanted = names(topology, shard, self.id());
-            let served = self.context.shards.of(shard).group();
+            let wanted = names(topology, shard, self.member.id());
+            let served = self.member.context.shards.of(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
                 // The group may have no replica to serve and still exist: the disk was too full to
                 // drop it.
-                (false, _) if self.node.group(shard).is_ok() => self.drop_replica(shard).await,
+                (false, _) if self.member.node.group(shard).is_ok() => {
+                    self.drop_replica(shard).await
+                }
                 (_, Some(group)) if is_stopped(&group) => self.reopen(shard).await,
                 _ => Ok(()),
             };
@@ -105,55 +112,59 @@ impl Member {
         }
     }
 
-    async fn create_replica(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
-        if self.node.group(shard).is_err()
-            && !self.data.shards().contains(&shard)
-            && !self.covers(shard)
+    async fn create_replica(&self, shard: ShardId) -> Result<(), NodeError> {
+        if self.member.node.group(shard).is_err()
+            && !self.member.data.shards().contains(&shard)
+            && !splitting::covers(&self.member, shard)
         {
             // Keys of an earlier replica. This takes a while, so no lock is held.
             self.clear(shard).await?;
         }
-        let _keeping = self.replica_changes.lock().await;
-        if !self.topology().is_some_and(|newest| names(&newest, shard, self.id())) {
+        let _keeping = self.member.replica_changes.lock().await;
+        if !self.member.topology().is_some_and(|newest| names(&newest, shard, self.member.id())) {
             return Ok(());
         }
-        if self.covers(shard) {
+        if splitting::covers(&self.member, shard) {
             // The replica here that has the keys will apply the split, from its log or a snapshot.
             return Ok(());
         }
-        let group = match self.node.group(shard) {
+        let group = match self.member.node.group(shard) {
             // It could not be dropped before. Its log and its keys belong together.
             Ok(group) => group,
             // If there is a log already, a split has just created it, with all its keys.
-            Err(_) => self.node.create_group(shard).await?,
+            Err(_) => self.member.node.create_group(shard).await?,
         };
         self.sync().await?;
         // Only now: an identity file that says so, beside a store without replicas, means that the
         // store was lost.
-        self.note_replicas()?;
-        self.follow_group(&group);
+        self.member.note_replicas()?;
+        self.member.follow_group(&group);
         tracing::info!(%shard, "replica created");
         Ok(())
     }
 
-    async fn drop_replica(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
-        let Some(leader) = self.leader_of(shard).filter(|leader| *leader != self.id()) else {
+    async fn drop_replica(&self, shard: ShardId) -> Result<(), NodeError> {
+        let Some(leader) =
+            self.member.leader_of(shard).filter(|leader| *leader != self.member.id())
+        else {
             return Ok(());
         };
         // From before the request on, this node promises no other node to keep the group.
-        let keeping = self.replica_changes.lock().await;
-        let answer = self.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
+        let keeping = self.member.replica_changes.lock().await;
+        let answer =
+            self.member.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
         let LeaderReport { voters, learners, changing: false, .. } = *led else {
             return Ok(());
         };
-        let me = self.id().0;
-        let named = self.topology().is_none_or(|newest| names(&newest, shard, self.id()));
+        let me = self.member.id().0;
+        let named =
+            self.member.topology().is_none_or(|newest| names(&newest, shard, self.member.id()));
         if named || voters.is_empty() || voters.contains(&me) || learners.contains(&me) {
             return Ok(());
         }
-        self.context.shards.of(shard).set_group(None);
-        self.node.remove_group(shard).await?;
+        self.member.context.shards.of(shard).set_group(None);
+        self.member.node.remove_group(shard).await?;
         drop(keeping);
         self.clear(shard).await?;
         tracing::info!(%shard, "replica dropped");
@@ -162,60 +173,27 @@ impl Member {
 
     /// Reopens a group that has stopped, if the reason may be gone: the disk was full, and has
     /// space now.
-    async fn reopen(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
-        if self.end_if_failed() == Liveness::Ending
-            || !self.has_disk_space()
+    async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
+        if self.member.end_if_failed() == Liveness::Ending
+            || !self.member.has_disk_space()
             || !self.relapses.may_reopen(shard)
         {
             return Ok(());
         }
         // It may have stopped because of corruption.
-        self.repairs.look();
-        let _keeping = self.replica_changes.lock().await;
-        let group = self.node.reopen_group(shard).await?;
-        self.follow_group(&group);
+        self.member.repairs.look();
+        let _keeping = self.member.replica_changes.lock().await;
+        let group = self.member.node.reopen_group(shard).await?;
+        self.member.follow_group(&group);
         tracing::warn!(%shard, "group had stopped; reopened");
         Ok(())
-    }
-
-    /// Ends the node if its store accepts no more writes: after a failed sync nothing is durable
-    /// until the store is reopened.
-    pub(crate) fn end_if_failed(&self) -> Liveness {
-        if self.is_stopping() {
-            return Liveness::Ending;
-        }
-        let Some(error) = self.node.failure() else { return Liveness::Running };
-        self.context.host.end(NodeError::DiskFailed(error));
-        Liveness::Ending
-    }
-
-    /// Whether replicas here have stopped because the disk is full.
-    pub fn is_disk_full(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
-    }
-
-    /// Whether the disk has enough space to reopen a group. Logs a warning once if not.
-    pub(crate) fn has_disk_space(&self) -> bool {
-        let store = &self.context.store;
-        if store.takes_removes() {
-            self.is_disk_full.store(false, Ordering::Relaxed);
-            return true;
-        }
-        if !self.is_disk_full.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                directory = %store.directory().display(),
-                free = store.space().map_or(0, |space| space.free),
-                "disk full: replicas on this node have stopped. They continue once there is space"
-            );
-        }
-        false
     }
 
     /// Removes the keys of dropped replicas, if the node stopped before that was done. Also removes
     /// the keys of shards that were split off, if this replica received a snapshot from after the
     /// split.
     async fn clear_left_behind(&self) {
-        for shard in self.data.left_behind() {
+        for shard in self.member.data.left_behind() {
             match self.clear(shard).await {
                 Ok(()) => tracing::info!(%shard, "keys of a dropped replica removed"),
                 Err(error) => {
@@ -227,13 +205,13 @@ impl Member {
 
     /// Syncs the store.
     async fn sync(&self) -> Result<(), NodeError> {
-        let store = self.context.store.clone();
+        let store = self.member.context.store.clone();
         Ok(blocking("sync the store", move || store.sync()).await??)
     }
 
     /// Removes the keys of a shard that has no replica here.
     async fn clear(&self, shard: ShardId) -> Result<(), NodeError> {
-        let data = self.data.clone();
+        let data = self.member.data.clone();
         Ok(blocking("remove the keys of a shard", move || data.clear(shard)).await??)
     }
 }

@@ -103,149 +103,159 @@ impl Drop for Bar {
     }
 }
 
-impl Member {
-    /// Splits the shard `into` off the one of `group`, which this node leads in `term`. Does
-    /// nothing if that was done before.
-    ///
-    /// # Errors
-    /// If the split could not begin, or if its outcome is still unknown.
-    pub(crate) async fn split_group(
-        self: &Arc<Self>,
-        group: &Group,
-        into: ShardId,
-        term: Term,
-    ) -> Result<(), NodeError> {
-        let (shard, shards) = (group.shard(), Arc::clone(&self.context.shards));
-        let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
-        if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
-            // Already split.
-            return Ok(());
-        }
-        let mut bars = None;
-        if !planted::split_is_not_barred() {
-            let closed = ClosedShard::new(Arc::clone(&shards), shard);
-            self.settle(shard).await?;
-            let bar = Bar::begin(self, shard);
-            // Writes that came before the bar.
-            self.settle(shard).await?;
-            bars = Some((bar, closed));
-        }
-        let voters = voters(group);
-        let mut batch = split::effects(&self.context.store, shard, into, &voters)?;
-        if let Some(mark) = self.clocks.mark(shard)? {
-            batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
-        }
-        let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
-        self.context.host.renew(shard);
-        let outcome = match proposed {
-            Ok(_) => Ok(()),
-            Err(error) if error.is_outcome_unknown() => {
-                let (member, group) = (Arc::clone(self), group.clone());
-                spawn(async move {
-                    member.await_split(&group, into, term).await;
-                    drop(bars);
-                });
-                return Err(error.into());
-            }
-            Err(error) => Err(NodeError::from(error)),
-        };
-        drop(bars);
-        if outcome.is_ok() {
-            tracing::info!(%shard, %into, "shard split");
-            spawn(Arc::clone(self).have_led(into));
-        }
-        outcome
-    }
+/// The task that opens the groups of new shards.
+pub(crate) struct SplitAdopter {
+    member: Arc<Member>,
+}
 
-    /// Waits until a shard has no writes in flight.
-    async fn settle(&self, shard: ShardId) -> Result<(), NodeError> {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        while !self.context.host.is_quiet(shard) {
-            if Instant::now() >= deadline {
-                return Err(NodeError::Later("writes in flight take too long".to_owned()));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    /// Waits until the split is applied here, or until this node no longer leads in `term`.
-    async fn await_split(&self, group: &Group, into: ShardId, term: Term) {
-        let mut leadership = group.leadership();
-        let leads =
-            |now: &aryavarth_replication::Leadership| now.role == Role::Leader && now.term == term;
-        while leads(&leadership.borrow_and_update()) && !self.is_open(into) && !self.is_stopping() {
-            tokio::time::sleep(ELECTION).await;
-        }
-    }
-
-    fn is_open(&self, shard: ShardId) -> bool {
-        self.context.shards.slots().is_open(shard)
-    }
-
-    /// Stands for election in the new shard: this node knows first that it exists. Otherwise an
-    /// election takes a second.
-    async fn have_led(self: Arc<Self>, shard: ShardId) {
-        for _ in 0..TRIES {
-            tokio::time::sleep(ELECTION).await;
-            let Ok(group) = self.node.group(shard) else { continue };
-            if group.leadership().borrow().leader.is_some() || group.campaign().await.is_err() {
-                return;
-            }
-        }
+impl SplitAdopter {
+    pub(crate) fn new(member: &Arc<Member>) -> SplitAdopter {
+        SplitAdopter { member: Arc::clone(member) }
     }
 
     /// Adopts the replicas that splits create here.
-    pub(crate) async fn adopt_split_replicas(self: Arc<Self>) {
-        while !self.is_stopping() {
+    pub(crate) async fn run(self) {
+        while !self.member.is_stopping() {
             self.adopt().await;
-            let mut stopping = self.stopping.subscribe();
+            let mut stopping = self.member.stopping.subscribe();
             tokio::select! {
                 biased;
-                () = self.split.notified() => {}
+                () = self.member.split.notified() => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
     }
 
-    async fn adopt(self: &Arc<Self>) {
-        let is_new = |shard: &ShardId| self.node.group(*shard).is_err();
-        if !self.data.shards().iter().any(is_new) {
+    async fn adopt(&self) {
+        let is_new = |shard: &ShardId| self.member.node.group(*shard).is_err();
+        if !self.member.data.shards().iter().any(is_new) {
             return;
         }
         // No replica may be dropped meanwhile, and created again by this.
-        let _keeping = self.replica_changes.lock().await;
-        for shard in self.data.shards().into_iter().filter(is_new) {
-            match self.node.create_group(shard).await {
+        let _keeping = self.member.replica_changes.lock().await;
+        for shard in self.member.data.shards().into_iter().filter(is_new) {
+            match self.member.node.create_group(shard).await {
                 Ok(group) => {
-                    self.follow_group(&group);
+                    self.member.follow_group(&group);
                     tracing::info!(%shard, "replica created by a split");
                 }
                 Err(error) => tracing::error!(%shard, %error, "replica not opened"),
             }
         }
     }
+}
 
-    /// Whether a replica here still has the keys of `shard`, because it has not applied the split
-    /// yet.
-    pub(crate) fn covers(&self, shard: ShardId) -> bool {
-        let first = self.identity_file.lock().phase.sharding();
-        let Some(first) = first.map(aryavarth_topology::Sharding::first) else { return false };
-        for group in self.node.groups() {
-            let mut own = first;
-            let here = group.shard();
-            if here == META_GROUP || here == shard {
-                continue;
-            }
-            own.open(here);
-            // The store may be ahead of the replicas.
-            self.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
-            if own.numbers_of(here).is_some_and(|mut numbers| numbers.any(|n| n == shard)) {
-                return true;
-            }
-        }
-        false
+/// Splits the shard `into` off the one of `group`, which this node leads in `term`. Does
+/// nothing if that was done before.
+///
+/// # Errors
+/// If the split could not begin, or if its outcome is still unknown.
+pub(crate) async fn split_group(
+    member: &Arc<Member>,
+    group: &Group,
+    into: ShardId,
+    term: Term,
+) -> Result<(), NodeError> {
+    let (shard, shards) = (group.shard(), Arc::clone(&member.context.shards));
+    let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
+    if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
+        // Already split.
+        return Ok(());
     }
+    let mut bars = None;
+    if !planted::split_is_not_barred() {
+        let closed = ClosedShard::new(Arc::clone(&shards), shard);
+        settle(member, shard).await?;
+        let bar = Bar::begin(member, shard);
+        // Writes that came before the bar.
+        settle(member, shard).await?;
+        bars = Some((bar, closed));
+    }
+    let voters = voters(group);
+    let mut batch = split::effects(&member.context.store, shard, into, &voters)?;
+    if let Some(mark) = member.clocks.mark(shard)? {
+        batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
+    }
+    let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
+    member.context.host.renew(shard);
+    let outcome = match proposed {
+        Ok(_) => Ok(()),
+        Err(error) if error.is_outcome_unknown() => {
+            let (member, group) = (Arc::clone(member), group.clone());
+            spawn(async move {
+                await_split(&member, &group, into, term).await;
+                drop(bars);
+            });
+            return Err(error.into());
+        }
+        Err(error) => Err(NodeError::from(error)),
+    };
+    drop(bars);
+    if outcome.is_ok() {
+        tracing::info!(%shard, %into, "shard split");
+        spawn(have_led(Arc::clone(member), into));
+    }
+    outcome
+}
+
+/// Waits until a shard has no writes in flight.
+async fn settle(member: &Member, shard: ShardId) -> Result<(), NodeError> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    while !member.context.host.is_quiet(shard) {
+        if Instant::now() >= deadline {
+            return Err(NodeError::Later("writes in flight take too long".to_owned()));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Waits until the split is applied here, or until this node no longer leads in `term`.
+async fn await_split(member: &Member, group: &Group, into: ShardId, term: Term) {
+    let mut leadership = group.leadership();
+    let leads =
+        |now: &aryavarth_replication::Leadership| now.role == Role::Leader && now.term == term;
+    while leads(&leadership.borrow_and_update()) && !is_open(member, into) && !member.is_stopping()
+    {
+        tokio::time::sleep(ELECTION).await;
+    }
+}
+
+fn is_open(member: &Member, shard: ShardId) -> bool {
+    member.context.shards.slots().is_open(shard)
+}
+
+/// Stands for election in the new shard: this node knows first that it exists. Otherwise an
+/// election takes a second.
+async fn have_led(member: Arc<Member>, shard: ShardId) {
+    for _ in 0..TRIES {
+        tokio::time::sleep(ELECTION).await;
+        let Ok(group) = member.node.group(shard) else { continue };
+        if group.leadership().borrow().leader.is_some() || group.campaign().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether a replica here still has the keys of `shard`, because it has not applied the split
+/// yet.
+pub(crate) fn covers(member: &Member, shard: ShardId) -> bool {
+    let first = member.identity_file.lock().phase.sharding();
+    let Some(first) = first.map(aryavarth_topology::Sharding::first) else { return false };
+    for group in member.node.groups() {
+        let mut own = first;
+        let here = group.shard();
+        if here == META_GROUP || here == shard {
+            continue;
+        }
+        own.open(here);
+        // The store may be ahead of the replicas.
+        member.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
+        if own.numbers_of(here).is_some_and(|mut numbers| numbers.any(|n| n == shard)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The voters of a group, and their addresses.

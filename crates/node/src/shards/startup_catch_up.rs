@@ -10,21 +10,26 @@ use std::time::Duration;
 use aryavarth_topology::{NodeId, NodeSet, NodeState, Reachability, ShardId};
 
 use crate::member::Member;
+use crate::shards::follower_reads;
 
 /// Interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-impl Member {
-    /// Replicas that have not caught up yet since the start.
-    pub fn replicas_behind(&self) -> usize {
-        self.behind.load(Ordering::Relaxed)
+/// The task that runs until all replicas have caught up.
+pub(crate) struct StartupCatchUp {
+    member: Arc<Member>,
+}
+
+impl StartupCatchUp {
+    pub(crate) fn new(member: &Arc<Member>) -> StartupCatchUp {
+        StartupCatchUp { member: Arc::clone(member) }
     }
 
     /// Counts the replicas that have not caught up yet, and those that must still be created.
-    pub(crate) async fn catch_up_after_start(self: Arc<Self>) {
-        let groups = self.node.groups();
+    pub(crate) async fn run(self) {
+        let groups = self.member.node.groups();
         let mut behind: Vec<ShardId> = groups.iter().map(|group| group.shard()).collect();
-        while !self.is_stopping() {
+        while !self.member.is_stopping() {
             let mut still = Vec::new();
             for shard in behind {
                 if !self.is_back(shard).await {
@@ -33,22 +38,22 @@ impl Member {
             }
             behind = still;
             let missing = behind.len() + self.replicas_to_come();
-            self.behind.store(missing, Ordering::Relaxed);
+            self.member.behind.store(missing, Ordering::Relaxed);
             if missing == 0 {
                 return;
             }
-            self.rest(INTERVAL).await;
+            self.member.rest(INTERVAL).await;
         }
     }
 
     /// Replicas that this node should have and does not. Those that wait for an unreachable node do
     /// not count: that node may be restarted next, once this one is ready.
     fn replicas_to_come(&self) -> usize {
-        let (Some(topology), id) = (self.topology(), self.id()) else { return 1 };
+        let (Some(topology), id) = (self.member.topology(), self.member.id()) else { return 1 };
         if topology.node(id).is_none_or(|node| node.state == NodeState::Joining) {
             return 1;
         }
-        let (wanted, known) = (aryavarth_topology::wanted(&topology), self.known());
+        let (wanted, known) = (aryavarth_topology::wanted(&topology), self.member.known());
         // There may be no heartbeat of other nodes yet.
         let answers = |node: &NodeId| {
             *node == id
@@ -67,8 +72,10 @@ impl Member {
     }
 
     async fn is_back(&self, shard: ShardId) -> bool {
-        match self.node.group(shard) {
-            Ok(group) => group.is_leader() || self.catch_up(shard).await.is_ok(),
+        match self.member.node.group(shard) {
+            Ok(group) => {
+                group.is_leader() || follower_reads::catch_up(&self.member, shard).await.is_ok()
+            }
             // The replica was dropped.
             Err(_) => true,
         }

@@ -10,10 +10,14 @@ use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
 
 use super::harness::{Place, Running, eventually, found, free, replicated, settled, write};
 use crate::Start;
+use crate::heartbeat::receiver;
+use crate::leadership::transfer;
 use crate::member::stored_topology;
 use crate::peers::messages::{Action, Heartbeat, Order};
+use crate::placement::orders;
+use crate::repair::rollback;
 use crate::reserved::{TOPOLOGY, clock_key, group_of};
-use crate::shards::log_purge::SnapshotReceivers;
+use crate::shards::log_purge::LogPurger;
 
 fn three() -> Vec<Place> {
     let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
@@ -138,7 +142,8 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     eventually("leadership is transferred to the corrupt node", || {
         let leads = places[leader(&places)?].running();
         let to = places[corrupt].id();
-        let handed = leads.node.handle().block_on(leads.member().transfer_leadership(shard, to));
+        let handed =
+            leads.node.handle().block_on(transfer::transfer_leadership(leads.member(), shard, to));
         handed.ok()
     });
     let serves = eventually("another node leads", || leader(&places));
@@ -180,12 +185,12 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
     let node = NodeId(2);
     let receive = |run, number, synced| {
         let heartbeat = Heartbeat { run, number, synced, ..Heartbeat::default() };
-        member.receive_heartbeat(node, heartbeat)
+        receiver::receive_heartbeat(&member, node, heartbeat)
     };
     receive(7, 1, 100);
     // Process 7 may still run: process 8 is not accepted yet.
     receive(8, 1, 200);
-    assert_eq!(member.progress_of(node).synced, 200);
+    assert_eq!(rollback::progress_of(&member, node).synced, 200);
     let mut number = 0;
     let synced_before = eventually("the third process is accepted", || {
         number += 1;
@@ -233,11 +238,11 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
             .any(|(node, heartbeat)| node == place.id() && heartbeat.leaving);
         assert!(leaves, "who has others lead knows it by then");
         for shard in &groups {
-            let asked = other
-                .running()
-                .node
-                .handle()
-                .block_on(member.transfer_leadership(*shard, place.id()));
+            let asked = other.running().node.handle().block_on(transfer::transfer_leadership(
+                &member,
+                *shard,
+                place.id(),
+            ));
             assert!(asked.is_err(), "it is not asked to lead");
         }
     }
@@ -271,7 +276,11 @@ fn an_outdated_order_is_refused() {
     let before = Order { config: led.config.map(|config| config - 1), ..good.clone() };
     let execute_order = |order: Order| {
         let member = Arc::clone(&member);
-        leader.running().node.handle().block_on(async move { member.execute_order(order).await })
+        leader
+            .running()
+            .node
+            .handle()
+            .block_on(async move { orders::execute_order(&member, order).await })
     };
     for order in [deposed, earlier, before] {
         assert!(execute_order(order.clone()).is_err(), "{order:?}");
@@ -296,10 +305,7 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     for place in two {
         let member = Arc::clone(place.running().member());
         eventually("the log is purged", || {
-            let purging = Arc::clone(&member);
-            place.running().node.handle().block_on(async move {
-                purging.purge_once(&mut SnapshotReceivers::default()).await
-            });
+            place.running().node.handle().block_on(LogPurger::new(&member).purge_once());
             let purged = member.node.group(shard).ok()?.status().purged?;
             (purged.index >= EntryIndex(200)).then_some(())
         });

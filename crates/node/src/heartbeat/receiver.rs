@@ -1,0 +1,176 @@
+//! What this node learns from the heartbeats of other nodes, and from the answers to its own.
+
+use std::time::Duration;
+
+use aryavarth_topology::{NodeId, ShardId, Topology};
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::heartbeat::failure_detector;
+use crate::heartbeat::last_seen::Recorded;
+use crate::heartbeat::{FAILURE_TIMEOUT, removal_notice, votes_in_meta};
+use crate::member::{Known, Member};
+use crate::peers::messages::{Heartbeat, News};
+use crate::repair::rollback;
+
+/// After its start, a node learns within this time whether leaders lack entries that it has.
+const CONTRADICTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Records a heartbeat, and answers with what this node knows.
+pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartbeat) -> News {
+    let (epoch, clock) = (heartbeat.epoch, heartbeat.clock);
+    let (run, synced) = (heartbeat.run, heartbeat.synced);
+    let may_be_outdated = may_be_outdated(member, heartbeat.meta_term);
+    let mut synced_before = 0;
+    let leaders = heartbeat.led.iter().map(|led| (ShardId(led.shard), led.term, from));
+    let leaders: Vec<_> = leaders.collect();
+    let peer = heartbeat.peer.clone();
+    let mut known = member.known();
+    let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
+    let mut end = removal_notice(&known, member.id(), from);
+    let taken = match end {
+        None => known.last_seen.take(from, heartbeat, Instant::now(), FAILURE_TIMEOUT),
+        Some(_) => Recorded::Ignored,
+    };
+    let is_copied = known.last_seen.is_copied(from);
+    if failure_detector::look(member, &mut known) {
+        member.publish(&known);
+    }
+    drop(known);
+    if is_copied {
+        member.log_positions().forget_restarts(from);
+    }
+    match taken {
+        Recorded::Newest => {
+            if from != member.id() {
+                member.shared_clock.note_heartbeat(from, clock);
+                let mut log_positions = member.log_positions();
+                log_positions.note(from, run, synced);
+                if !may_be_outdated {
+                    synced_before = log_positions.before(from, run);
+                }
+            }
+            member.note_leaders(leaders);
+            if from != member.id() && noted.is_some_and(|noted| noted.peer.to_string() != peer) {
+                // The node has moved. Connect to the new address before the topology has it.
+                member.node.roster().set_address(from, peer);
+            }
+            member.reconcile_now.notify_one();
+        }
+        // After a quick restart, the process is accepted only later, but its log grows already.
+        Recorded::Ignored if end.is_none() && from != member.id() => {
+            member.log_positions().note_restart(from, run, synced);
+        }
+        Recorded::Ignored => {}
+        Recorded::Impostor => {
+            end = Some(format!(
+                "another process runs as node {from}: its directory was copied. A node that is to be \
+                 added must join with an empty directory"
+            ));
+        }
+    }
+    News { synced_before, ..news(member, epoch, end) }
+}
+
+/// Whether the cluster has elected leaders without this node, which may still have to find out
+/// that it has writes they lack. Then it must not end a node on which the others rely.
+fn may_be_outdated(member: &Member, meta_term: u64) -> bool {
+    meta_term > member.meta_term_at_start && member.started.elapsed() < CONTRADICTION_TIMEOUT
+}
+
+fn news(member: &Member, epoch: u64, end: Option<String>) -> News {
+    let leads_meta = member.leads_meta();
+    let known = member.known();
+    let newer = known.topology.as_ref().filter(|topology| topology.epoch().0 > epoch);
+    News {
+        topology: newer.map(|topology| topology.encode()),
+        leaders: known.leaders.iter().map(|(s, (term, node))| (s.0, *term, node.0)).collect(),
+        node_reachability: known
+            .node_reachability
+            .iter()
+            .map(|(node, reachability)| (node.0, (*reachability).into()))
+            .collect(),
+        places: places(member, &known),
+        clock: member.shared_clock.reading(),
+        summary: leads_meta.then(|| known.summary.clone()),
+        end,
+        ..News::default()
+    }
+}
+
+/// The addresses of this node and of nodes that moved recently. The topology has them only once
+/// a majority has found each other.
+fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
+    let now = Instant::now();
+    let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
+    let counts = |node: NodeId, heartbeat: &Heartbeat| {
+        let has_moved = || noted(node).as_ref() != Some(&heartbeat.peer);
+        node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT) && has_moved()
+    };
+    let heard = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
+    heard.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
+}
+
+/// Uses the addresses that `from` reports, except those of nodes that report their own.
+fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
+    let known = member.known();
+    for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
+        let is_heard = || known.last_seen.is_recent(node, Instant::now(), FAILURE_TIMEOUT);
+        if node == from || node != member.id() && !is_heard() {
+            member.node.roster().set_address(node, address);
+        }
+    }
+}
+
+/// Everything this node knows of all nodes.
+pub(crate) fn overview(member: &Member) -> News {
+    let mut news = news(member, 0, None);
+    let known = member.known();
+    news.heartbeats =
+        known.last_seen.heartbeats().map(|(node, heartbeat)| (node.0, heartbeat.clone())).collect();
+    let millis = |since: Instant| since.elapsed().as_millis() as u64;
+    let last_heard = |node: NodeId| Some((node.0, millis(known.last_seen.times(node)?.0)));
+    news.silent_ms =
+        known.last_seen.heartbeats().filter_map(|(node, _)| last_heard(node)).collect();
+    let stalled = known.stalled_copies.nodes().into_iter();
+    news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
+    let leaderless = known.leaderless.iter();
+    news.leaderless_ms = leaderless.map(|(shard, since)| (shard.0, millis(*since))).collect();
+    news
+}
+
+/// Applies the answer to a heartbeat.
+pub(crate) fn apply_news(member: &Member, from: NodeId, news: News) {
+    if let Some(why) = news.end {
+        return member.context.host.end(NodeError::Refused(why));
+    }
+    if let Some(topology) = news.topology {
+        match Topology::decode(&topology) {
+            Ok(topology) => member.note_topology(topology),
+            Err(error) => tracing::warn!(%error, "topology of another node invalid"),
+        }
+    }
+    rollback::compare_log(member, news.synced_before);
+    note_places(member, from, news.places);
+    let leaders = news.leaders.into_iter();
+    member.note_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
+    let mut known = member.known();
+    if let Some(summary) = news.summary {
+        known.summarized = Some(Instant::now());
+        failure_detector::set_summary(member, &mut known, summary);
+    }
+    if votes_in_meta(&known, from) {
+        known.answered = Some(Instant::now());
+        // A voter has its own failure detector.
+        if !votes_in_meta(&known, member.id()) {
+            let node_reachability = news.node_reachability.into_iter();
+            let node_reachability = node_reachability
+                .map(|(node, reachability)| (NodeId(node), reachability.into()))
+                .collect();
+            if known.node_reachability != node_reachability {
+                known.node_reachability = node_reachability;
+                member.publish(&known);
+            }
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Sends the heartbeats of this node: its state, and that of the groups that it leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::{KvStore, Stats};
+use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, split};
+use aryavarth_topology::{ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::clock::shared_clock::{Compared, Demand};
+use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::heartbeat::{failure_detector, receiver};
+use crate::leadership::fitness::MAX_LAG;
+use crate::member::Member;
+use crate::membership::moved_nodes::MovedNodeFinder;
+use crate::peers::messages::{Health, Heartbeat, LeaderReport, PeerRequest, PeerResponse};
+use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::reserved::{TOPOLOGY, keys_of};
+use crate::status::Missing;
+use crate::tasks::{all, spawn};
+
+/// Heartbeat interval: usually, and while replicas move.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL_MOVING: Duration = Duration::from_millis(100);
+/// If no voter of the meta group answered for this long, heartbeats go to all nodes.
+const ALL_ASKED_AFTER: Duration = Duration::from_secs(4);
+/// Delay of an immediate heartbeat, so that several reasons share one.
+const GATHERING: Duration = Duration::from_millis(10);
+/// Timeout of the last heartbeat of a node that stops.
+const GOODBYE: Duration = Duration::from_millis(300);
+/// Interval between two reads of the store's statistics, which visit the whole index.
+const FIGURES: Duration = Duration::from_secs(5);
+
+/// Statistics of the store, and when they were read.
+struct Figures {
+    taken: Instant,
+    stats: Stats,
+}
+
+impl Figures {
+    fn of(store: &KvStore) -> Figures {
+        Figures { taken: Instant::now(), stats: store.stats() }
+    }
+}
+
+/// The task that sends heartbeats.
+pub(crate) struct HeartbeatSender {
+    member: Arc<Member>,
+    /// The peer addresses that the operator gave at the start.
+    contacts: Arc<[String]>,
+    /// Nodes that have not answered their last heartbeat yet.
+    under_way: Arc<Mutex<BTreeSet<NodeId>>>,
+}
+
+impl HeartbeatSender {
+    pub(crate) fn new(member: &Arc<Member>, contacts: &Arc<[String]>) -> HeartbeatSender {
+        HeartbeatSender {
+            member: Arc::clone(member),
+            contacts: Arc::clone(contacts),
+            under_way: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn run(self) {
+        let mut figures = Figures::of(&self.member.context.store);
+        while !self.member.is_stopping() {
+            if figures.taken.elapsed() > FIGURES {
+                figures = Figures::of(&self.member.context.store);
+            }
+            let topology = self.member.topology();
+            if is_isolated(&self.member) && self.has_voters_elsewhere(topology.as_deref()) {
+                // Once per interval: the answer is quick.
+                spawn(MovedNodeFinder::new(&self.member, &self.contacts).run());
+            }
+            compare_clocks(&self.member, topology.as_deref());
+            let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats);
+            receiver::receive_heartbeat(&self.member, self.member.id(), heartbeat.clone());
+            failure_detector::summarize(&self.member);
+            for node in heartbeat_targets(&self.member, topology.as_deref()) {
+                // One heartbeat per node at a time: a node that hangs delays no other.
+                if self.under_way.lock().insert(node) {
+                    spawn(send_heartbeat(
+                        Arc::clone(&self.member),
+                        node,
+                        heartbeat.clone(),
+                        Arc::clone(&self.under_way),
+                    ));
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.member.rest(interval(topology.as_deref())) => {}
+                () = self.member.heartbeat_now.notified() => self.member.rest(GATHERING).await,
+            }
+        }
+    }
+
+    /// Whether the meta group has voters on other nodes, as far as this node knows.
+    fn has_voters_elsewhere(&self, topology: Option<&Topology>) -> bool {
+        let meta = topology.and_then(|topology| topology.replicas(META_GROUP));
+        meta.is_none_or(|group| group.holders().any(|node| node != self.member.id()))
+    }
+
+    fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats) -> Heartbeat {
+        let options = &self.member.context.options;
+        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health();
+        Heartbeat {
+            run: self.member.run,
+            number: self.member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1,
+            leaving,
+            client: options.client.to_string(),
+            peer: options.peer.to_string(),
+            zone: options.zone.as_ref().map(Zone::to_string),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            epoch: topology.map_or(0, |topology| topology.epoch().0),
+            led: self
+                .member
+                .node
+                .groups()
+                .iter()
+                .filter_map(|group| report_of(&self.member, group))
+                .collect(),
+            blocked,
+            disk_full,
+            slow_sync_ms,
+            stopped: self.stopped_replicas(),
+            keys: self.keys_of_clients(),
+            disk_bytes: stats.log_bytes,
+            index_bytes: self.index_bytes(stats),
+            clock: self.member.shared_clock.reading(),
+            synced: self.member.data.synced().0,
+            meta_term: self.member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term),
+        }
+    }
+
+    /// The replicas on this node that have stopped, and why.
+    fn stopped_replicas(&self) -> BTreeMap<u16, Missing> {
+        let groups = self.member.node.groups();
+        let stopped =
+            groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
+        let reason = match (self.member.is_disk_full(), self.member.waits_to_be_replaced()) {
+            (true, _) => Missing::DiskFull,
+            (_, true) => Missing::Damaged,
+            _ => Missing::Stopped,
+        };
+        stopped.map(|group| (group.shard().0, reason)).collect()
+    }
+
+    /// The memory of the index, in bytes. A simulated node reports 0: the number depends on other
+    /// threads of the process, but a seed must always produce the same messages.
+    fn index_bytes(&self, stats: &Stats) -> u64 {
+        #[cfg(feature = "simulated-cluster")]
+        if self.member.context.options.simulated.is_some() {
+            return 0;
+        }
+        stats.index_bytes
+    }
+
+    /// The number of client keys on this node.
+    fn keys_of_clients(&self) -> u64 {
+        let store = &self.member.context.store;
+        // A key that cannot be read still exists.
+        let is_here = |key: &[u8]| store.contains(key).unwrap_or(true);
+        let own = self.member.node.groups().into_iter().flat_map(|group| keys_of(group.shard()));
+        let own = own.filter(|key| is_here(key)).count() + usize::from(is_here(TOPOLOGY));
+        let keyspaces = store.keyspaces().into_iter();
+        // The elements of large collections are no keys of clients.
+        let keyspaces = keyspaces.filter(|keyspace| keyspace.name != ELEMENTS.name);
+        let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
+        keys.saturating_sub(own as u64)
+    }
+}
+
+/// Announces that this node is about to stop, and waits for those that answer. Otherwise the
+/// leader of the meta group would give it new leaderships.
+pub(crate) async fn announce_leaving(member: &Arc<Member>) {
+    member.leaving.store(true, Ordering::Release);
+    let own = member
+        .known()
+        .last_seen
+        .heartbeats()
+        .find(|(node, _)| *node == member.id())
+        .map(|(_, p)| p.clone());
+    let Some(last) = own else { return };
+    let number = member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1;
+    let heartbeat = Heartbeat { number, leaving: true, synced: member.data.synced().0, ..last };
+    receiver::receive_heartbeat(member, member.id(), heartbeat.clone());
+    let mut told = Vec::new();
+    for node in heartbeat_targets(member, member.topology().as_deref()) {
+        let (member, question) =
+            (Arc::clone(member), PeerRequest::Heartbeat(Box::new(heartbeat.clone())));
+        told.push(spawn(async move { member.ask(node, &question, GOODBYE).await.map(drop) }));
+    }
+    all(told).await;
+}
+
+async fn send_heartbeat(
+    member: Arc<Member>,
+    node: NodeId,
+    heartbeat: Heartbeat,
+    under_way: Arc<Mutex<BTreeSet<NodeId>>>,
+) {
+    let asked = Instant::now();
+    let answer =
+        member.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
+    under_way.lock().remove(&node);
+    match answer {
+        Ok(PeerResponse::News(news)) => {
+            member.shared_clock.note_answer(node, news.clock, asked.elapsed());
+            if !member.shared_clock.is_set() {
+                compare_clocks(&member, member.topology().as_deref());
+            }
+            receiver::apply_news(&member, node, *news);
+        }
+        Ok(_) => {}
+        Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
+    }
+}
+
+/// Whether no voter of the meta group has answered for a while.
+fn is_isolated(member: &Member) -> bool {
+    member.known().answered.unwrap_or(member.started).elapsed() > ALL_ASKED_AFTER
+}
+
+/// The other voters of the meta group; all nodes if none of them has answered for a while. The
+/// voters may have changed while this node was offline.
+fn heartbeat_targets(member: &Member, topology: Option<&Topology>) -> Vec<NodeId> {
+    let Some(topology) = topology else { return Vec::new() };
+    let mut nodes: BTreeSet<NodeId> =
+        topology.replicas(META_GROUP).into_iter().flat_map(|group| group.holders()).collect();
+    if is_isolated(member) {
+        let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
+        nodes.extend(there.map(|node| node.id));
+    }
+    nodes.remove(&member.id());
+    nodes.into_iter().collect()
+}
+
+/// Compares the shared clock with other nodes. If it was wrong, this node takes over the shards
+/// that it leads again.
+fn compare_clocks(member: &Member, topology: Option<&Topology>) {
+    let Some(topology) = topology else { return };
+    let nodes = topology.nodes().filter(|node| node.state != NodeState::Gone);
+    let members: Vec<NodeId> = nodes.map(|node| node.id).collect();
+    let demand = if member.clocks.is_awaited() { Demand::Waiting } else { Demand::None };
+    if member.shared_clock.compare(&members, demand) == Compared::Reset {
+        member.clocks.retire_all();
+    }
+}
+
+/// The state of a group that this node leads.
+pub(crate) fn report_of(member: &Member, group: &Group) -> Option<LeaderReport> {
+    let mut led = led(group, &member.context.store)?;
+    led.avoided =
+        member.failed_transfers.avoided(Instant::now()).into_iter().map(|node| node.0).collect();
+    Some(led)
+}
+
+fn interval(topology: Option<&Topology>) -> Duration {
+    let moving = |topology: &Topology| topology.groups().any(|(_, group)| group.running.is_some());
+    if topology.is_some_and(moving) { HEARTBEAT_INTERVAL_MOVING } else { HEARTBEAT_INTERVAL }
+}
+
+fn led(group: &Group, store: &KvStore) -> Option<LeaderReport> {
+    group.lease()?;
+    let status = group.status();
+    let mut led = LeaderReport {
+        shard: group.shard().0,
+        term: status.leadership.term.0,
+        changing: status.changing,
+        config: status.config.map(|id| id.index.0),
+        last: status.last.map(|last| last.0),
+        committed: status.committed.map(|id| id.index.0),
+        applied: status.applied.map(|id| id.index.0),
+        held: status.held(),
+        // If it cannot be read now, the next heartbeat has it.
+        split_off: split::split_off(store, group.shard())
+            .map(|shards| shards.iter().map(|shard| shard.0).collect())
+            .unwrap_or_default(),
+        ..LeaderReport::default()
+    };
+    for member in &status.members {
+        let node = member.node.0;
+        match member.role {
+            MemberRole::Voter => led.voters.insert(node),
+            MemberRole::Learner => led.learners.insert(node),
+        };
+        if member.node == group.node() {
+            led.caught_up.insert(node);
+            continue;
+        }
+        let behind = status.lag_of(member);
+        led.lag.insert(node, behind);
+        if let Some(silent) = member.silent_for {
+            led.silence_ms.insert(node, silent.as_millis() as u64);
+        }
+        // A node with a full disk answers heartbeats, but its replicas do not answer.
+        let answers = member.silent_for.is_some_and(|silent| silent < FAILURE_TIMEOUT);
+        if member.matched.is_some() && behind <= MAX_LAG && answers {
+            led.caught_up.insert(node);
+        }
+        if let Some(SnapshotProgress { bytes, .. }) = member.snapshot {
+            led.snapshots.insert(node, bytes);
+        }
+    }
+    Some(led)
+}
