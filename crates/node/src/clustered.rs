@@ -33,6 +33,11 @@ impl Clustered {
         self.node.get().is_none()
     }
 
+    /// Whether the node has no cluster, and `CLUSTER INIT` may found one.
+    pub fn awaits_init(&self) -> bool {
+        self.node.get().is_some_and(|node| node.awaits_init())
+    }
+
     /// `None` until the node belongs to a cluster.
     pub fn member(&self) -> Option<&Arc<Member>> {
         self.node.get()?.member()

@@ -84,6 +84,12 @@ pub enum NodeError {
     /// The node belongs to no cluster yet. Let it join one.
     #[error("this node belongs to no cluster yet: let it join one")]
     NoCluster,
+    /// The node has a list of all nodes, and none of them has admitted it.
+    #[error(
+        "this node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, run \
+         `aryavarth cluster init` once"
+    )]
+    AwaitsInit,
     /// The operating system refused something.
     #[error("cannot {operation}: {detail}")]
     System { operation: &'static str, detail: String },

@@ -3,6 +3,7 @@
 //! ```text
 //!  no identity file ── Start::Found ──▶ founding ─┐
 //!                   ── Start::Join ───▶ joining ──┼──▶ member: groups, heartbeats, reconciler … until it stops
+//!                   ── Start::Listed ─▶ joining, or founding after CLUSTER INIT
 //!                   ── Start::Resume ─▶ waits for CLUSTER MEET
 //! ```
 //!
@@ -15,16 +16,18 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth_replication::send_join_request;
-use aryavarth_topology::{ClusterId, NodeId};
+use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::error::NodeError;
 use crate::member::Member;
 use crate::membership::identity_file::{IdentityFile, Phase};
 use crate::membership::joining::{Asked, Contacts};
+use crate::membership::waiting::{EndOfWait, InitRequest, Waiter};
 use crate::membership::{joining, saved_topology};
-use crate::peers::messages::{PeerRequest, encode};
+use crate::peers::messages::{PeerRequest, WaitingNode, encode};
 use crate::tasks::begin;
 use crate::{ClusterOptions, Host, LocalShards, Start, Views};
 
@@ -51,6 +54,15 @@ pub struct ClusterNode {
     member: OnceLock<Arc<Member>>,
     /// Addresses to ask for admission.
     contacts: Contacts,
+    /// Set if the node started without a cluster, and with a list of all nodes.
+    listed: OnceLock<Listed>,
+}
+
+/// The nodes that may found a cluster together.
+struct Listed {
+    nodes: Vec<String>,
+    /// To the task that waits for a cluster.
+    requests: mpsc::Sender<InitRequest>,
 }
 
 impl fmt::Debug for ClusterNode {
@@ -116,6 +128,7 @@ impl ClusterNode {
             handle,
             member: OnceLock::new(),
             contacts: Contacts::default(),
+            listed: OnceLock::new(),
         })
     }
 
@@ -133,23 +146,23 @@ impl ClusterNode {
         }
         match (found, start) {
             (None, Start::Found { shards, factor }) => {
-                let cluster = ClusterId(home.draw());
-                let identity_file =
-                    IdentityFile::draw(home, Phase::Founding { cluster, shards, factor });
-                identity_file.write(home)?;
-                self.found(identity_file).await
+                self.found(self.begin_founding(shards, factor)?, &[]).await
             }
             (Some(IdentityFile { phase: Phase::Founding { .. }, .. }), Start::Join { .. }) => {
                 Err(not_now("it has begun to found a cluster: start it without --join"))
             }
-            (Some(identity_file @ IdentityFile { phase: Phase::Founding { .. }, .. }), _) => {
-                self.found(identity_file).await
+            (Some(identity_file @ IdentityFile { phase: Phase::Founding { .. }, .. }), start) => {
+                self.found(identity_file, start.contacts()).await
             }
             (Some(IdentityFile { phase: Phase::Joining, .. }), Start::Found { .. }) => {
                 Err(not_now("it has asked to join a cluster: start it with --join, or empty it"))
             }
             (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Join { member }) => {
                 self.meet(member)
+            }
+            (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Listed { nodes }) => {
+                self.wait_among(nodes);
+                Ok(())
             }
             (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Resume) => {
                 tracing::info!("waiting for CLUSTER MEET or a restart with --join");
@@ -169,21 +182,34 @@ impl ClusterNode {
                     );
                 }
                 self.check_alone(&identity_file, node).await?;
-                let contacts = match start {
-                    Start::Join { member } => vec![member],
-                    _ => Vec::new(),
-                };
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
-                self.settle_in(member, contacts);
+                self.settle_in(member, start.contacts());
                 Ok(())
             }
         }
     }
 
-    async fn found(self: &Arc<Self>, identity_file: IdentityFile) -> Result<(), NodeError> {
+    /// Writes the identity file of a new cluster. From then on, every start continues to found it.
+    fn begin_founding(
+        &self,
+        shards: Sharding,
+        factor: ReplicationFactor,
+    ) -> Result<IdentityFile, NodeError> {
+        let home = &self.context.options.home;
+        let cluster = ClusterId(home.draw());
+        let identity_file = IdentityFile::draw(home, Phase::Founding { cluster, shards, factor });
+        identity_file.write(home)?;
+        Ok(identity_file)
+    }
+
+    async fn found(
+        &self,
+        identity_file: IdentityFile,
+        contacts: &[String],
+    ) -> Result<(), NodeError> {
         let (identity_file, member) = Member::found(self.context.clone(), identity_file).await?;
         identity_file.write(&self.context.options.home)?;
-        self.settle_in(member, Vec::new());
+        self.settle_in(member, contacts);
         Ok(())
     }
 
@@ -219,7 +245,7 @@ impl ClusterNode {
         }
     }
 
-    fn settle_in(&self, member: Arc<Member>, contacts: Vec<String>) {
+    fn settle_in(&self, member: Arc<Member>, contacts: &[String]) {
         member.begin(&contacts.into());
         // Set once: at the start, or by the one task that joins.
         let _ = self.member.set(member);
@@ -236,43 +262,128 @@ impl ClusterNode {
             let detail = "it belongs to a cluster already";
             return Err(NodeError::NotNow { directory, detail });
         }
-        if self.context.store.keyspaces().iter().any(|keyspace| keyspace.len > 0) {
+        if self.has_keys() {
             let detail = "its store has keys, which the cluster's would replace: only a node that founds a \
                           cluster keeps its keys (--init); take an empty directory";
             return Err(NodeError::NotNow { directory, detail });
         }
-        if self.contacts.add(member) == Asked::Already {
-            return Ok(());
+        if self.contacts.add(member) == Asked::First {
+            // Without a list of all nodes, no request to found a cluster arrives.
+            self.begin_waiting(mpsc::channel(1).1);
         }
+        Ok(())
+    }
+
+    fn has_keys(&self) -> bool {
+        self.context.store.keyspaces().iter().any(|keyspace| keyspace.len > 0)
+    }
+
+    fn wait_among(self: &Arc<Self>, nodes: Vec<String>) {
+        let client = &self.context.options.client;
+        match self.has_keys() {
+            true => tracing::warn!(
+                "waiting to found a cluster: this node has keys, so it joins none. Once all nodes of \
+                 `join` run, run `aryavarth cluster init --addr {client}`"
+            ),
+            false => tracing::info!(
+                "waiting for a cluster: this node joins as soon as a node of `join` has one. For a new \
+                 cluster, start all nodes and run `aryavarth cluster init --addr {client}` once"
+            ),
+        }
+        nodes.iter().for_each(|node| _ = self.contacts.add(node.clone()));
+        let (requests, received) = mpsc::channel(1);
+        // Set once, at the start.
+        let _ = self.listed.set(Listed { nodes, requests });
+        self.begin_waiting(received);
+    }
+
+    fn begin_waiting(self: &Arc<Self>, requests: mpsc::Receiver<InitRequest>) {
         let node = Arc::clone(self);
         begin(&self.handle, async move {
-            if let Err(error) = node.join().await {
+            if let Err(error) = node.join_or_found(requests).await {
                 tracing::error!(%error, "cannot join the cluster");
                 node.context.host.end(error);
             }
         });
-        Ok(())
     }
 
-    async fn join(self: &Arc<Self>) -> Result<(), NodeError> {
+    async fn join_or_found(&self, requests: mpsc::Receiver<InitRequest>) -> Result<(), NodeError> {
         let options = &self.context.options;
-        let home = &options.home;
+        let (home, has_keys) = (&options.home, self.has_keys());
         let identity_file = joining::once_there_is_room(|| match IdentityFile::read(home)? {
             Some(identity_file) => Ok(identity_file),
             None => {
                 let identity_file = IdentityFile::draw(home, Phase::Joining);
-                identity_file.write(home)?;
+                // A directory with keys stays that of a standalone server until it founds a cluster.
+                if !has_keys {
+                    identity_file.write(home)?;
+                }
                 Ok(identity_file)
             }
         });
-        let identity_file = identity_file.await?;
-        let welcome =
-            joining::ask(options, identity_file.incarnation, None, &self.contacts).await?;
-        let settle = || joining::settle(home, identity_file.incarnation, &welcome);
-        let (identity_file, topology) = joining::once_there_is_room(settle).await?;
-        let member = Member::start(self.context.clone(), identity_file, Some(topology)).await?;
-        self.settle_in(member, Vec::new());
-        Ok(())
+        let incarnation = identity_file.await?.incarnation;
+        let listed = self.listed.get().map_or(&[][..], |listed| &listed.nodes);
+        let state = WaitingNode {
+            incarnation: incarnation.0,
+            client: options.client.to_string(),
+            listed: listed.iter().cloned().collect(),
+            has_keys,
+            is_founding: false,
+        };
+        match Waiter::new(options, &self.contacts, state).run(requests).await? {
+            EndOfWait::Admitted(welcome) => {
+                let settle = || joining::settle(home, incarnation, &welcome);
+                let (identity_file, topology) = joining::once_there_is_room(settle).await?;
+                let member =
+                    Member::start(self.context.clone(), identity_file, Some(topology)).await?;
+                self.settle_in(member, listed);
+                Ok(())
+            }
+            EndOfWait::MayFound(InitRequest { shards, factor, outcome }) => {
+                let founded =
+                    async { self.found(self.begin_founding(shards, factor)?, listed).await };
+                let founded = founded.await;
+                // The operator may be gone.
+                let _ = outcome.send(founded.clone());
+                founded
+            }
+        }
+    }
+
+    /// Founds a cluster, which the other listed nodes then join. Returns the number of listed nodes.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// [`NodeError::Refused`] or [`NodeError::Later`] unless all listed nodes confirm that they have
+    /// no cluster. Nothing has changed then.
+    pub fn init(&self, shards: Sharding, factor: ReplicationFactor) -> Result<usize, NodeError> {
+        let refusal = |why: &str| NodeError::Refused(why.to_owned());
+        let has_cluster =
+            || refusal("this node belongs to a cluster already: no second one is founded");
+        if self.member.get().is_some() {
+            return Err(has_cluster());
+        }
+        let listed = self.listed.get().ok_or_else(|| {
+            refusal("start all nodes with the same `join`, which lists the peer address of each")
+        })?;
+        let (outcome, founded) = oneshot::channel();
+        self.handle.block_on(async {
+            // If the node no longer waits, the request is dropped with its sender.
+            let _ = listed.requests.send(InitRequest { shards, factor, outcome }).await;
+            founded.await.map_err(|_| has_cluster())?
+        })?;
+        Ok(listed.nodes.len())
+    }
+
+    /// Whether the node has no cluster, and [`init`](ClusterNode::init) may found one.
+    pub fn awaits_init(&self) -> bool {
+        self.member.get().is_none() && self.listed.get().is_some()
+    }
+
+    /// The member, or an error that says how the node gets a cluster.
+    pub(crate) fn member_or_advice(&self) -> Result<&Arc<Member>, NodeError> {
+        let advice = if self.awaits_init() { NodeError::AwaitsInit } else { NodeError::NoCluster };
+        self.member.get().ok_or(advice)
     }
 
     /// `None` until the node belongs to a cluster.

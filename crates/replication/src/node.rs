@@ -21,7 +21,7 @@ use crate::log::syncer::Syncer;
 use crate::network::listener::{Listener, PeerHandler, ServedGroups};
 use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
 use crate::network::probe::probe;
-use crate::proto::peer_server::PeerServer;
+use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::{Group, NodeContext};
 use crate::raft::pledge;
 use crate::raft::status::Role;
@@ -37,7 +37,7 @@ use crate::store::NodeStore;
 /// Maximum streams of one connection. A client that waits for a key through another node takes one.
 const STREAMS: u32 = 1 << 16;
 /// How long open connections may take to end when the node stops.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -380,9 +380,9 @@ fn syncer(store: &Arc<dyn NodeStore>) -> std::io::Result<Syncer> {
     Syncer::start(move || store.sync())
 }
 
-fn serve(
+pub(crate) fn serve(
     incoming: Incoming,
-    listener: Listener,
+    listener: impl Peer,
     mut stopping: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
     let mut server = Server::builder()

@@ -214,6 +214,7 @@ fn launch(
     start: Start,
     prepare: impl FnOnce(&Server),
 ) -> Result<Running> {
+    let start = clustered::with_join(start, &config)?;
     if start != Start::Resume && config.cluster == Switch::No {
         let detail =
             "--init and --join are for a node of a cluster: say --replicated or --cluster, too"

@@ -40,7 +40,7 @@ pub struct ServerArguments {
     pub task: Task,
     /// Names and values of the settings that were given as options.
     pub flags: Vec<(String, String)>,
-    /// Whether the node creates or joins a cluster.
+    /// Whether the node creates a cluster. `--join` is a setting.
     pub start: Start,
 }
 
@@ -98,6 +98,7 @@ fn membership_arguments(command: clap::Command) -> clap::Command {
             Arg::new("init")
                 .long("init")
                 .action(ArgAction::SetTrue)
+                .conflicts_with("join")
                 .help("Create a cluster with this node, unless its directory belongs to one"),
         ))
         .arg(shown(
@@ -117,13 +118,6 @@ fn membership_arguments(command: clap::Command) -> clap::Command {
                 .help(
                     "Number of replicas of each shard in the new cluster [default: 3]",
                 ),
-        ))
-        .arg(shown(
-            Arg::new("join")
-                .long("join")
-                .value_name("HOST:PORT")
-                .conflicts_with("init")
-                .help("Join the cluster of the node with this --peer-addr"),
         ))
         .arg(shown(
             Arg::new("peer-addr")
@@ -182,9 +176,6 @@ impl ServerArguments {
             };
             self.start = Start::Found { shards, factor };
         }
-        if let Some(member) = matches.get_one::<String>("join") {
-            self.start = Start::Join { member: member.clone() };
-        }
         if let Some(address) = matches.get_one::<String>("peer-addr") {
             self.flags.push(("peer-address".to_owned(), address.clone()));
         }
@@ -217,16 +208,12 @@ impl ServerArguments {
         if self.task == Task::CheckHealth {
             args.push("--check-health".into());
         }
-        match &self.start {
-            Start::Resume => {}
-            Start::Found { shards, factor } => {
-                args.push("--init".into());
-                if let Sharding::Fixed(count) = shards {
-                    args.push(flag("shards", count.to_string()));
-                }
-                args.push(flag("replication-factor", factor.get().to_string()));
+        if let Start::Found { shards, factor } = &self.start {
+            args.push("--init".into());
+            if let Sharding::Fixed(count) = shards {
+                args.push(flag("shards", count.to_string()));
             }
-            Start::Join { member } => args.push(flag("join", member)),
+            args.push(flag("replication-factor", factor.get().to_string()));
         }
         args.extend(self.flags.iter().map(|(name, value)| flag(name, value)));
         args

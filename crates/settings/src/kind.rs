@@ -215,6 +215,27 @@ impl Kind for Option<Address> {
     }
 }
 
+impl Kind for Vec<Address> {
+    const SHAPE: &'static str = "list of host:port, separated by commas or spaces";
+
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<Address>, Refusal> {
+        let refusal = |error: aryavarth_topology::Error| Refusal::other(error.to_string());
+        each(&text.replace(',', " "), |word| word.parse().map_err(refusal))
+    }
+
+    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<Address>, Refusal> {
+        Self::parse(&written.words()?, bounds)
+    }
+
+    fn show(&self) -> String {
+        self.iter().map(Address::to_string).collect::<Vec<_>>().join(" ")
+    }
+
+    fn literal(&self) -> String {
+        list(self.show().split_whitespace())
+    }
+}
+
 impl Kind for Option<Zone> {
     const SHAPE: &'static str = "1 to 64 letters, digits, dots, dashes and underscores, or empty";
 

@@ -158,6 +158,9 @@ settings! {
         /// Address at which other nodes reach this node, and from which it connects to them;
         /// `--peer-addr` is the same
         "peer-address" peer_address: Option<SocketAddr> = None, Restart;
+        /// Peer addresses of all nodes, this one among them: the node joins their cluster, or waits
+        /// for `aryavarth cluster init`. One member is enough to join a cluster that exists
+        "join" join: Vec<Address> = Vec::new(), Restart;
         /// Address at which clients reach this node, if it is not the first of `bind` with `port`
         "announce-address" announce_address: Option<Address> = None, Restart;
         /// Failure domain of this node, such as a rack; replicas are spread over zones

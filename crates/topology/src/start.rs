@@ -20,4 +20,21 @@ pub enum Start {
         /// The peer address of that node, as `host:port`.
         member: String,
     },
+    /// Unless its directory belongs to a cluster, it joins that of any listed node. If they have
+    /// none, it waits until `CLUSTER INIT` founds one on any of them.
+    Listed {
+        /// The peer addresses of all nodes, as `host:port`.
+        nodes: Vec<String>,
+    },
+}
+
+impl Start {
+    /// The peer addresses that the operator gave.
+    pub fn contacts(&self) -> &[String] {
+        match self {
+            Start::Resume | Start::Found { .. } => &[],
+            Start::Join { member } => std::slice::from_ref(member),
+            Start::Listed { nodes } => nodes,
+        }
+    }
 }

@@ -19,6 +19,8 @@ pub enum ClusterCommand {
     /// Run a cluster on this machine until Ctrl-C, to try it
     #[command(after_help = examples::CLUSTER_START)]
     Start(Start),
+    /// Found a cluster, once, of nodes that wait with the same --join; --addr names any of them
+    Init(Init),
     /// Show the state of the cluster, its nodes and its shards; exit code 0 if all is well, 16 if
     /// copies are missing, 17 if a shard does not serve
     Status(Status),
@@ -63,6 +65,19 @@ pub struct Start {
     /// nodes is 10,000 higher, and that of the admin endpoint (/status, /metrics) 20,000 higher
     #[arg(long, default_value = "7001", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=45_000))]
     pub port: u16,
+}
+
+#[derive(Debug, Args)]
+pub struct Init {
+    /// Fixed number of shards [default: begins with one, and adds shards as nodes join]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub shards: Option<u16>,
+    /// Number of replicas of each shard [default: 3]
+    #[arg(long, value_name = "N", value_parser = ["1", "3", "5"])]
+    pub replication_factor: Option<String>,
+    /// How long to wait for the other nodes to join; they keep trying after that
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_span)]
+    pub within: Duration,
 }
 
 #[derive(Debug, Args)]

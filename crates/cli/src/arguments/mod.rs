@@ -25,8 +25,8 @@ use crate::spelling::from_base64;
 use crate::units::{parse_durability, parse_size, parse_span};
 
 pub use cluster::{
-    Add, Chosen, Cluster, ClusterBackup, ClusterCommand, ClusterRestore, Drain, Factor, Remove,
-    Start, Status, Transfer,
+    Add, Chosen, Cluster, ClusterBackup, ClusterCommand, ClusterRestore, Drain, Factor, Init,
+    Remove, Start, Status, Transfer,
 };
 pub use console::{Cli, Repeat};
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};

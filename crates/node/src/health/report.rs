@@ -19,7 +19,7 @@ impl ClusterNode {
     /// The state of the cluster, from the leader of the meta group; if there is none, as this node
     /// knows it. Blocks.
     pub fn status(&self) -> Result<ClusterStatus, NodeError> {
-        let member = Arc::clone(self.member().ok_or(NodeError::NoCluster)?);
+        let member = Arc::clone(self.member_or_advice()?);
         self.handle().block_on(async move {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
             let news = match member.ask_meta(PeerRequest::Overview).await {

@@ -66,14 +66,16 @@ impl AccidentalClusterDetector {
     }
 
     async fn was_to_join_others(&self) -> Option<String> {
-        let contact = self.contacts.first()?;
-        match self.member.node.hello(contact).await {
-            Err(Error::Refused(Refusal::AnotherCluster)) => Some(format!(
-                "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
-                 join: empty it and start with --join again, or start it without"
-            )),
-            _ => None,
+        for contact in self.contacts.iter() {
+            let greeting = self.member.node.hello(contact).await;
+            if matches!(greeting, Err(Error::Refused(Refusal::AnotherCluster))) {
+                return Some(format!(
+                    "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
+                     join: empty it and start with --join again, or start it without"
+                ));
+            }
         }
+        None
     }
 
     fn has_keys_of_clients(&self) -> bool {

@@ -30,7 +30,7 @@ impl ClusterNode {
 
     /// As [`request`](ClusterNode::request), without blocking.
     pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
-        let member = self.member().ok_or(NodeError::NoCluster)?;
+        let member = self.member_or_advice()?;
         match member.ask_meta(PeerRequest::Admin(request)).await {
             PeerResponse::Done => Ok(()),
             other => Err(other.refusal()),

@@ -5,6 +5,8 @@
 //!     └──── --join ─▶ joining ─ admitted with an id ──▲ ◀──── admitted with a new id ────┘
 //! ```
 //!
+//! `CLUSTER INIT` leads from *joining* to *founding*.
+//!
 //! A member with a corrupt store that still opens stays a member until the other nodes allow it to
 //! leave. A node in the phase *replacing* never acts as the old node again.
 //!

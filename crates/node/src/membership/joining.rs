@@ -14,7 +14,8 @@ use crate::home::Home;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::membership::saved_topology;
 use crate::peers::messages::{
-    Applicant, PeerRequest, PeerResponse, ReplacedNode, Welcome, decode, encode,
+    Applicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, Welcome, decode, encode,
+    retry_later,
 };
 
 /// How long a member may take to admit a node.
@@ -69,7 +70,7 @@ pub(crate) async fn ask(
     replaces: Option<ReplacedNode>,
     members: &Contacts,
 ) -> Result<Welcome, NodeError> {
-    let listener = listen(options).await;
+    let listener = listen(options, incarnation, || None).await;
     let asked = ask_all(options, (incarnation, replaces), members, listener.is_some()).await;
     if let Some(listener) = listener {
         listener.stop().await;
@@ -77,18 +78,28 @@ pub(crate) async fn ask(
     asked
 }
 
-/// Lets members check that they can connect to this process. `None` if the address cannot be used
-/// now: the node reports that when it starts.
-async fn listen(options: &ClusterOptions) -> Option<ProbeListener> {
+/// Lets members check that they can connect to this process, and reports its `state` to other
+/// processes without a cluster. `None` if the address cannot be used now: the node reports that when
+/// it starts.
+pub(crate) async fn listen(
+    options: &ClusterOptions,
+    incarnation: Incarnation,
+    state: impl Fn() -> Option<WaitingNode> + Send + Sync + 'static,
+) -> Option<ProbeListener> {
     #[cfg(feature = "simulated-cluster")]
     if options.simulated.is_some() {
         return None;
     }
-    let (tls, secret) = (options.tls.clone(), options.secret.clone());
-    ProbeListener::start(options.peer, tls, secret).await.ok()
+    let answer = move |body: Bytes| match (decode(&body), state()) {
+        (Some(PeerRequest::Waiting), Some(state)) => encode(&PeerResponse::Waiting(state)),
+        _ => retry_later("that node belongs to no cluster yet"),
+    };
+    let security = (options.tls.clone(), options.secret.clone());
+    let started = ProbeListener::start(options.peer, security, incarnation, Box::new(answer)).await;
+    started.inspect_err(|error| tracing::warn!(%error, "peer address not usable")).ok()
 }
 
-async fn ask_all(
+pub(crate) async fn ask_all(
     options: &ClusterOptions,
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
     members: &Contacts,

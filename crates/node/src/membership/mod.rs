@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `founding.rs` | the first node founds the cluster |
 //! | `joining.rs` | a new node asks to be admitted |
+//! | `waiting.rs` | a node without a cluster waits until it is admitted, or may found one by `CLUSTER INIT` |
 //! | `admission.rs` | the leader of the meta group admits new nodes, and nodes that replace a corrupt one |
 //! | `removal.rs` | draining and removing nodes |
 //! | `admin_requests.rs` | what operators ask for: drain, remove, transfer, rebalance, replication factor |
@@ -21,3 +22,4 @@ pub(crate) mod joining;
 pub(crate) mod moved_nodes;
 pub(crate) mod removal;
 pub(crate) mod saved_topology;
+pub(crate) mod waiting;

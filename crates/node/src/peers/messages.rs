@@ -64,6 +64,8 @@ pub enum PeerRequest {
     Health,
     /// Asks how far the log of a node had come. The node itself asks, before it starts.
     Progress(u64),
+    /// Asks whether a process still waits for a cluster. A process that is about to found one asks.
+    Waiting,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,6 +78,7 @@ pub enum PeerResponse {
     Index(u64),
     Health(Health),
     Progress(Progress),
+    Waiting(WaitingNode),
     /// Refused for good.
     Refused(String),
     /// Not now, or not by this node. Retry.
@@ -113,6 +116,21 @@ pub struct Applicant {
     /// How its clients see the cluster.
     #[serde(default)]
     pub mode: aryavarth_topology::Mode,
+}
+
+/// A process that belongs to no cluster yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingNode {
+    /// The incarnation of its directory.
+    pub incarnation: u64,
+    /// Its address for clients.
+    pub client: String,
+    /// The peer addresses of all nodes, as its settings list them.
+    pub listed: BTreeSet<String>,
+    /// Whether its store has keys of a standalone server.
+    pub has_keys: bool,
+    /// Whether it is about to found a cluster.
+    pub is_founding: bool,
 }
 
 /// A corrupt node that is replaced by a new one.

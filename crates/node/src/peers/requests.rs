@@ -177,6 +177,7 @@ impl Member {
                     self, from, *heartbeat,
                 )));
             }
+            PeerRequest::Waiting => Err(NodeError::Refused("this node has a cluster".to_owned())),
             PeerRequest::Health => return PeerResponse::Health(self.health()),
             PeerRequest::Progress(node) => {
                 return PeerResponse::Progress(rollback::progress_of(self, NodeId(node)));

@@ -185,15 +185,15 @@ fn has_store(home: &Home) -> bool {
     matches!(KvStore::folder(&**home.disk(), home.directory()), Ok(Some(_)))
 }
 
-/// The peer addresses to ask: all other known nodes, then the operator's address, as all of them
+/// The peer addresses to ask: all other known nodes, then the operator's addresses, as all of them
 /// may have moved.
 pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
     let others = known.nodes().filter(|other| other.id != node);
     let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
-    if let Start::Join { member } = start
-        && !asked.contains(member)
-    {
-        asked.push(member.clone());
+    for contact in start.contacts() {
+        if !asked.contains(contact) {
+            asked.push(contact.clone());
+        }
     }
     asked
 }

@@ -113,7 +113,11 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
         standalone.close().unwrap();
         begin(&place, until);
         // With and without the request to found a cluster.
-        let start = if number.is_multiple_of(2) { Start::Resume } else { found() };
+        let start = match number % 3 {
+            0 => Start::Resume,
+            1 => found(),
+            _ => Start::Listed { nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()] },
+        };
         place.start(start).unwrap_or_else(|error| panic!("{until:?}: {error}"));
         settled(&[&place], 1, 1);
         assert_eq!(place.running().topology().cluster(), CLUSTER, "{until:?}");

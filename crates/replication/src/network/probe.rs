@@ -1,4 +1,5 @@
-//! Checks that other nodes can connect to a process before it becomes a node.
+//! The peer address of a process that is not a node yet. Members check that they can connect to it,
+//! and other such processes ask for its state.
 //!
 //! ```text
 //!  new node ── join request ──▶ member
@@ -9,52 +10,128 @@
 use std::future::poll_fn;
 use std::net::SocketAddr;
 
-use futures_util::StreamExt as _;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::codegen::Service as _;
 use tonic::codegen::http::Uri;
+use tonic::{Request, Response, Status, Streaming};
 
-use crate::error::{Error, Result};
+use crate::error::Error;
+use crate::node::{SHUTDOWN_TIMEOUT, serve};
+use crate::proto::{self, peer_server};
 use crate::security::acceptor::Incoming;
 use crate::security::connection::Connector;
 use crate::security::handshake::Secret;
+use crate::security::identity::{
+    Identity, IdentityHeaders, Incarnation, NO_CLUSTER, NO_NODE, PROTOCOL, Refusal, Roster,
+};
 use crate::security::tls::Tls;
 
-/// Accepts connections of members at the peer address until it is stopped.
+/// Accepts connections at the peer address until it is stopped.
 #[derive(Debug)]
-pub struct ProbeListener(JoinHandle<()>);
+pub struct ProbeListener {
+    stop: watch::Sender<bool>,
+    server: JoinHandle<()>,
+}
 
 impl ProbeListener {
+    /// `answer` gets the bodies of [`send_join_request`](crate::send_join_request).
+    ///
     /// # Errors
     /// [`Error::Listen`].
     pub fn start(
         listen: SocketAddr,
-        tls: Option<Tls>,
-        secret: Secret,
-    ) -> BoxFuture<'static, Result<ProbeListener>> {
+        (tls, secret): (Option<Tls>, Secret),
+        incarnation: Incarnation,
+        answer: Box<dyn Fn(Bytes) -> Bytes + Send + Sync>,
+    ) -> BoxFuture<'static, Result<ProbeListener, Error>> {
         Box::pin(async move {
             let unusable = |cause: String| Error::Listen { address: listen.to_string(), cause };
             let tls = Tls::or_drawn_key(tls).map_err(|error| unusable(error.to_string()))?;
             let socket = TcpListener::bind(listen).await;
             let socket = socket.map_err(|error| unusable(error.to_string()))?;
-            let mut incoming = Incoming::new(socket, tls, secret);
-            let accepting = async move { while incoming.next().await.is_some() {} };
-            Ok(ProbeListener(tokio::spawn(accepting)))
+            let identity = Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation };
+            let identity_headers =
+                IdentityHeaders { identity, roster: Roster::default(), protocol: PROTOCOL };
+            let (stop, stopping) = watch::channel(false);
+            let service = NoNodeYet { identity_headers, answer };
+            let server = serve(Incoming::new(socket, tls, secret), service, stopping);
+            Ok(ProbeListener { stop, server })
         })
     }
 
-    /// Returns when the address is free again.
-    pub async fn stop(self) {
-        self.0.abort();
-        // The error says that the task was aborted.
-        let _ = self.0.await;
+    /// Closes the connections, so that members connect to the node that follows. Returns when the
+    /// address is free again.
+    pub async fn stop(mut self) {
+        self.stop.send_replace(true);
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.server).await.is_err() {
+            self.server.abort();
+            // The error says that the task was aborted.
+            let _ = self.server.await;
+        }
+    }
+}
+
+/// The gRPC service. It answers only other processes that are no nodes yet.
+struct NoNodeYet {
+    identity_headers: IdentityHeaders,
+    answer: Box<dyn Fn(Bytes) -> Bytes + Send + Sync>,
+}
+
+fn no_node<T>() -> Result<T, Status> {
+    Err(Status::unavailable("the process at this address belongs to no cluster yet"))
+}
+
+#[tonic::async_trait]
+impl peer_server::Peer for NoNodeYet {
+    async fn hello(
+        &self,
+        _: Request<proto::HelloRequest>,
+    ) -> Result<Response<proto::HelloReply>, Status> {
+        no_node()
+    }
+
+    type LinkStream = BoxStream<'static, Result<proto::Answers, Status>>;
+
+    async fn link(
+        &self,
+        _: Request<Streaming<proto::Parcel>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
+        no_node()
+    }
+
+    async fn install_snapshot(
+        &self,
+        _: Request<Streaming<proto::SnapshotPart>>,
+    ) -> Result<Response<proto::SnapshotReply>, Status> {
+        no_node()
+    }
+
+    async fn forward(
+        &self,
+        _: Request<proto::ForwardRequest>,
+    ) -> Result<Response<proto::ForwardReply>, Status> {
+        no_node()
+    }
+
+    async fn introduce(
+        &self,
+        request: Request<proto::ForwardRequest>,
+    ) -> Result<Response<proto::ForwardReply>, Status> {
+        self.identity_headers.check_stranger(request.metadata()).map_err(Refusal::into_status)?;
+        let body = (self.answer)(request.into_inner().body);
+        let mut response = Response::new(proto::ForwardReply { body });
+        self.identity_headers.sign(response.metadata_mut(), NO_NODE);
+        Ok(response)
     }
 }
 
 /// Opens a connection to the process at `address`, and closes it.
-pub(crate) async fn probe(mut connector: Connector, address: &str) -> Result<()> {
+pub(crate) async fn probe(mut connector: Connector, address: &str) -> Result<(), Error> {
     let unreachable = |cause: String| Error::Unreachable { address: address.to_owned(), cause };
     let uri: Uri =
         format!("http://{address}").parse().map_err(|_| unreachable("invalid".into()))?;

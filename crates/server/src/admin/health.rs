@@ -6,7 +6,7 @@ use aryavarth::Fullness;
 use aryavarth_replication::{Group, Role};
 
 use super::ServerSlot;
-use crate::cluster::Clustered;
+use crate::cluster::{Clustered, NodeError};
 use crate::server::Server;
 use crate::write_path::BatchError;
 
@@ -97,6 +97,9 @@ impl Health {
 /// have no leader, or it has yet to catch up after a restart.
 fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let view = cluster.views.newest();
+    if cluster.awaits_init() {
+        return Some(NodeError::AwaitsInit.to_string());
+    }
     if view.for_clients().is_none() {
         return Some("node belongs to no cluster yet".to_owned());
     }

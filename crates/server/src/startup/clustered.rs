@@ -1,5 +1,6 @@
 //! Starts the node of a clustered server, and its write path: a queue for each shard.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth_topology::{Mode, ShardCount, ShardId};
@@ -8,6 +9,7 @@ use tokio::runtime::Runtime;
 use crate::cluster::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
+use crate::config::Config;
 use crate::dispatch::node_host::ServerHost;
 use crate::metrics::LogMetrics;
 use crate::server::Server;
@@ -49,6 +51,26 @@ impl NodeBuilder {
         let _ = cluster.node.set(node);
         Ok(())
     }
+}
+
+/// How the node gets its cluster, given the setting `join`.
+pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeError> {
+    let nodes: BTreeSet<String> = config.join.iter().map(ToString::to_string).collect();
+    let mut nodes: Vec<String> = nodes.into_iter().collect();
+    if nodes.is_empty() {
+        return Ok(start);
+    }
+    if start != Start::Resume {
+        let detail =
+            "it excludes --init: found the cluster with `aryavarth cluster init`".to_owned();
+        return Err(NodeError::Setting { setting: "join", detail });
+    }
+    // A single name is no list of all nodes: it may be that of a service, which leads to any node.
+    let own = config.peer_address.map(|own| own.to_string());
+    Ok(match nodes.len() == 1 && nodes.first() != own.as_ref() {
+        true => Start::Join { member: nodes.remove(0) },
+        false => Start::Listed { nodes },
+    })
 }
 
 /// Completes batches once they are committed, and wakes the workers.

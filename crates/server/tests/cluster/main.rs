@@ -26,6 +26,7 @@ mod leadership;
 mod load;
 mod network;
 mod nodes;
+mod one_template;
 mod partitions;
 #[path = "../support/ports.rs"]
 mod ports;

@@ -36,6 +36,8 @@ pub struct Cluster {
     shards: Option<u16>,
     lost_after: &'static str,
     settings: &'static [&'static str],
+    /// The setting `join` of all nodes. Without it, the first node founds the cluster.
+    join: Option<String>,
     host: String,
     network: Option<Network>,
     /// Where the certificates of the nodes are, if they talk over TLS.
@@ -60,6 +62,7 @@ impl Cluster {
             shards: shards.into(),
             lost_after: "0s",
             settings: &[],
+            join: None,
             host,
             network: None,
             certificates: None,
@@ -79,6 +82,11 @@ impl Cluster {
     pub fn with(mut self, settings: &'static [&'static str]) -> Cluster {
         self.settings = settings;
         self
+    }
+
+    /// Nodes that start from now on have this `join`, and none has `--init`.
+    pub fn set_join(&mut self, join: Option<String>) {
+        self.join = join;
     }
 
     /// Nodes talk over TLS. In the directory are, of node 0, `0.pem`, `0.key` and `0.ca`.
@@ -188,12 +196,13 @@ impl Cluster {
         let site = &self.sites[node];
         let mut command = self.serve(&self.store(node), &site.client, &site.peer);
         command.stderr(File::options().create(true).append(true).open(self.log(node)).unwrap());
-        match node {
-            0 => {
+        match (&self.join, node) {
+            (Some(join), _) => command.env("ARYAVARTH_JOIN", join),
+            (None, 0) => {
                 let shards = self.shards.map(|shards| ["--shards".to_owned(), shards.to_string()]);
                 command.arg("--init").args(shards.iter().flatten())
             }
-            _ => command.args(["--join", &self.sites[0].peer]),
+            (None, _) => command.args(["--join", &self.sites[0].peer]),
         };
         if let Some(directory) = &self.certificates {
             for (flag, kind) in [("cert", "pem"), ("key", "key"), ("ca-cert", "ca")] {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use aryavarth_resp::{Command, cmd};
+use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::status::{ClusterStatus, NodeStatus};
 use serde_json::json;
 
 use super::connect;
 use super::report::look;
-use crate::arguments::{Add, Chosen, Drain, Factor, Remove, Transfer};
+use crate::arguments::{Add, Chosen, Drain, Factor, Init, Remove, Transfer};
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
@@ -18,6 +18,41 @@ use crate::remote::{Effect, Endpoint, Link, NodeAddress};
 
 /// Delay between two checks whether an order is finished.
 const INTERVAL: Duration = Duration::from_millis(500);
+
+/// `cluster init`
+pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> Result<()> {
+    let mut link = connect(context)?;
+    let mut command = cmd("CLUSTER").arg("INIT");
+    if let Some(shards) = arguments.shards {
+        command = command.arg("SHARDS").arg(shards.to_string());
+    }
+    if let Some(factor) = &arguments.replication_factor {
+        command = command.arg("REPLICATION-FACTOR").arg(factor.as_str());
+    }
+    let Value::Integer(listed) = link.ask(&command, Effect::Writes)? else {
+        return Err(Failure::new(Exit::Io, "unexpected reply to CLUSTER INIT"));
+    };
+    for _ in 0..=arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
+        let nodes = look(&mut link).map_or(Vec::new(), |status| status.nodes);
+        let active = nodes.iter().filter(|node| node.state == "active").count() as u64;
+        if active >= listed.unsigned_abs() {
+            let text = format!(
+                "cluster founded with {}; {} shows when all replicas are copied",
+                counted(active, "node"),
+                show_status(context)
+            );
+            return output.result(&json!({"nodes": active}), &text);
+        }
+        std::thread::sleep(INTERVAL);
+    }
+    let text = format!(
+        "the cluster is founded, but not all nodes have joined within {:?}. They keep trying: see their \
+         logs and {}",
+        arguments.within,
+        show_status(context)
+    );
+    Err(Failure::new(Exit::Io, text))
+}
 
 /// `cluster add`
 pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Result<()> {

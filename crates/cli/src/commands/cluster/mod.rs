@@ -28,6 +28,7 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
             cluster_backup::refuse(directory)?;
             start::run(start, directory)
         }
+        ClusterCommand::Init(init) => members::init(init, context, output),
         ClusterCommand::Status(status) => report::run(status, context, output),
         ClusterCommand::Add(add) => members::add(add, context, output),
         ClusterCommand::Drain(drain) => members::drain(drain, context, output),

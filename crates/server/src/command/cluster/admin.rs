@@ -1,4 +1,4 @@
-//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER MEET REPLICATION-FACTOR ENABLE-SHARDING`:
+//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING`:
 //! commands for operators.
 //!
 //! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardId};
+use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardCount, ShardId, Sharding};
 
 use super::{cluster, without_cluster};
 use crate::cluster::{AdminRequest, ClusterNode, NodeError};
@@ -136,6 +136,39 @@ fn shard(cx: &Context<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     })
 }
 
+/// `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`: replies with the number of listed nodes.
+pub(in crate::command) fn init(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cluster(cx)?;
+    if args.len() > 6 || !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let (mut shards, mut replicas) = (Sharding::DEFAULT, ReplicationFactor::Three);
+    for at in (2..args.len()).step_by(2) {
+        if args.is(at, "SHARDS") {
+            if !cx.server().is_sharded() {
+                return Err(CommandError::text("ERR a replicated server has no shards"));
+            }
+            let count = u16::try_from(whole(&args[at + 1])?).ok();
+            let count = count.and_then(|count| ShardCount::new(count).ok());
+            let invalid = CommandError::text("ERR the number of shards is 1 to 1024");
+            shards = Sharding::Fixed(count.ok_or(invalid)?);
+        } else if args.is(at, "REPLICATION-FACTOR") {
+            replicas = factor(&args[at + 1])?;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    cx.offload(reply, move |server, reply| {
+        let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
+        reply.count(node.ok_or(LOADING)?.init(shards, replicas).map_err(CommandError::of_node)?);
+        Ok(())
+    })
+}
+
 /// `CLUSTER MEET host port`
 pub(in crate::command) fn meet(
     cx: &mut Context<'_, '_>,
@@ -160,10 +193,11 @@ pub(in crate::command) fn replication_factor(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    let number = whole(&args[2])?;
+    grant(cx, AdminRequest::ReplicationFactor(factor(&args[2])?.get()), reply)
+}
+
+fn factor(word: &[u8]) -> Result<ReplicationFactor, CommandError> {
     // Larger numbers are invalid, too.
-    let factor = ReplicationFactor::new(u8::try_from(number).unwrap_or(u8::MAX));
-    let factor =
-        factor.map_err(|_| CommandError::text("ERR the replication factor is 1, 3 or 5"))?;
-    grant(cx, AdminRequest::ReplicationFactor(factor.get()), reply)
+    let factor = ReplicationFactor::new(u8::try_from(whole(word)?).unwrap_or(u8::MAX));
+    factor.map_err(|_| CommandError::text("ERR the replication factor is 1, 3 or 5"))
 }

@@ -31,7 +31,7 @@ use crate::session::ReadFrom;
 use crate::spec::arg;
 
 use admin::{
-    drain, enable_sharding, meet, rebalance, remove, replication_factor, transfer, undrain,
+    drain, enable_sharding, init, meet, rebalance, remove, replication_factor, transfer, undrain,
 };
 use backup::backup;
 use slots::{count_keys_in_slot, get_keys_in_slot};
@@ -218,6 +218,22 @@ const SUBCOMMANDS: &[Command] = &[
             arg::one_of("which", &[arg::integer("shard"), arg::token("all", "ALL")]),
             arg::integer("id"),
         ]),
+    Command::new("cluster|init", init)
+        .arity(-2)
+        .flags("admin noscript stale no_multi")
+        .docs(
+            "Found a cluster of the nodes that the setting `join` lists, if none of them has one",
+            "7.2.0",
+            "O(N) where N is the number of nodes",
+        )
+        .arguments(&[
+            arg::block("shards", &[arg::token("shards", "SHARDS"), arg::integer("count")]).optional(),
+            arg::block(
+                "replicas",
+                &[arg::token("replication-factor", "REPLICATION-FACTOR"), arg::integer("nodes")],
+            )
+            .optional(),
+        ]),
     Command::new("cluster|meet", meet)
         .arity(4)
         .flags("admin noscript stale no_multi")
@@ -269,6 +285,11 @@ const DISABLED: CommandError = CommandError::text("ERR This instance has cluster
 const HOMELESS: CommandError = CommandError::retry(
     "CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET",
 );
+/// The same, if it has a list of all nodes.
+const AWAITS_INIT: CommandError = CommandError::retry(
+    "CLUSTERDOWN This node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, \
+     run `aryavarth cluster init` once",
+);
 
 /// The cluster, unless this is a single server.
 fn cluster<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
@@ -282,7 +303,11 @@ fn sharded<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
 
 /// Why this node knows no cluster: it is starting, or belongs to none.
 pub(crate) fn without_cluster(server: &Server) -> CommandError {
-    if server.is_starting() { LOADING } else { HOMELESS }
+    match &server.cluster {
+        Some(cluster) if cluster.is_starting() => LOADING,
+        Some(cluster) if cluster.awaits_init() => AWAITS_INIT,
+        _ => HOMELESS,
+    }
 }
 
 /// Writes a reply from the newest view of the cluster.

@@ -59,6 +59,8 @@ pub(in crate::command) fn help(
             "    Return key names stored by current node in a slot.",
             "INFO",
             "    Return information about the cluster.",
+            "INIT [SHARDS <count>] [REPLICATION-FACTOR <1|3|5>]",
+            "    Found a cluster of the nodes that the setting `join` lists, if none of them has one.",
             "KEYSLOT <key>",
             "    Return the hash slot for <key>.",
             "LINKS",

@@ -1,0 +1,260 @@
+//! A node without a cluster waits until a member admits it, or until an operator lets it found one.
+//!
+//! ```text
+//!  asks the listed nodes in turn ─ admitted ─────────────────────────────────────────▶ joins
+//!     │ CLUSTER INIT                   ▲ refused
+//!     └─▶ announces that it founds ─▶ asks all listed nodes ─ all wait, none founds ─▶ founds
+//! ```
+//!
+//! # Invariant
+//! Of the nodes of one list, at most one founds a cluster. A node announces it before it asks, and
+//! from then on never answers that it only waits, unless it was refused. So of two nodes, the one
+//! that announces later finds that the other one founds, has a cluster, or does not answer. A crash
+//! before the identity file is written has founded nothing; after it, the node no longer waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_replication::send_join_request;
+use aryavarth_topology::{Incarnation, ReplicationFactor, Sharding};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::ClusterOptions;
+use crate::error::NodeError;
+use crate::membership::joining::{self, Contacts};
+use crate::peers::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, decode, encode};
+use crate::tasks::spawn;
+
+/// How long a listed node may take to answer, and a rival to withdraw.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// Delay before the nodes are asked again whether a rival has withdrawn.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// An operator's request to found a cluster.
+pub(crate) struct InitRequest {
+    pub shards: Sharding,
+    pub factor: ReplicationFactor,
+    pub outcome: oneshot::Sender<Result<(), NodeError>>,
+}
+
+pub(crate) enum EndOfWait {
+    Admitted(Welcome),
+    MayFound(InitRequest),
+}
+
+/// The task of a node that has no cluster.
+pub(crate) struct Waiter<'n> {
+    options: &'n ClusterOptions,
+    contacts: &'n Contacts,
+    /// What this node reports to the others.
+    state: Arc<Mutex<WaitingNode>>,
+}
+
+impl<'n> Waiter<'n> {
+    pub(crate) fn new(
+        options: &'n ClusterOptions,
+        contacts: &'n Contacts,
+        state: WaitingNode,
+    ) -> Waiter<'n> {
+        Waiter { options, contacts, state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Returns when the peer address is free for the node.
+    ///
+    /// # Errors
+    /// Why a cluster refuses the node for good.
+    pub(crate) async fn run(
+        self,
+        mut requests: mpsc::Receiver<InitRequest>,
+    ) -> Result<EndOfWait, NodeError> {
+        let WaitingNode { incarnation, has_keys, .. } = *self.state.lock();
+        let (incarnation, state) = (Incarnation(incarnation), Arc::clone(&self.state));
+        let report = move || Some(state.lock().clone());
+        let listener = joining::listen(self.options, incarnation, report).await;
+        let listens = listener.is_some();
+        let end = {
+            let admitted = async {
+                if has_keys {
+                    // The keys of a cluster would replace them.
+                    std::future::pending::<()>().await;
+                }
+                joining::ask_all(self.options, (incarnation, None), self.contacts, listens).await
+            };
+            let mut admitted = std::pin::pin!(admitted);
+            loop {
+                let request = tokio::select! {
+                    biased;
+                    welcome = &mut admitted => break welcome.map(EndOfWait::Admitted),
+                    Some(request) = requests.recv() => request,
+                };
+                self.state.lock().is_founding = true;
+                let Err(refusal) = self.check_listed_nodes().await else {
+                    break Ok(EndOfWait::MayFound(request));
+                };
+                self.state.lock().is_founding = false;
+                tracing::warn!(%refusal, "no cluster founded");
+                // The operator may be gone.
+                let _ = request.outcome.send(Err(refusal));
+            }
+        };
+        if let Some(listener) = listener {
+            listener.stop().await;
+        }
+        end
+    }
+
+    /// Whether this node may found the cluster. Of two nodes that try at once, the one with the
+    /// higher incarnation withdraws, and the other one waits for that.
+    async fn check_listed_nodes(&self) -> Result<(), NodeError> {
+        let own = self.state.lock().clone();
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let answers = self.ask_listed_nodes(&own).await;
+            let Some((address, rival)) = first_rival(&own, &answers)? else { return Ok(()) };
+            if rival.incarnation < own.incarnation || Instant::now() >= deadline {
+                return Err(NodeError::Refused(format!(
+                    "{address} is founding the cluster at this moment, and this node will join it"
+                )));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Asks this node, too: only its answer shows which of the addresses is its own.
+    async fn ask_listed_nodes(&self, own: &WaitingNode) -> BTreeMap<String, Answer> {
+        let ask = |address: &String| {
+            let from = joining::join_request(self.options, Incarnation(own.incarnation), TIMEOUT);
+            let address = address.clone();
+            spawn(async move {
+                match send_join_request(from, &address, encode(&PeerRequest::Waiting)).await {
+                    Ok((_, body)) => match decode(&body) {
+                        Some(PeerResponse::Waiting(node)) => Answer::Waiting(node),
+                        _ => Answer::HasCluster,
+                    },
+                    Err(error) => Answer::Failed(error.to_string()),
+                }
+            })
+        };
+        let asking: Vec<_> = own.listed.iter().map(|address| (address, ask(address))).collect();
+        let mut answers = BTreeMap::new();
+        for (address, answer) in asking {
+            let answer = answer.await.unwrap_or_else(|error| Answer::Failed(error.to_string()));
+            answers.insert(address.clone(), answer);
+        }
+        answers
+    }
+}
+
+enum Answer {
+    Waiting(WaitingNode),
+    HasCluster,
+    Failed(String),
+}
+
+/// The other founding node with the lowest incarnation, and its address.
+///
+/// # Errors
+/// Why `own` must not found a cluster, even without a rival.
+fn first_rival<'a>(
+    own: &WaitingNode,
+    answers: &'a BTreeMap<String, Answer>,
+) -> Result<Option<(&'a str, &'a WaitingNode)>, NodeError> {
+    let refuse = |why: String| Err(NodeError::Refused(why));
+    if let Some((address, _)) = answers.iter().find(|(_, it)| matches!(it, Answer::HasCluster)) {
+        return refuse(format!("{address} belongs to a cluster already: no second one is founded"));
+    }
+    let (mut others, mut incarnations) = (Vec::new(), BTreeSet::new());
+    for (address, answer) in answers {
+        let node = match answer {
+            Answer::Waiting(node) => node,
+            Answer::Failed(error) => {
+                return Err(NodeError::Later(format!(
+                    "every node of `join` must confirm that it has no cluster, and {address} did not \
+                     ({error})"
+                )));
+            }
+            Answer::HasCluster => continue,
+        };
+        if node.listed != own.listed {
+            return refuse(format!("{address} has another `join`: give all nodes the same list"));
+        }
+        if !incarnations.insert(node.incarnation) {
+            return refuse(format!(
+                "{address} is the same node as another address of `join`, or has a copy of its \
+                 directory: list each node once"
+            ));
+        }
+        if node.incarnation != own.incarnation {
+            others.push((address.as_str(), node));
+        }
+    }
+    if !incarnations.contains(&own.incarnation) {
+        return refuse("`join` does not list this node: list all nodes".to_owned());
+    }
+    match others.iter().find(|(_, node)| node.has_keys) {
+        Some((address, _)) if own.has_keys => refuse(format!(
+            "this node and {address} both have keys, and only the node that founds a cluster keeps \
+             them: give one of the two an empty directory"
+        )),
+        Some((address, node)) => refuse(format!(
+            "{address} has keys, and only the node that founds a cluster keeps them: run \
+             `aryavarth cluster init --addr {}`",
+            node.client
+        )),
+        None => {
+            let rivals = others.into_iter().filter(|(_, node)| node.is_founding);
+            Ok(rivals.min_by_key(|(_, node)| node.incarnation))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(incarnation: u64) -> WaitingNode {
+        WaitingNode {
+            incarnation,
+            client: format!("client-{incarnation}"),
+            listed: ["a", "b", "c"].map(str::to_owned).into(),
+            has_keys: false,
+            is_founding: false,
+        }
+    }
+
+    /// What the node at "b" decides, given the answer of "c".
+    fn decide(own: &WaitingNode, third: Answer) -> String {
+        let founding = WaitingNode { is_founding: true, ..node(2) };
+        let answers = [Answer::Waiting(node(1)), Answer::Waiting(founding), third];
+        let answers = own.listed.iter().cloned().zip(answers).collect();
+        match first_rival(own, &answers) {
+            Ok(None) => "founds".to_owned(),
+            Ok(Some((address, _))) => format!("rival {address}"),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_node_founds_only_if_all_others_wait_with_the_same_list_and_without_keys() {
+        let with_keys = |incarnation| WaitingNode { has_keys: true, ..node(incarnation) };
+        let waiting = Answer::Waiting;
+        for (own, third, expected) in [
+            (node(2), waiting(node(3)), "founds"),
+            (with_keys(2), waiting(node(3)), "founds"),
+            (node(2), waiting(WaitingNode { is_founding: true, ..node(3) }), "rival c"),
+            (node(2), Answer::HasCluster, "c belongs to a cluster"),
+            (node(2), Answer::Failed("timeout".into()), "every node of `join` must"),
+            (node(2), waiting(WaitingNode { listed: [].into(), ..node(3) }), "c has another"),
+            (node(2), waiting(node(2)), "c is the same node"),
+            (node(4), waiting(node(3)), "`join` does not list"),
+            (node(2), waiting(with_keys(3)), "c has keys"),
+            (with_keys(2), waiting(with_keys(3)), "this node and c both"),
+        ] {
+            let decided = decide(&own, third);
+            assert!(decided.starts_with(expected), "{expected}: {decided}");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! All nodes have the same settings, and `aryavarth cluster init` founds one cluster, never two.
+
+use std::process::{Command, Stdio};
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+
+use crate::client::{Connection, Reply};
+use crate::nodes::{Cluster, TIMEOUT};
+
+/// Three nodes with the addresses of all, before any has started.
+fn template() -> Cluster {
+    let mut cluster = Cluster::plan(3, None);
+    let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
+    cluster.set_join(Some(peers.join(",")));
+    cluster
+}
+
+/// Runs `cluster init` until it does not ask for a retry: a node may be slow to answer.
+fn init(cluster: &Cluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
+    let begun = Instant::now();
+    loop {
+        let (code, said) = cluster.operate(node, &[&["init"], options].concat());
+        if !said.contains("must confirm") || begun.elapsed() > TIMEOUT {
+            return (code, said);
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn assert_refused((code, said): (Option<i32>, String), why: &str) {
+    assert!(code != Some(0) && said.contains(why), "{why}: {code:?} {said}");
+}
+
+fn await_log(cluster: &Cluster, node: usize, what: &str) {
+    let begun = Instant::now();
+    while cluster.has_said(node, what) == 0 {
+        assert!(begun.elapsed() < TIMEOUT, "{what}: {}", cluster.said(node));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// How many clusters the nodes have founded, by their logs.
+fn founded(cluster: &Cluster) -> usize {
+    (0..3).map(|node| cluster.has_said(node, "cluster founded cluster=")).sum()
+}
+
+#[test]
+fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none() {
+    let mut cluster = template();
+    (0..2).for_each(|node| cluster.run(node));
+    await_log(&cluster, 0, "aryavarth cluster init");
+    let reply = Connection::open(cluster.address(0)).unwrap().ask(&["GET", "k"]).unwrap();
+    assert!(matches!(&reply, Reply::Error(it) if it.contains("cluster init")), "{reply:?}");
+    assert_refused(cluster.operate(0, &["status"]), "aryavarth cluster init");
+    // The node that does not run might have a cluster.
+    assert_refused(cluster.operate(0, &["init"]), "must confirm");
+    cluster.run(2);
+    let (code, said) = init(&cluster, 1, &["--shards", "2"]);
+    assert!(code == Some(0) && said.contains("3 nodes"), "{said}");
+    cluster.await_whole();
+    // Two shards and the meta group.
+    assert_eq!(cluster.status(0).unwrap()["shards"].as_array().unwrap().len(), 3);
+    for node in 0..3 {
+        assert_refused(init(&cluster, node, &[]), "belongs to a cluster already");
+    }
+    // The founder loses its disk while the others are down, and then while they run.
+    (0..3).for_each(|node| cluster.kill(node));
+    std::fs::remove_dir_all(cluster.store(1)).unwrap();
+    cluster.run(1);
+    assert_refused(cluster.operate(1, &["init"]), "must confirm");
+    cluster.kill(1);
+    let mut cluster = cluster.losing_after("1h");
+    [0, 2].into_iter().for_each(|node| cluster.run(node));
+    cluster.await_status(0, "the founder is not missed", |status| {
+        status["nodes"][0]["sight"] == "unreachable" && !status["meta_leader"].is_null()
+    });
+    cluster.run(1);
+    assert_refused(init(&cluster, 1, &[]), "belongs to a cluster already");
+    // It becomes a new node with the same settings.
+    let (code, said) = cluster.operate(0, &["remove", "1", "--lost"]);
+    assert_eq!(code, Some(0), "{said}");
+    cluster.await_whole();
+    assert_eq!((cluster.id(1), founded(&cluster)), (4, 1));
+}
+
+#[test]
+fn inits_at_once_on_all_nodes_found_one_cluster() {
+    let mut cluster = template();
+    (0..3).for_each(|node| cluster.run(node));
+    let (cluster, together) = (&cluster, &Barrier::new(6));
+    let begun = Instant::now();
+    // All are refused if a node is slow to answer.
+    while founded(cluster) == 0 {
+        assert!(begun.elapsed() < TIMEOUT, "{}", cluster.said(0));
+        std::thread::scope(|scope| {
+            for node in [0, 1, 2, 0, 1, 2] {
+                let connection = Connection::open(cluster.address(node)).unwrap();
+                let mut connection = connection.patient(TIMEOUT).unwrap();
+                scope.spawn(move || {
+                    together.wait();
+                    connection.ask(&["CLUSTER", "INIT", "SHARDS", "1"]).unwrap();
+                });
+            }
+        });
+    }
+    assert_eq!(founded(cluster), 1);
+    cluster.await_whole();
+}
+
+#[test]
+fn the_node_with_the_keys_of_a_standalone_server_founds() {
+    let mut cluster = template().with(&["--replicated"]);
+    let mut set = Command::new(crate::program());
+    set.arg("--dir").arg(cluster.store(2)).args(["set", "user", "alice"]);
+    assert!(set.env_remove("ARYAVARTH_ADDR").stdout(Stdio::null()).status().unwrap().success());
+    (0..3).for_each(|node| cluster.run(node));
+    assert_refused(init(&cluster, 0, &[]), &format!("init --addr {}", cluster.address(2)));
+    assert!(!cluster.store(2).join("cluster.toml").exists(), "it may still serve alone");
+    assert_refused(init(&cluster, 2, &["--shards", "1"]), "has no shards");
+    let (code, said) = init(&cluster, 2, &[]);
+    assert_eq!(code, Some(0), "{said}");
+    cluster.await_whole();
+    cluster.await_status(0, "the key is not copied", |status| {
+        let mut nodes = status["nodes"].as_array().unwrap().iter();
+        status["mode"] == "replicated" && nodes.all(|node| node["keys"] == 1)
+    });
+}
+
+#[test]
+fn a_name_that_does_not_resolve_prevents_founding_but_not_joining() {
+    let mut cluster = Cluster::plan(2, 1);
+    let join = format!("{} {} node-2.invalid:16379", cluster.peer(0), cluster.peer(1));
+    cluster.set_join(Some(join));
+    cluster.run(1);
+    await_log(&cluster, 1, "node-2.invalid");
+    assert_refused(cluster.operate(1, &["init"]), "must confirm");
+    cluster.set_join(None);
+    cluster.run(0);
+    cluster.await_whole();
+}
