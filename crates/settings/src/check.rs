@@ -34,6 +34,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
     let with_tls = config.tls_port != 0;
     let with_tcp = !config.bind.is_empty() && (config.port != 0 || with_tls);
     let authenticates = config.tls_auth_clients != ClientCertificates::No;
+    let with_sentinel = config.sentinel_port != 0;
     let rules = [
         (
             !with_tcp && config.unixsocket.is_none(),
@@ -76,6 +77,30 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
             },
         ),
         (
+            with_sentinel && config.replicated == Switch::No,
+            Mismatch {
+                setting: "sentinel-port",
+                what: "only a node of a replicated server has a Sentinel port",
+                advice: "set `replicated`, or set `sentinel-port` to 0",
+            },
+        ),
+        (
+            with_sentinel && !with_tcp,
+            Mismatch {
+                setting: "sentinel-port",
+                what: "the server has no port to which it could send clients",
+                advice: "set `bind` with `port` or `tls-port`",
+            },
+        ),
+        (
+            with_sentinel && [config.port, config.tls_port].contains(&config.sentinel_port),
+            Mismatch {
+                setting: "sentinel-port",
+                what: "the same as `port` or `tls-port`",
+                advice: "use another port, such as 26379",
+            },
+        ),
+        (
             config.aclfile.is_some() && !config.user.is_empty(),
             Mismatch {
                 setting: "user",
@@ -96,6 +121,11 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
 }
 
 impl Config {
+    /// The maximum number of connections to the Sentinel port; 0 without that port.
+    pub fn sentinel_connections(&self) -> u32 {
+        if self.sentinel_port == 0 { 0 } else { self.sentinel_maxclients }
+    }
+
     /// Options for opening the store. The limits of keys and values apply only to clients: a node
     /// must accept entries that other nodes have logged.
     pub fn store_options(&self) -> Options {

@@ -50,7 +50,7 @@ pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags}
 pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode,
-    HostName, KeyEvents, LogFormat, LogLevel, Microseconds, Milliseconds, OnDamage, OutputLimit,
-    OutputLimits, Percentiles, Reads, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch,
-    TlsVersion, UserLine,
+    HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage,
+    OutputLimit, OutputLimits, Percentiles, Reads, ReplicaReads, Routing, Seconds, Secret, Share,
+    Span, Switch, TlsVersion, UserLine,
 };

@@ -29,7 +29,8 @@ const CLIENT_VARIABLES: [&str; 4] =
 
 /// Security settings that must not be empty in environment variables and options, where a script
 /// can leave them empty by mistake. In the file, an empty value is intended.
-const PROTECTING: [&str; 3] = ["requirepass", "aclfile", "cluster-secret-file"];
+const PROTECTING: [&str; 4] =
+    ["requirepass", "aclfile", "cluster-secret-file", "sentinel-password"];
 
 /// The checkpoint interval of a node. A young store writes about a tenth of its data as
 /// checkpoints. A node may start more slowly than a standalone server, as other nodes serve

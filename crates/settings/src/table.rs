@@ -18,7 +18,7 @@ use super::redis::RedisOptions;
 use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode, HostName,
-    KeyEvents, LogFormat, LogLevel, Microseconds, Milliseconds, OnDamage, OutputLimits,
+    KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage, OutputLimits,
     Percentiles, Reads, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion,
     UserLine,
 };
@@ -199,6 +199,20 @@ settings! {
         /// What a node does if it cannot repair a corrupt store in place: replace (it becomes a new
         /// node, which copies the data from other nodes), stop
         "on-damage" on_damage: OnDamage = OnDamage::Replace, Live;
+        /// Port at which a node of a replicated server answers as a Redis Sentinel, usually 26379; 0
+        /// for none
+        "sentinel-port" sentinel_port: u16 = 0, [0, 65_535] "", Restart;
+        /// Names under which clients ask the Sentinel port for the leader
+        "sentinel-name" sentinel_name: Vec<MasterName> = MasterName::usual(), Restart;
+        /// Password of the Sentinel port; if empty, the port answers all clients, and accepts any
+        /// password
+        "sentinel-password" sentinel_password: Secret = Secret::new(""), Live;
+        /// Address at which clients reach the Sentinel port, if it is not the host of
+        /// `announce-address` with `sentinel-port`
+        "sentinel-announce-address" sentinel_announce_address: Option<Address> = None, Restart;
+        /// Maximum number of connections to the Sentinel port; a further one replaces the one that
+        /// was idle longest
+        "sentinel-maxclients" sentinel_maxclients: u32 = 4096, [1, 100_000] "clients", Restart;
     }
     Observation {
         /// Address of the admin endpoint with health, metrics and status; empty for none

@@ -119,7 +119,7 @@ impl Loader<'_> {
             }
             ("loadmodule", _) => Err("modules cannot be loaded: remove this line".into()),
             ("sentinel", _) => Err(
-                "this server is no sentinel: the nodes of a cluster elect their leaders themselves, see docs/cluster.md"
+                "this server is no sentinel: replicated nodes elect their leader themselves, see docs/sentinel.md"
                     .into(),
             ),
             (name, _) if name.contains('.') => {

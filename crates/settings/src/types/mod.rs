@@ -3,6 +3,7 @@
 mod addresses;
 mod events;
 mod host_names;
+mod master_names;
 mod numbers;
 mod output;
 mod percentiles;
@@ -12,6 +13,7 @@ mod words;
 pub use addresses::{Absence, BindAddress};
 pub use events::KeyEvents;
 pub use host_names::HostName;
+pub use master_names::MasterName;
 pub use numbers::{Bytes, FileMode, Microseconds, Milliseconds, Seconds, Share, Span};
 pub use output::{OutputLimit, OutputLimits};
 pub use percentiles::Percentiles;

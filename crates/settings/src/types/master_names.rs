@@ -1,0 +1,75 @@
+//! The names under which clients ask the Sentinel port for the leader.
+
+use super::super::kind::{Kind, Written, each, list};
+use super::super::refusal::Refusal;
+use super::super::setting::Bounds;
+
+/// Each name gets its own events, so these limit what a failover sends to a subscriber.
+const MAX_NAMES: usize = 16;
+const MAX_LENGTH: usize = 128;
+
+/// The name of a master in Redis Sentinel. Case matters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MasterName(String);
+
+impl MasterName {
+    /// The name in the examples of Redis, and the default of many applications.
+    pub fn usual() -> Vec<MasterName> {
+        vec![MasterName("mymaster".to_owned())]
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Kind for Vec<MasterName> {
+    const SHAPE: &'static str = "1 to 16 names separated by spaces";
+
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<MasterName>, Refusal> {
+        let names = each(text, |name| {
+            // `INFO` separates its fields with commas and equals signs.
+            let is_part = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'=');
+            match name.len() <= MAX_LENGTH && name.bytes().all(is_part) {
+                true => Ok(MasterName(name.to_owned())),
+                false => Err(Refusal::other(format!(
+                    "a name has at most {MAX_LENGTH} characters of ASCII, without `,` and `=`"
+                ))),
+            }
+        })?;
+        if !(1..=MAX_NAMES).contains(&names.len()) {
+            return Err(Refusal::other(format!("needs 1 to {MAX_NAMES} names")));
+        }
+        match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+            Some((_, name)) => Err(Refusal::other(format!("`{}` is named twice", name.0))),
+            None => Ok(names),
+        }
+    }
+
+    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<MasterName>, Refusal> {
+        Self::parse(&written.words()?, bounds)
+    }
+
+    fn show(&self) -> String {
+        self.iter().map(MasterName::as_str).collect::<Vec<_>>().join(" ")
+    }
+
+    fn literal(&self) -> String {
+        list(self.iter().map(MasterName::as_str))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_keep_their_case_and_are_few_and_distinct() {
+        let parse = |text: &str| <Vec<MasterName>>::parse(text, None).ok().map(|it| it.show());
+        assert_eq!(parse(" argocd  Jobs.1 ").as_deref(), Some("argocd Jobs.1"));
+        let many: String = (0..=MAX_NAMES).map(|number| format!("n{number} ")).collect();
+        for wrong in ["", "a a", "a,b", "ä", &"x".repeat(MAX_LENGTH + 1), &many] {
+            assert_eq!(parse(wrong), None, "{wrong}");
+        }
+    }
+}
