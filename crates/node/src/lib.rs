@@ -32,6 +32,7 @@ mod peers;
 mod placement;
 mod planted;
 mod repair;
+mod sentinel_addresses;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub use peers::messages::{
     AdminRequest, CLIENT_REQUESTS, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
 };
 pub use repair::replacement::open_or_replace;
+pub use sentinel_addresses::SentinelAddresses;
 pub use shards::local_shards::{Authority, LocalShard, LocalShards};
 pub use shards::slots::Slots;
 pub use status::{ClusterStatus, Summary};

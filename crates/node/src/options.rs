@@ -22,6 +22,8 @@ pub struct ClusterOptions {
     pub peer: SocketAddr,
     /// The address where clients reach it.
     pub client: Address,
+    /// The address where clients reach its Sentinel port, if it has one.
+    pub sentinel: Option<Address>,
     /// How its clients see the cluster.
     pub mode: Mode,
     /// The failure domain. Replicas of a shard are spread over zones.
@@ -91,6 +93,7 @@ impl ClusterOptions {
         Ok(ClusterOptions {
             home,
             peer,
+            sentinel: announced_sentinel(config, &client),
             client,
             mode: config.mode(),
             zone: config.zone.clone(),
@@ -137,6 +140,15 @@ fn announced(config: &Config) -> Option<Address> {
     let named = config.bind.iter().find(|bind| !bind.address.is_unspecified())?;
     let port = if config.port == 0 { config.tls_port } else { config.port };
     Address::new(&named.address.to_string(), port).ok()
+}
+
+/// The address where clients reach the Sentinel port, if there is one.
+fn announced_sentinel(config: &Config, client: &Address) -> Option<Address> {
+    if config.sentinel_port == 0 {
+        return None;
+    }
+    let beside_clients = || Address::new(client.host(), config.sentinel_port).ok();
+    config.sentinel_announce_address.clone().or_else(beside_clients)
 }
 
 #[cfg(test)]

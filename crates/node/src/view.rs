@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aryavarth_topology::{Address, NodeId, Outage, Reachability, RedisView, ShardId, Topology};
 use parking_lot::RwLock;
 
+use crate::sentinel_addresses::SentinelAddresses;
 use crate::status::Summary;
 
 /// The cluster as this node sees it.
@@ -59,14 +60,17 @@ impl ClusterView {
 }
 
 #[derive(Debug, Default)]
-pub struct Views(RwLock<Arc<ClusterView>>);
+pub struct Views {
+    newest: RwLock<Arc<ClusterView>>,
+    pub sentinels: SentinelAddresses,
+}
 
 impl Views {
     pub fn newest(&self) -> Arc<ClusterView> {
-        Arc::clone(&self.0.read())
+        Arc::clone(&self.newest.read())
     }
 
     pub fn publish(&self, view: ClusterView) {
-        *self.0.write() = Arc::new(view);
+        *self.newest.write() = Arc::new(view);
     }
 }

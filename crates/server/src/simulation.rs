@@ -81,6 +81,7 @@ impl SimServer {
             home,
             peer,
             client,
+            sentinel: None,
             mode: config.mode(),
             zone: None,
             secret: Secret::new("simulation"),

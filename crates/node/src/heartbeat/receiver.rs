@@ -24,7 +24,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
     let mut synced_before = 0;
     let leaders = heartbeat.led.iter().map(|led| (ShardId(led.shard), led.term, from));
     let leaders: Vec<_> = leaders.collect();
-    let peer = heartbeat.peer.clone();
+    let (peer, sentinel) = (heartbeat.peer.clone(), heartbeat.sentinel.clone());
     let mut known = member.known();
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
     let mut end = removal_notice(&known, member.id(), from);
@@ -51,6 +51,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
                 }
             }
             member.note_leaders(leaders);
+            member.context.views.sentinels.note(from, sentinel.as_deref());
             if from != member.id() && noted.is_some_and(|noted| noted.peer.to_string() != peer) {
                 // The node has moved. Connect to the new address before the topology has it.
                 member.node.roster().set_address(from, peer);
@@ -91,6 +92,7 @@ fn news(member: &Member, epoch: u64, end: Option<String>) -> News {
             .map(|(node, reachability)| (node.0, (*reachability).into()))
             .collect(),
         places: places(member, &known),
+        sentinels: member.context.views.sentinels.report(known.topology.as_deref()),
         clock: member.shared_clock.reading(),
         summary: leads_meta.then(|| known.summary.clone()),
         end,
@@ -163,6 +165,7 @@ pub(crate) fn apply_news(member: &Member, from: NodeId, news: News) {
         known.answered = Some(Instant::now());
         // A voter has its own failure detector.
         if !votes_in_meta(&known, member.id()) {
+            member.context.views.sentinels.adopt(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
             let node_reachability = node_reachability
                 .map(|(node, reachability)| (NodeId(node), reachability.into()))

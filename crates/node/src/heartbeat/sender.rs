@@ -114,6 +114,7 @@ impl HeartbeatSender {
             leaving,
             client: options.client.to_string(),
             peer: options.peer.to_string(),
+            sentinel: options.sentinel.as_ref().map(ToString::to_string),
             zone: options.zone.as_ref().map(Zone::to_string),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: topology.map_or(0, |topology| topology.epoch().0),

@@ -182,6 +182,9 @@ pub struct Heartbeat {
     pub client: String,
     /// Its address for other nodes.
     pub peer: String,
+    /// The address of its Sentinel port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sentinel: Option<String>,
     /// Its failure domain.
     pub zone: Option<String>,
     /// Its release.
@@ -292,6 +295,9 @@ pub struct News {
     /// yet.
     #[serde(default)]
     pub places: Vec<(u64, String)>,
+    /// The addresses of the Sentinel ports, for nodes that receive no heartbeats.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sentinels: Vec<(u64, String)>,
     /// The last heartbeats, for `CLUSTER STATUS`.
     #[serde(rename = "heard")]
     pub heartbeats: Vec<(u64, Heartbeat)>,

@@ -109,6 +109,7 @@ impl Place {
             home: self.home(),
             peer: self.peer,
             client: self.client.to_string().parse().unwrap(),
+            sentinel: None,
             zone: None,
             secret: Secret::new(self.secret),
             tls: None,
