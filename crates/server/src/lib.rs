@@ -34,6 +34,7 @@ mod os;
 mod replica;
 pub mod run;
 mod scripting;
+mod sentinel;
 pub mod server;
 pub mod session;
 #[cfg(feature = "simulated-cluster")]

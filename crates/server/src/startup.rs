@@ -24,7 +24,7 @@ use crate::cluster::{
     ClusterOptions, Home, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
 };
 use crate::command::registry;
-use crate::config::{Absence, Config, LogFormat, Place, RedisOptions, Sources, Switch};
+use crate::config::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
 use crate::dump_files::{self, Found, LoadError};
 use crate::error::{Error, Result};
 use crate::metrics::LogMetrics;
@@ -33,6 +33,7 @@ use crate::net::listener::{Encryption, Listener};
 use crate::os::process;
 use crate::os::service_manager::{Progress, notify};
 use crate::replica;
+use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
 use crate::server::{eviction, removed_collections};
@@ -49,6 +50,7 @@ pub struct Running {
     queue: Arc<SyncQueue>,
     jobs: Vec<JoinHandle<()>>,
     admin: Option<Admin>,
+    sentinel: Option<Sentinel>,
     /// Loads the data of a Redis.
     load: Option<JoinHandle<std::result::Result<(), (LoadError, Found)>>>,
 }
@@ -83,6 +85,8 @@ impl Running {
             node.transfer_leaderships();
             self.server.await_client_migration();
         }
+        // Its subscribers have learned of the new leader by now.
+        drop(self.sentinel);
         self.server.begin_closing();
         for worker in self.server.workers() {
             worker.send(Message::Stop);
@@ -241,6 +245,8 @@ fn launch(
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.set_addresses(ports);
     prepare(&server);
+    // Not before the store is open: a refused client asks the next node, an accepted one waits.
+    let sentinel = Sentinel::start(&server)?;
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
@@ -254,7 +260,7 @@ fn launch(
     }
     log_start(&server, admin.as_ref());
     let queue = Arc::clone(&server.sync_queue);
-    Ok(Running { server, workers: handles, committer, queue, jobs, admin, load: None })
+    Ok(Running { server, workers: handles, committer, queue, jobs, admin, sentinel, load: None })
 }
 
 /// Logs the start, unless a person started the server in a terminal: `main` greets that person.
@@ -363,24 +369,9 @@ pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
 }
 
 fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
-    let mut listeners = Vec::new();
-    for bind in &config.bind {
-        let tls = tls.shared().map(|shared| (config.tls_port, Encryption::Tls(shared)));
-        for (port, encryption) in [(config.port, Encryption::None)].into_iter().chain(tls) {
-            if port == 0 {
-                continue;
-            }
-            let address = SocketAddr::new(bind.address, port);
-            match Listener::tcp(address, config.tcp_backlog, encryption) {
-                Ok(listener) => listeners.push(listener),
-                Err(error)
-                    if bind.absence == Absence::Skipped
-                        && error.kind() == std::io::ErrorKind::AddrNotAvailable => {}
-                Err(source) => {
-                    return Err(Error::Listen { address: address.to_string(), source });
-                }
-            }
-        }
+    let mut listeners = Listener::on_all(config, config.port, &Encryption::None)?;
+    if let Some(shared) = tls.shared() {
+        listeners.extend(Listener::on_all(config, config.tls_port, &Encryption::Tls(shared))?);
     }
     if let Some(path) = &config.unixsocket {
         let failed = |source| Error::Listen { address: path.display().to_string(), source };

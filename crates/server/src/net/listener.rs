@@ -16,6 +16,8 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepa
 use super::socket::Socket;
 use super::tls_socket::TlsSocket;
 use crate::clients::Origin;
+use crate::config::{Absence, Config};
+use crate::error::Error;
 use crate::tls::SharedTls;
 
 /// Unanswered keepalive probes before a peer counts as dead.
@@ -45,6 +47,26 @@ fn is_left_behind(path: &Path) -> bool {
 }
 
 impl Listener {
+    /// Listens at `port` on all addresses of `bind`; on none if `port` is 0.
+    pub fn on_all(
+        config: &Config,
+        port: u16,
+        encryption: &Encryption,
+    ) -> Result<Vec<Listener>, Error> {
+        let mut listeners = Vec::new();
+        for bind in config.bind.iter().filter(|_| port != 0) {
+            let address = SocketAddr::new(bind.address, port);
+            match Listener::tcp(address, config.tcp_backlog, encryption.clone()) {
+                Ok(listener) => listeners.push(listener),
+                Err(error)
+                    if bind.absence == Absence::Skipped
+                        && error.kind() == io::ErrorKind::AddrNotAvailable => {}
+                Err(source) => return Err(Error::Listen { address: address.to_string(), source }),
+            }
+        }
+        Ok(listeners)
+    }
+
     pub fn tcp(address: SocketAddr, backlog: u32, encryption: Encryption) -> io::Result<Listener> {
         let socket =
             RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;

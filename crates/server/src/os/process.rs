@@ -23,9 +23,20 @@ pub struct Usage {
     pub most_files: u64,
 }
 
-/// Lowers `maxclients` to what the limit of open files allows.
+/// Lowers `maxclients` and `sentinel-maxclients` to what the limit of open files allows.
 pub fn fit_clients(config: &mut Config) {
-    let room = make_room(u64::from(config.maxclients));
+    let sentinel = u64::from(config.sentinel_connections());
+    let wanted = u64::from(config.maxclients) + sentinel;
+    let mut room = make_room(wanted);
+    if room < wanted && sentinel > (room / 4).max(1) {
+        config.sentinel_maxclients = u32::try_from(room / 4).unwrap_or(u32::MAX).max(1);
+        tracing::warn!(
+            wanted = sentinel,
+            room = config.sentinel_maxclients,
+            "sentinel-maxclients is lowered: the system allows no more open files"
+        );
+    }
+    room = room.saturating_sub(u64::from(config.sentinel_connections())).max(1);
     if room < u64::from(config.maxclients) {
         tracing::warn!(
             wanted = config.maxclients,

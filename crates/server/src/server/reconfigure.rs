@@ -137,11 +137,12 @@ fn declined(problem: TlsProblem) -> Declined {
 }
 
 fn room_for_clients(changes: &Changes) -> Result<(), Declined> {
-    let wanted = u64::from(changes.after.maxclients);
+    let sentinel = u64::from(changes.after.sentinel_connections());
+    let wanted = u64::from(changes.after.maxclients) + sentinel;
     if !changes.differ(|config| config.maxclients) || process::make_room(wanted) == wanted {
         return Ok(());
     }
-    let most = process::make_room(wanted);
+    let most = process::make_room(wanted).saturating_sub(sentinel);
     let why = format!(
         "The operating system is not able to handle the specified number of clients, try with {most}"
     );

@@ -35,6 +35,7 @@ mod random_faults;
 mod replicated;
 mod rolled_back_disks;
 mod rolling_restarts;
+mod sentinel;
 mod transactions;
 mod unreliable_connections;
 mod wrong_directories;

@@ -26,6 +26,8 @@ pub const PEER_PORT: u16 = 16379;
 struct Site {
     client: String,
     peer: String,
+    /// Arguments that only this node has.
+    settings: Vec<String>,
     process: Option<Child>,
 }
 
@@ -89,6 +91,11 @@ impl Cluster {
         self.join = join;
     }
 
+    /// One node has these arguments, too.
+    pub fn configure(&mut self, node: usize, settings: &[&str]) {
+        self.sites[node].settings.extend(settings.iter().map(|word| (*word).to_owned()));
+    }
+
     /// Nodes talk over TLS. In the directory are, of node 0, `0.pem`, `0.key` and `0.ca`.
     pub fn secured_by(mut self, directory: &Path) -> Cluster {
         self.certificates = Some(directory.to_owned());
@@ -133,7 +140,7 @@ impl Cluster {
         let own_host = self.host.replacen(".0.", &format!(".{}.", self.sites.len() + 1), 1);
         let address = |host: &str| format!("{host}:{}", free_port(host));
         let (client, peer) = (address(&self.host), address(&own_host));
-        self.sites.push(Site { client, peer, process: None });
+        self.sites.push(Site { client, peer, settings: Vec::new(), process: None });
     }
 
     /// Gives all nodes, of which none runs, other addresses.
@@ -195,6 +202,7 @@ impl Cluster {
     pub fn start_process(&mut self, node: usize) {
         let site = &self.sites[node];
         let mut command = self.serve(&self.store(node), &site.client, &site.peer);
+        command.args(&site.settings);
         command.stderr(File::options().create(true).append(true).open(self.log(node)).unwrap());
         match (&self.join, node) {
             (Some(join), _) => command.env("ARYAVARTH_JOIN", join),

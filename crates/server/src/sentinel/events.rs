@@ -1,0 +1,129 @@
+//! Events for subscribers: the differences between two overviews, in the words of Sentinel.
+//!
+//! ```text
+//!  +switch-master   NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
+//!  ±sdown, ±odown   master NAME HOST PORT
+//!  ±sdown, +slave   slave HOST:PORT HOST PORT @ NAME MASTER-HOST MASTER-PORT
+//!  ±sdown, +sentinel   sentinel ID HOST PORT @ NAME MASTER-HOST MASTER-PORT
+//! ```
+
+use aryavarth_topology::Address;
+
+use super::overview::{Health, Instance, Overview};
+use crate::config::MasterName;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Channel {
+    SwitchMaster,
+    SubjectivelyDown,
+    SubjectivelyUp,
+    ObjectivelyDown,
+    ObjectivelyUp,
+    NewReplica,
+    NewSentinel,
+}
+
+impl Channel {
+    pub const ALL: [Channel; 7] = [
+        Channel::SwitchMaster,
+        Channel::SubjectivelyDown,
+        Channel::SubjectivelyUp,
+        Channel::ObjectivelyDown,
+        Channel::ObjectivelyUp,
+        Channel::NewReplica,
+        Channel::NewSentinel,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Channel::SwitchMaster => "+switch-master",
+            Channel::SubjectivelyDown => "+sdown",
+            Channel::SubjectivelyUp => "-sdown",
+            Channel::ObjectivelyDown => "+odown",
+            Channel::ObjectivelyUp => "-odown",
+            Channel::NewReplica => "+slave",
+            Channel::NewSentinel => "+sentinel",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    pub channel: Channel,
+    pub message: String,
+}
+
+/// What subscribers have been sent so far.
+#[derive(Debug, Default)]
+pub struct Announcer {
+    overview: Overview,
+    /// The last master that was up. A new leader may be known for a moment before it answers.
+    master: Option<Address>,
+    is_master_down: bool,
+}
+
+impl Announcer {
+    /// The events that lead to `now`.
+    pub fn advance(&mut self, now: &Overview, names: &[MasterName]) -> Vec<Event> {
+        let mut events = Vec::new();
+        if *now == self.overview {
+            return events;
+        }
+        for name in names {
+            self.describe(now, name.as_str(), &mut events);
+        }
+        self.is_master_down = now.leader().is_none();
+        self.master = now.leader().cloned().or(self.master.take());
+        self.overview = now.clone();
+        events
+    }
+
+    fn describe(&self, now: &Overview, name: &str, events: &mut Vec<Event>) {
+        let mut publish = |channel, message| events.push(Event { channel, message });
+        let Some(master) = now.leader().or(self.master.as_ref()) else { return };
+        let has_switched = self.master.as_ref() != Some(master);
+        let of_master = format!("master {name} {}", words(master));
+        if has_switched {
+            // The first leader that a node learns of is no switch: clients would reconnect in vain.
+            if let Some(old) = &self.master {
+                publish(Channel::SwitchMaster, format!("{name} {} {}", words(old), words(master)));
+            }
+        } else if now.leader().is_none() && !self.is_master_down {
+            publish(Channel::SubjectivelyDown, of_master.clone());
+            publish(Channel::ObjectivelyDown, of_master);
+        } else if now.leader().is_some() && self.is_master_down {
+            publish(Channel::SubjectivelyUp, of_master.clone());
+            publish(Channel::ObjectivelyUp, of_master);
+        }
+        let suffix = format!("@ {name} {}", words(master));
+        // After a switch, all replicas are new ones. node-redis looks for the leader only then.
+        let replicas_before = if has_switched { &[] } else { self.overview.replicas.as_slice() };
+        for replica in &now.replicas {
+            let message = format!("slave {} {} {suffix}", replica.address, words(&replica.address));
+            for channel in changes(replicas_before, replica, Channel::NewReplica) {
+                publish(channel, message.clone());
+            }
+        }
+        for sentinel in &now.sentinels {
+            let message = format!("sentinel {} {} {suffix}", sentinel.id, words(&sentinel.address));
+            for channel in changes(&self.overview.sentinels, sentinel, Channel::NewSentinel) {
+                publish(channel, message.clone());
+            }
+        }
+    }
+}
+
+/// The channels on which an instance is reported: `new` if it is not among those `before`.
+fn changes(before: &[Instance], now: &Instance, new: Channel) -> impl Iterator<Item = Channel> {
+    let before = before.iter().find(|before| before.address == now.address);
+    let health = match (before.map_or(Health::Up, |before| before.health), now.health) {
+        (Health::Up, Health::Down) => Some(Channel::SubjectivelyDown),
+        (Health::Down, Health::Up) => Some(Channel::SubjectivelyUp),
+        _ => None,
+    };
+    before.is_none().then_some(new).into_iter().chain(health)
+}
+
+fn words(address: &Address) -> String {
+    format!("{} {}", address.host(), address.port())
+}

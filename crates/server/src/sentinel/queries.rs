@@ -1,0 +1,228 @@
+//! `SENTINEL`, `ROLE` and `INFO`: the overview as replies. As in Redis, numbers are strings.
+
+use std::fmt::Write;
+
+use super::overview::{Health, Instance, Overview};
+use super::session::{Answer, printable, wrong_arity};
+use crate::config::MasterName;
+use crate::resp::{Args, Reply};
+use crate::version::{REDIS_VERSION, VERSION};
+
+const HELP: &[&str] = &[
+    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CKQUORUM <master-name>",
+    "    Check whether enough nodes are reachable to elect a leader.",
+    "GET-MASTER-ADDR-BY-NAME <master-name>",
+    "    Return the host and the port of the leader; null if this node knows none.",
+    "MASTER <master-name>",
+    "    Show the state of the leader.",
+    "MASTERS",
+    "    Show the state of the leader, once for each name.",
+    "MYID",
+    "    Return the ID of this node.",
+    "REPLICAS <master-name>",
+    "    Show the nodes that do not lead.",
+    "SENTINELS <master-name>",
+    "    Show the Sentinel ports of the other nodes.",
+    "HELP",
+    "    Print this help.",
+];
+
+type Fields = Vec<(&'static str, String)>;
+
+/// What queries are answered from.
+#[derive(Clone, Copy)]
+pub struct Queries<'a> {
+    pub overview: &'a Overview,
+    pub names: &'a [MasterName],
+}
+
+impl<'a> Queries<'a> {
+    /// `SENTINEL subcommand [name]`
+    pub fn sentinel(self, args: Args<'_>, reply: &mut Reply<'_>) -> Answer {
+        let subcommand = args.get(1).ok_or_else(|| wrong_arity("sentinel"))?;
+        let subcommand = printable(subcommand).to_ascii_lowercase();
+        let overview = self.overview;
+        match (subcommand.as_str(), args.len()) {
+            ("get-master-addr-by-name", 3) => match self.name(&args[2]).ok().and(overview.leader())
+            {
+                Some(leader) => {
+                    reply.array(2);
+                    reply.bulk(leader.host().as_bytes());
+                    reply.bulk(leader.port().to_string().as_bytes());
+                }
+                // Clients ask the next node then.
+                None => reply.null_array(),
+            },
+            ("masters", 2) => {
+                maps(self.names.iter().filter_map(|name| self.master(name.as_str())), reply);
+            }
+            ("master", 3) => {
+                let master = self.master(self.name(&args[2])?);
+                map(&master.ok_or("ERR This node knows no leader yet")?, reply);
+            }
+            ("replicas" | "slaves", 3) => {
+                self.name(&args[2])?;
+                maps(overview.replicas.iter().map(|replica| self.replica(replica)), reply);
+            }
+            ("sentinels", 3) => {
+                self.name(&args[2])?;
+                let describe = |it: &Instance| fields(it.id.to_string(), "sentinel", it);
+                maps(overview.sentinels.iter().map(describe), reply);
+            }
+            ("ckquorum", 3) => {
+                self.name(&args[2])?;
+                let usable = format!("{} usable Sentinels.", overview.reachable_voters);
+                if overview.reachable_voters < overview.quorum() {
+                    return Err(format!(
+                        "NOQUORUM {usable} Too few nodes answer to elect a leader"
+                    ));
+                }
+                reply.simple(&format!(
+                    "OK {usable} Quorum and failover authorization can be reached"
+                ));
+            }
+            ("myid", 2) => {
+                let id = overview.myself.ok_or("ERR This node belongs to no cluster yet")?;
+                reply.bulk(id.to_string().as_bytes());
+            }
+            ("help", 2) => {
+                reply.array(HELP.len());
+                HELP.iter().for_each(|line| reply.simple(line));
+            }
+            (
+                "get-master-addr-by-name"
+                | "masters"
+                | "master"
+                | "replicas"
+                | "slaves"
+                | "sentinels"
+                | "ckquorum"
+                | "myid"
+                | "help",
+                _,
+            ) => return Err(wrong_arity(&format!("sentinel|{subcommand}"))),
+            ("failover" | "monitor" | "remove" | "reset" | "set", _) => {
+                return Err(
+                    "ERR The Sentinel port changes nothing: use `aryavarth cluster`, whose \
+                            `transfer` moves the leadership"
+                        .to_owned(),
+                );
+            }
+            _ => return Err(format!("ERR unknown subcommand '{subcommand}'. Try SENTINEL HELP.")),
+        }
+        Ok(())
+    }
+
+    /// `ROLE`
+    pub fn role(self, reply: &mut Reply<'_>) {
+        reply.array(2);
+        reply.bulk(b"sentinel");
+        reply.array(self.names.len());
+        self.names.iter().for_each(|name| reply.bulk(name.as_str().as_bytes()));
+    }
+
+    /// `INFO [section …]`. `process` has the lines of the section `server` that vary.
+    pub fn info(self, sections: Args<'_>, process: &str, clients: usize, reply: &mut Reply<'_>) {
+        let is_wanted = |name: &str| {
+            let is =
+                |at| ["ALL", "DEFAULT", "EVERYTHING", name].iter().any(|it| sections.is(at, it));
+            sections.is_empty() || (0..sections.len()).any(is)
+        };
+        let mut texts = Vec::new();
+        if is_wanted("SERVER") {
+            texts.push(format!(
+                "# Server\r\nredis_version:{REDIS_VERSION}\r\naryavarth_version:{VERSION}\r\n\
+                 redis_mode:sentinel\r\n{process}"
+            ));
+        }
+        if is_wanted("CLIENTS") {
+            texts.push(format!("# Clients\r\nconnected_clients:{clients}\r\n"));
+        }
+        if is_wanted("SENTINEL") {
+            texts.push(self.sentinel_section());
+        }
+        reply.verbatim(&texts.join("\r\n"));
+    }
+
+    fn sentinel_section(self) -> String {
+        let overview = self.overview;
+        let names = if overview.master.is_some() { self.names } else { &[] };
+        let mut text =
+            format!("# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n", names.len());
+        let Some(master) = &overview.master else { return text };
+        for (number, name) in names.iter().enumerate() {
+            let _ = write!(
+                text,
+                "master{number}:name={},status={},address={},slaves={},sentinels={}\r\n",
+                name.as_str(),
+                if master.health == Health::Up { "ok" } else { "odown" },
+                master.address,
+                overview.replicas.len(),
+                overview.sentinels.len() + 1,
+            );
+        }
+        text
+    }
+
+    fn name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
+        let mut names = self.names.iter().map(MasterName::as_str);
+        names.find(|name| name.as_bytes() == asked).ok_or("ERR No such master with that name")
+    }
+
+    fn master(self, name: &str) -> Option<Fields> {
+        let overview = self.overview;
+        let mut fields = fields(name.to_owned(), "master", overview.master.as_ref()?);
+        fields.extend([
+            ("role-reported", "master".to_owned()),
+            ("config-epoch", overview.term.to_string()),
+            ("num-slaves", overview.replicas.len().to_string()),
+            ("num-other-sentinels", overview.sentinels.len().to_string()),
+            ("quorum", overview.quorum().to_string()),
+        ]);
+        Some(fields)
+    }
+
+    fn replica(self, replica: &Instance) -> Fields {
+        let master = self.overview.master.as_ref().map(|master| &master.address);
+        let is_linked = replica.health == Health::Up && self.overview.leader().is_some();
+        let mut fields = fields(replica.address.to_string(), "slave", replica);
+        fields.extend([
+            ("role-reported", "slave".to_owned()),
+            ("master-link-status", if is_linked { "ok" } else { "err" }.to_owned()),
+            ("master-host", master.map_or("?", |master| master.host()).to_owned()),
+            ("master-port", master.map_or(0, |master| master.port()).to_string()),
+        ]);
+        fields
+    }
+}
+
+/// The fields that all kinds of instances have.
+fn fields(name: String, kind: &str, instance: &Instance) -> Fields {
+    let flags = match (instance.health, kind) {
+        (Health::Up, _) => kind.to_owned(),
+        (Health::Down, "master") => "s_down,o_down,master,disconnected".to_owned(),
+        (Health::Down, _) => format!("s_down,{kind},disconnected"),
+    };
+    vec![
+        ("name", name),
+        ("ip", instance.address.host().to_owned()),
+        ("port", instance.address.port().to_string()),
+        ("runid", instance.id.to_string()),
+        ("flags", flags),
+    ]
+}
+
+fn map(fields: &Fields, reply: &mut Reply<'_>) {
+    reply.map(fields.len());
+    for (name, value) in fields {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    }
+}
+
+fn maps(all: impl Iterator<Item = Fields>, reply: &mut Reply<'_>) {
+    let all: Vec<Fields> = all.collect();
+    reply.array(all.len());
+    all.iter().for_each(|fields| map(fields, reply));
+}

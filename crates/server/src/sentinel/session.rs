@@ -1,0 +1,248 @@
+//! The state of a client of the Sentinel port, and the commands that change it.
+//!
+//! Without `sentinel-password`, every login succeeds: many clients send the password of the data
+//! port here, too. It is neither checked nor kept, so the port cannot be used to guess it.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::events::Event;
+use super::queries::Queries;
+use super::subscriptions::{By, Subscriptions};
+use crate::acl::{FailedLogins, PasswordDigest};
+use crate::resp::{Args, Protocol, Reply};
+use crate::version::REDIS_VERSION;
+
+/// Maximum length of a client's name, and of its words in an error.
+const MAX_TEXT: usize = 128;
+
+/// The text of the error, if a command fails. Then it has written no reply.
+pub type Answer = Result<(), String>;
+
+/// What all commands of one turn of the event loop see.
+pub struct Environment<'a> {
+    pub queries: Queries<'a>,
+    pub password: Option<&'a str>,
+    pub failed_logins: &'a FailedLogins,
+    /// The lines of `INFO server` about the process.
+    pub process: &'a str,
+    pub clients: usize,
+    /// By the monotonic clock.
+    pub now: Duration,
+}
+
+/// What the connection does after a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum After {
+    Continue,
+    Close,
+    /// The request is a login after failed ones. It must be run again at this time.
+    RepeatAt(Duration),
+}
+
+#[derive(Debug)]
+pub struct Session {
+    id: u64,
+    address: IpAddr,
+    protocol: Protocol,
+    name: Option<Box<[u8]>>,
+    /// Whether the client has sent the right `sentinel-password`.
+    pub has_logged_in: bool,
+    is_login_delayed: bool,
+    pub subscriptions: Subscriptions,
+}
+
+impl Session {
+    pub fn new(id: u64, address: IpAddr) -> Session {
+        Session {
+            id,
+            address,
+            protocol: Protocol::default(),
+            name: None,
+            has_logged_in: false,
+            is_login_delayed: false,
+            subscriptions: Subscriptions::default(),
+        }
+    }
+
+    /// Runs a request, and appends its reply to `output`.
+    pub fn run(&mut self, args: Args<'_>, env: &Environment<'_>, output: &mut Vec<u8>) -> After {
+        let Some(command) = args.get(0) else { return After::Continue };
+        let command = printable(command).to_ascii_lowercase();
+        if env.password.is_some() && matches!(command.as_str(), "auth" | "hello") {
+            let is_delayed = std::mem::take(&mut self.is_login_delayed);
+            if let Some(until) = env.failed_logins.wait(self.address, env.now, is_delayed) {
+                self.is_login_delayed = true;
+                return After::RepeatAt(until);
+            }
+        }
+        let mut reply = Reply::new(output, self.protocol);
+        if command == "quit" {
+            reply.ok();
+            return After::Close;
+        }
+        if let Err(error) = self.answer(&command, args, env, &mut reply) {
+            reply.error(&error);
+        }
+        After::Continue
+    }
+
+    /// Appends the events to which the client has subscribed.
+    pub fn deliver(&self, events: &[Event], output: &mut Vec<u8>) {
+        let mut reply = Reply::new(output, self.protocol);
+        events.iter().for_each(|event| self.subscriptions.deliver(event, &mut reply));
+    }
+
+    fn answer(
+        &mut self,
+        command: &str,
+        args: Args<'_>,
+        env: &Environment<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Answer {
+        if self.must_log_in(env) && !matches!(command, "auth" | "hello") {
+            return Err("NOAUTH Authentication required.".to_owned());
+        }
+        // In RESP2, a subscriber could not distinguish other replies from messages.
+        let only_listens = self.protocol == Protocol::Two && !self.subscriptions.is_empty();
+        let rest = args.from(1);
+        match (command, rest.len()) {
+            ("subscribe", 1..) => self.subscriptions.subscribe(By::Name, rest, reply)?,
+            ("psubscribe", 1..) => self.subscriptions.subscribe(By::Pattern, rest, reply)?,
+            ("unsubscribe", _) => self.subscriptions.unsubscribe(By::Name, rest, reply),
+            ("punsubscribe", _) => self.subscriptions.unsubscribe(By::Pattern, rest, reply),
+            ("ping", 0 | 1) if only_listens => {
+                reply.array(2);
+                reply.bulk(b"pong");
+                reply.bulk(rest.get(0).unwrap_or_default());
+            }
+            ("ping", 0) => reply.simple("PONG"),
+            ("ping", 1) => reply.bulk(&rest[0]),
+            ("subscribe" | "psubscribe" | "ping", _) => return Err(wrong_arity(command)),
+            _ if only_listens => {
+                return Err(format!(
+                    "ERR Can't execute '{command}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / \
+                     QUIT are allowed in this context"
+                ));
+            }
+            ("sentinel", _) => env.queries.sentinel(args, reply)?,
+            ("role", 0) => env.queries.role(reply),
+            ("info", _) => env.queries.info(rest, env.process, env.clients, reply),
+            ("hello", _) => self.hello(rest, env, reply)?,
+            ("auth", 1 | 2) => {
+                let user = if rest.len() == 2 { &rest[0] } else { b"default".as_slice() };
+                self.log_in(user, &rest[rest.len() - 1], env)?;
+                reply.ok();
+            }
+            ("client", 1..) => self.client(rest, reply)?,
+            ("role" | "auth" | "client", _) => return Err(wrong_arity(command)),
+            _ => {
+                return Err(format!(
+                    "ERR unknown command '{command}': this is the Sentinel port, which has no data"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn must_log_in(&self, env: &Environment<'_>) -> bool {
+        env.password.is_some() && !self.has_logged_in
+    }
+
+    fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> Answer {
+        let Some(wanted) = env.password else { return Ok(()) };
+        let is_right = PasswordDigest::of(password).matches(&PasswordDigest::of(wanted.as_bytes()));
+        if !bool::from(is_right) || user != b"default" {
+            env.failed_logins.add(self.address, env.now);
+            return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
+        }
+        self.has_logged_in = true;
+        Ok(())
+    }
+
+    /// `HELLO [version [AUTH user password] [SETNAME name]]`
+    fn hello(&mut self, args: Args<'_>, env: &Environment<'_>, reply: &mut Reply<'_>) -> Answer {
+        let protocol = match args.get(0) {
+            None => self.protocol,
+            Some(b"2") => Protocol::Two,
+            Some(b"3") => Protocol::Three,
+            Some(_) => return Err("NOPROTO unsupported protocol version".to_owned()),
+        };
+        let (mut at, mut login, mut name) = (1, None, None);
+        while let Some(option) = args.get(at) {
+            if args.is(at, "AUTH") && at + 2 < args.len() {
+                login = Some((&args[at + 1], &args[at + 2]));
+                at += 3;
+            } else if args.is(at, "SETNAME") && at + 1 < args.len() {
+                name = Some(client_name(&args[at + 1])?);
+                at += 2;
+            } else {
+                return Err(format!("ERR Syntax error in HELLO option '{}'", printable(option)));
+            }
+        }
+        if let Some((user, password)) = login {
+            self.log_in(user, password, env)?;
+        }
+        if self.must_log_in(env) {
+            return Err("NOAUTH HELLO must be called with the client already authenticated, \
+                        otherwise the HELLO <proto> AUTH <user> <pass> option can be used"
+                .to_owned());
+        }
+        if let Some(name) = name {
+            self.name = name;
+        }
+        self.protocol = protocol;
+        reply.set_protocol(protocol);
+        reply.map(6);
+        for word in ["server", "redis", "version", REDIS_VERSION, "proto"] {
+            reply.bulk(word.as_bytes());
+        }
+        reply.integer(protocol.number());
+        reply.bulk(b"id");
+        reply.integer(self.id as i64);
+        for word in ["mode", "sentinel", "modules"] {
+            reply.bulk(word.as_bytes());
+        }
+        reply.array(0);
+        Ok(())
+    }
+
+    /// `CLIENT ID | GETNAME | SETNAME name | SETINFO attribute value`
+    fn client(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> Answer {
+        let subcommand = printable(&args[0]).to_ascii_lowercase();
+        match (subcommand.as_str(), args.len()) {
+            ("id", 1) => reply.integer(self.id as i64),
+            ("getname", 1) => reply.bulk_or_null(self.name.as_deref()),
+            ("setname", 2) => {
+                self.name = client_name(&args[1])?;
+                reply.ok();
+            }
+            // No command of this port shows the name and the version of the library.
+            ("setinfo", 3) => reply.ok(),
+            ("id" | "getname" | "setname" | "setinfo", _) => {
+                return Err(wrong_arity(&format!("client|{subcommand}")));
+            }
+            _ => return Err(format!("ERR unknown subcommand '{subcommand}' on the Sentinel port")),
+        }
+        Ok(())
+    }
+}
+
+/// `None` for the empty name. A long name is cut.
+fn client_name(name: &[u8]) -> Result<Option<Box<[u8]>>, String> {
+    if !name.iter().all(u8::is_ascii_graphic) {
+        return Err(
+            "ERR Client names cannot contain spaces, newlines or special characters.".into()
+        );
+    }
+    Ok((!name.is_empty()).then(|| name[..name.len().min(MAX_TEXT)].into()))
+}
+
+/// The beginning of a client's word, as text.
+pub fn printable(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(MAX_TEXT)]).into_owned()
+}
+
+pub fn wrong_arity(command: &str) -> String {
+    format!("ERR wrong number of arguments for '{command}' command")
+}

@@ -1,0 +1,226 @@
+//! The Sentinel port: every node names the leader, and notifies its subscribers of a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::client::{Connection, Reply};
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::ports::free_port;
+
+type Fields = BTreeMap<String, String>;
+
+/// Nodes on one host, each with another Sentinel port.
+struct Watched {
+    cluster: Cluster,
+    sentinels: Vec<String>,
+}
+
+impl Watched {
+    fn start(count: usize, settings: &'static [&'static str]) -> Watched {
+        let mut cluster = Cluster::plan(count, None).with(settings);
+        let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
+        let mut sentinels = Vec::new();
+        for node in 0..count {
+            let port = free_port(&host).to_string();
+            cluster.configure(node, &["--replicated", "--sentinel-port", &port]);
+            sentinels.push(format!("{host}:{port}"));
+        }
+        Watched { cluster: cluster.begun(), sentinels }
+    }
+
+    fn connect(&self, node: usize) -> Connection {
+        Connection::open(&self.sentinels[node]).unwrap().patient(TIMEOUT).unwrap()
+    }
+
+    fn ask(&self, node: usize, words: &[&str]) -> Reply {
+        self.connect(node).ask(words).unwrap()
+    }
+
+    /// The leader that a node names.
+    fn named_by(&self, node: usize) -> Option<usize> {
+        let reply = self.ask(node, &["SENTINEL", "get-master-addr-by-name", "mymaster"]);
+        let address = (reply != Reply::None).then(|| texts(&reply).join(":"))?;
+        Some(self.cluster.addresses().iter().position(|it| *it == address).unwrap())
+    }
+
+    /// Waits until these nodes name the same one of them.
+    fn await_leader(&self, nodes: &[usize]) -> usize {
+        await_some("the nodes name one leader", || {
+            let leader = self.named_by(nodes[0]).filter(|leader| nodes.contains(leader))?;
+            nodes.iter().all(|node| self.named_by(*node) == Some(leader)).then_some(leader)
+        })
+    }
+
+    /// The addresses that `SENTINEL what mymaster` lists with exactly these flags.
+    fn listed(&self, node: usize, what: &str, flags: &str) -> BTreeSet<String> {
+        let Reply::List(all) = self.ask(node, &["SENTINEL", what, "mymaster"]) else { panic!() };
+        let flagged = all.iter().map(fields).filter(|it| it["flags"] == flags);
+        flagged.map(|it| format!("{}:{}", it["ip"], it["port"])).collect()
+    }
+
+    /// `HOST PORT` of a node's data port, as events have it.
+    fn words(&self, node: usize) -> String {
+        self.cluster.address(node).replace(':', " ")
+    }
+}
+
+fn await_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    let begun = Instant::now();
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        assert!(begun.elapsed() < TIMEOUT, "waited in vain until {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
+    await_some(what, || holds().then_some(()));
+}
+
+fn texts(reply: &Reply) -> Vec<String> {
+    let Reply::List(items) = reply else { panic!("{reply:?}") };
+    let text = |item: &Reply| match item {
+        Reply::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
+        other => panic!("{other:?}"),
+    };
+    items.iter().map(text).collect()
+}
+
+fn fields(reply: &Reply) -> Fields {
+    texts(reply).chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+}
+
+/// Skips messages until one ends as `wanted` says. The connection fails if none comes.
+fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
+    while !wanted(&texts(&subscriber.reply().unwrap()).join(" ")) {}
+}
+
+#[test]
+fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
+    let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"]);
+    // On a busy machine, the leadership may move by itself. So the test relies only on this: a
+    // node that was killed is replaced, and the last switch leads to the node that is named.
+    let mut subscribers: Vec<[Connection; 2]> = Vec::new();
+    for node in 0..3 {
+        let (mut by_name, mut by_pattern) = (watched.connect(node), watched.connect(node));
+        by_name.ask(&["SUBSCRIBE", "+switch-master"]).unwrap();
+        by_pattern.ask(&["PSUBSCRIBE", "[-+]s[dl]*"]).unwrap();
+        subscribers.push([by_name, by_pattern]);
+    }
+    let old = watched.await_leader(&[0, 1, 2]);
+    watched.cluster.kill(old);
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    let new = watched.await_leader(&others);
+    let (old_words, new_words) = (watched.words(old), watched.words(new));
+    for node in others {
+        let [by_name, by_pattern] = &mut subscribers[node];
+        for name in ["mymaster", "jobs"] {
+            let start = format!("message +switch-master {name} ");
+            await_message(by_name, |it| it.starts_with(&start) && it.ends_with(&new_words));
+        }
+        let replica = format!("slave {} {old_words} @ jobs ", watched.cluster.address(old));
+        for channel in ["+slave", "+sdown"] {
+            let start = format!("pmessage [-+]s[dl]* {channel} {replica}");
+            await_message(by_pattern, |it| it.starts_with(&start));
+        }
+    }
+    await_that("the named leader takes a write", || {
+        let leader = watched.cluster.address(watched.await_leader(&others));
+        let reply = Connection::open(leader).unwrap().ask(&["SET", "key", "value"]);
+        reply.is_ok_and(|reply| reply == Reply::Text("OK".into()))
+    });
+
+    let lone = 3 - old - new;
+    watched.cluster.signal(new, "-STOP");
+    await_that("the lone node finds no quorum", || {
+        let reply = watched.ask(lone, &["SENTINEL", "ckquorum", "jobs"]);
+        matches!(reply, Reply::Error(error) if error.starts_with("NOQUORUM 1 "))
+    });
+    assert_eq!(watched.named_by(lone), None);
+    let master = fields(&watched.ask(lone, &["SENTINEL", "master", "jobs"]));
+    assert_eq!(master["flags"], "s_down,o_down,master,disconnected");
+    watched.cluster.signal(new, "-CONT");
+    watched.await_leader(&others);
+}
+
+#[test]
+fn every_node_lists_the_others_also_one_without_a_replica() {
+    let watched = Watched::start(4, &[]);
+    let all_but = |addresses: &[String], node: usize| -> BTreeSet<String> {
+        addresses.iter().filter(|it| **it != addresses[node]).cloned().collect()
+    };
+    for node in 0..4 {
+        await_that("all other Sentinel ports are listed", || {
+            watched.listed(node, "sentinels", "sentinel") == all_but(&watched.sentinels, node)
+        });
+        await_that("all followers are listed", || {
+            let followers =
+                all_but(&watched.cluster.addresses(), watched.await_leader(&[0, 1, 2, 3]));
+            watched.listed(node, "replicas", "slave") == followers
+        });
+        let master = fields(&watched.ask(node, &["SENTINEL", "master", "mymaster"]));
+        assert_eq!(master["num-other-sentinels"], "3");
+    }
+}
+
+#[test]
+fn idle_connections_make_room_and_the_password_is_checked() {
+    let settings = &["--sentinel-maxclients", "3", "--sentinel-password", "secret"];
+    let mut watched = Watched::start(1, settings);
+    let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
+    let mut known = watched.connect(0);
+    // The last ones are delayed.
+    for _ in 0..5 {
+        assert!(is_error(known.ask(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
+    }
+    assert_eq!(known.ask(&["AUTH", "secret"]).unwrap(), Reply::Text("OK".into()));
+    let mut strangers = Vec::new();
+    for _ in 0..3 {
+        let mut stranger = watched.connect(0);
+        assert!(is_error(stranger.ask(&["ROLE"]).unwrap(), "NOAUTH"));
+        strangers.push(stranger);
+    }
+    assert_eq!(strangers[0].reply().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    assert_eq!(known.ask(&["PING"]).unwrap(), Reply::Text("PONG".into()));
+    assert_eq!(known.ask(&["QUIT"]).unwrap(), Reply::Text("OK".into()));
+    known.reply().unwrap_err();
+    assert_eq!(watched.cluster.stop(0), Some(0));
+}
+
+#[test]
+fn a_sharded_cluster_has_no_sentinel_port() {
+    let mut cluster = Cluster::plan(1, 1).with(&["--sentinel-port", "26379"]);
+    cluster.start_process(0);
+    assert_ne!(cluster.await_end(0), Some(0));
+    assert_eq!(cluster.has_said(0, "only a node of a replicated server"), 1, "{}", cluster.said(0));
+}
+
+#[test]
+fn the_port_has_tls_if_clients_are_sent_to_tls() {
+    let (mut cluster, directory) =
+        (Cluster::plan(1, None).with(&["--replicated"]), tempfile::tempdir().unwrap());
+    let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
+    let identity = rcgen::generate_simple_self_signed([host.clone()]).unwrap();
+    let files = [("cert", identity.cert.pem()), ("key", identity.signing_key.serialize_pem())];
+    for (kind, pem) in files {
+        let path = directory.path().join(kind);
+        std::fs::write(&path, pem).unwrap();
+        cluster.configure(0, &[&format!("--tls-{kind}-file"), path.to_str().unwrap()]);
+    }
+    let (data, sentinel) = (free_port(&host).to_string(), free_port(&host).to_string());
+    cluster.configure(0, &["--tls-port", &data, "--announce-address", &format!("{host}:{data}")]);
+    cluster.configure(0, &["--tls-auth-clients", "no", "--sentinel-port", &sentinel]);
+    let _cluster = cluster.begun();
+
+    let root_cert = Some(identity.cert.pem().into_bytes());
+    let certificates = redis::TlsCertificates { client_tls: None, root_cert };
+    let client = redis::Client::build_with_tls(format!("rediss://{host}:{sentinel}"), certificates);
+    let mut secure = client.unwrap().get_connection().unwrap();
+    let named: (String, String) = await_some("the leader is named", || {
+        let mut request = redis::cmd("SENTINEL");
+        request.arg(&["get-master-addr-by-name", "mymaster"]).query(&mut secure).unwrap()
+    });
+    assert_eq!(named, (host, data));
+}
