@@ -100,9 +100,8 @@ def variables(application, url, target):
 @contextmanager
 def process(command, environment, output):
     """A process in a group of its own, which ends with everything that it has started."""
-    child = subprocess.Popen(
-        command, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=output, start_new_session=True
-    )
+    streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": subprocess.STDOUT}
+    child = subprocess.Popen(command, env=environment, start_new_session=True, **streams)
     try:
         yield child
     finally:

@@ -46,7 +46,8 @@ class Packages:
 
     def ruby(self, application):
         require("ruby")
-        versions = self.here / "ruby" / "gems.txt"
+        own = application.file.with_suffix(".txt")
+        versions = own if own.exists() else self.here / "ruby" / "gems.txt"
         folder = self.target / "ruby"
         gems = versions.read_text().split()
         # The gems may already be installed as packages of the operating system.
@@ -61,7 +62,31 @@ class Packages:
         require("php")
         if subprocess.run(["php", "-r", "exit(extension_loaded('redis') ? 0 : 1);"]).returncode != 0:
             raise Missing("PHP has no extension `redis` (Debian: php-redis; elsewhere: pecl install redis)")
+        file = application.note("Needs the file:")
+        finds = ["php", "-r", "exit(stream_resolve_include_path($argv[1]) ? 0 : 1);", file]
+        if file and subprocess.run(finds).returncode != 0:
+            raise Missing(f"{file} is not in PHP's include_path")
         return ["php", application.file]
+
+    def go(self, application):
+        """Builds with the libraries of Debian, or with those in GOPATH."""
+        require("go")
+        program = self.target / "go" / application.name
+        path = os.environ.get("GOPATH", "/usr/share/gocode")
+        self.build(application, ["env", "GO111MODULE=off", f"GOPATH={path}", "go", "build", "-o", program, application.file])
+        return [program]
+
+    def rust(self, application):
+        require("cargo")
+        folder, manifest = self.target / "rust", application.file.with_name("Cargo.toml")
+        self.build(application, ["cargo", "build", "--locked", "--manifest-path", manifest, "--target-dir", folder])
+        return [folder / "debug" / application.name]
+
+    def build(self, application, command):
+        log = self.target / "logs" / f"build-{application.name}.log"
+        with log.open("wb") as output:
+            if subprocess.run(command, stdout=output, stderr=output).returncode != 0:
+                raise Missing(f"it cannot be built: see {os.path.relpath(log)}")
 
     def install(self, folder, versions, *commands):
         """Runs the commands, unless the folder has these versions already."""

@@ -38,5 +38,5 @@ def receive(replies):
     if kind == "$":
         return None if text == "-1" else replies.read(int(text) + 2)[:-2].decode()
     if kind == "*":
-        return [receive(replies) for _ in range(int(text))]
+        return None if text == "-1" else [receive(replies) for _ in range(int(text))]
     return text

@@ -1,5 +1,6 @@
 """The servers that applications use: started here for each application, or one that runs already."""
 
+import itertools
 import json
 import random
 import shutil
@@ -14,6 +15,8 @@ from pathlib import Path
 from .protocol import ErrorReply, ask
 
 START_TIMEOUT = 60
+# In a random order, so that no port is chosen again before its server listens.
+PORTS = itertools.cycle(random.sample(range(20000, 32000), 12000))
 
 
 def find_program(repository, named):
@@ -122,7 +125,7 @@ def wait_for(what, condition, process):
 def free_port():
     """A port below those that the system gives to clients, so that it is still free after a restart."""
     while True:
-        port = random.randrange(20000, 32000)
+        port = next(PORTS)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
