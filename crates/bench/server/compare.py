@@ -38,6 +38,10 @@ DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG
 TAIL = "get-p99-compaction"  # of ours alone: p99 of GET beside compaction and checkpoints
 TAIL_SIZE, TAIL_REQUESTS, TAIL_RATIO = 1024, 1_000_000, 2.0
 OVERWRITES, EVERY = 200, 0.01  # values of TAIL_SIZE beside the gets: 20 MB/s
+CACHE_TAIL = "cache-get-p99"  # of ours alone: p99 of GET beside new keys, with and without eviction
+CACHE_TAIL_RATIO = 1.5
+CACHE, QUICK_CACHE = 200 << 20, 16 << 20  # maxmemory
+NEW_KEYS = 2_000_000_000  # a range of __rand_int__ in which nearly each key is new
 QUICK_PART, QUICK_KEYSPACE, QUICK_MEMORY_KEYS = 50, 10_000, 100_000
 
 
@@ -140,6 +144,18 @@ class Server:
             if client.call(*data.length.split()) != str(count):
                 fail(f"{self.kind} has not all data")
 
+    def fill_cache(self, run, size):
+        """Sets a limit, and writes new keys until some were evicted."""
+        with self.connect() as client:
+            for name, value in (("maxmemory-policy", "allkeys-lru"), ("maxmemory", run.cache)):
+                if client.call("CONFIG", "SET", name, value) != "OK":
+                    fail(f"{self.kind} refuses {name}")
+            for _ in range(100):
+                benchmark(run, self.port, "set", size, 50, 16, NEW_KEYS, run.cache // (size + 64) // 4)
+                if client.info()["evicted_keys"] != "0":
+                    return
+        fail(f"{self.kind} evicts nothing")
+
     def await_rest(self, client, patience=60):
         """Waits until nothing is rewritten in the background."""
         for _ in range(patience * 5):
@@ -194,7 +210,9 @@ def measure(run, row, kind):
     with Server(run, kind, row.durability) as server:
         if row.data:
             server.fill(row.data, elements, row.size)
-        load = (row.test, row.size, row.clients, row.pipeline, elements)
+        if row.evicts:
+            server.fill_cache(run, row.size)
+        load = (row.test, row.size, row.clients, row.pipeline, NEW_KEYS if row.evicts else elements)
         if not callable(row.test):
             benchmark(run, server.port, *load, max(requests // 20, 1))
         before = server.cpu_seconds()
@@ -281,6 +299,53 @@ def measure_tail(run):
         "rest_ops": rest["ops"], "during_ops": during["ops"],
         "ratio": during["p99_ms"] / rest["p99_ms"],
         "compactions": compactions, "checkpoints": checkpoints,
+    }  # fmt: skip
+
+
+@contextlib.contextmanager
+def new_keys(server):
+    """Writes new keys meanwhile, at the pace of `Pressure`."""
+    ended, failures, value = threading.Event(), [], b"x" * TAIL_SIZE
+
+    def write():
+        try:
+            with server.connect() as client:
+                for first in itertools.count(0, OVERWRITES):
+                    if ended.wait(EVERY):
+                        return
+                    client.send_all((b"SET", b"new:%012d" % n, value) for n in range(first, first + OVERWRITES))
+        except (OSError, Failed) as failure:
+            failures.append(failure)
+
+    thread = threading.Thread(target=write, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join(10)
+    if failures:
+        fail(f"new keys were not written: {failures[0]}")
+
+
+def measure_cache_tail(run):
+    """The same gets beside the same writes: in a full cache, and then without a limit."""
+    popular = run.keyspace // 2
+    load = ("get", TAIL_SIZE, 50, 1, popular, run.scaled(TAIL_REQUESTS))
+    with Server(run, OURS, "everysec") as server, server.connect() as client:
+        server.fill_cache(run, TAIL_SIZE)
+        client.send_all(STRINGS.commands(popular, TAIL_SIZE))
+        before = int(client.info()["evicted_keys"])
+        with new_keys(server):
+            evicting = benchmark(run, server.port, *load)
+        evicted = int(client.info()["evicted_keys"]) - before
+        client.call("CONFIG", "SET", "maxmemory", 0)
+        server.await_rest(client)
+        with new_keys(server):
+            growing = benchmark(run, server.port, *load)
+    return {
+        "evicting_p99_ms": evicting["p99_ms"], "growing_p99_ms": growing["p99_ms"],
+        "ratio": evicting["p99_ms"] / growing["p99_ms"], "evicted": evicted,
     }  # fmt: skip
 
 
@@ -393,6 +458,21 @@ def compare_tail(run):
     return {"row": TAIL, "rounds": rounds, "medians": medians, "met": met}
 
 
+def compare_cache_tail(run):
+    rounds = [measure_cache_tail(run) for _ in range(run.rounds)]
+    medians = {what: statistics.median(one[what] for one in rounds) for what in rounds[0]}
+    met = medians["ratio"] <= CACHE_TAIL_RATIO
+    print(
+        f"\np99 of GET, ours, 1 KiB, 50 clients, beside new keys: without a limit {medians['growing_p99_ms']:.3f} ms; "
+        f"while {medians['evicted']:,.0f} keys are evicted {medians['evicting_p99_ms']:.3f} ms; "
+        f"ratio {medians['ratio']:.2f}  ≤{CACHE_TAIL_RATIO:g} {verdict(met)}",
+        flush=True,
+    )
+    if medians["evicted"] == 0:
+        print("  NOT MEANINGFUL: nothing was evicted; give it more --requests", flush=True)
+    return {"row": CACHE_TAIL, "rounds": rounds, "medians": medians, "met": met}
+
+
 def compare_memory(run, row):
     count = run.memory_keys or row.count
     ours, redis = (measure_memory(run, row, kind) for kind in (OURS, REDIS))
@@ -440,6 +520,7 @@ class Run:
         self.given_requests = options.requests
         self.keyspace = options.keyspace or (QUICK_KEYSPACE if self.quick else 100_000)
         self.memory_keys = options.memory_keys or (QUICK_MEMORY_KEYS if self.quick else None)
+        self.cache = QUICK_CACHE if self.quick else CACHE
         self.aryavarth = str(options.aryavarth)
         self.redis = shutil.which(options.redis) or fail(f"there is no {options.redis}")
         beside = Path(self.redis).with_name("redis-benchmark")
@@ -524,7 +605,7 @@ def parse():
 
 
 def chosen(options):
-    names = [row.name for row in ROWS] + [TAIL] + [row.name for row in MEMORY]
+    names = [row.name for row in ROWS] + [TAIL, CACHE_TAIL] + [row.name for row in MEMORY]
     if not options.rows:
         return names
     asked = options.rows.split(",")
@@ -546,6 +627,8 @@ def compare(run, names):
     results = [compare_row(run, row) for row in rows]
     if TAIL in names:
         results.append(compare_tail(run))
+    if CACHE_TAIL in names:
+        results.append(compare_cache_tail(run))
     results += [compare_memory(run, row) for row in MEMORY if row.name in names]
     machine["fdatasync_per_s"].append(fdatasync_rate(run.directory))
     missed = [result["row"] for result in results if not result["met"]]

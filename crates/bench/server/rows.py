@@ -86,6 +86,7 @@ class Row:
     elements: int = 0  # in `data`, and the range of __rand_int__; 0: --keyspace
     pops: bool = False  # each request removes an element, so `data` has more elements than there are requests
     writes: bool = True
+    evicts: bool = False  # the server is a full cache, and each key is new
 
 
 def usual(name, test, requests, ops, data=None, **options):
@@ -106,6 +107,7 @@ ROWS = [
     Row("set-1k-p16-always", "set", 1024, 16, 50, "always", 500_000, 1.6, 0.7),
     Row("get-1k-p16", "get", 1024, 16, 50, "everysec", 2_000_000, 1.1, 0.8, STRINGS, writes=False),
     Row("set-1c-always", "set", 64, 1, 1, "always", 5_000, 0.95, None),
+    usual("cache-set-p16", "set", 3_000_000, 1.0, evicts=True),
     usual("types-hget", "HGET myhash element:__rand_int__", 400_000, 1.2, HASH, writes=False),
     usual("types-sismember", "SISMEMBER myset element:__rand_int__", 400_000, 1.2, SET, writes=False),
     usual("types-zscore", "ZSCORE myzset element:__rand_int__", 400_000, 1.2, SORTED_SET, writes=False),
