@@ -65,6 +65,8 @@ struct Copied {
 struct Move {
     keyspace: KeyspaceNumber,
     hash: KeyHash,
+    /// The record that was copied.
+    original: Location,
     old: Location,
     offset: u64,
     length: u64,
@@ -144,6 +146,7 @@ impl Survivors {
         self.moves.push(Move {
             keyspace: record.keyspace,
             hash,
+            original: copied.from,
             old: newer.map_or(copied.from, |newer| newer.location),
             offset,
             length,
@@ -295,6 +298,7 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
                 if index.relocate(entry.hash, key(entry), entry.old, new) =>
             {
                 output.segment.add_expiring(u64::from(entry.expires));
+                contents.segment(entry.original, &guard).add_copied(entry.length);
                 if let Some(length) = entry.newer {
                     contents.segment(entry.old, &guard).add_stale(length);
                 }

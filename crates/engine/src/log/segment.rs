@@ -49,6 +49,8 @@ pub struct Segment {
     /// Compaction ignores the segment until then, in milliseconds of the disk's monotonic clock.
     compaction_resumes_at: AtomicU64,
     stale: AtomicU64,
+    /// Bytes of records that compaction has replaced by copies. They become stale when it has finished.
+    copied: AtomicU64,
     tombstones: AtomicU64,
     newest_tombstone: AtomicU64,
     expiring: AtomicU64,
@@ -111,6 +113,7 @@ impl Segment {
             sealed: AtomicBool::new(entry.state == State::Sealed),
             compaction_resumes_at: AtomicU64::new(0),
             stale: AtomicU64::new(0),
+            copied: AtomicU64::new(0),
             tombstones: AtomicU64::new(0),
             newest_tombstone: AtomicU64::new(0),
             expiring: AtomicU64::new(0),
@@ -212,6 +215,7 @@ impl Segment {
         }
         // Most of the removed records were stale.
         self.stale.store(old.stale.min(records), Ordering::Relaxed);
+        self.copied.store(0, Ordering::Relaxed);
         self.tombstones.store(old.tombstones.min(records), Ordering::Relaxed);
     }
 
@@ -337,6 +341,19 @@ impl Segment {
     /// Counts `bytes` as stale.
     pub fn add_stale(&self, bytes: u64) {
         self.stale.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts `bytes` as replaced by a copy.
+    pub fn add_copied(&self, bytes: u64) {
+        self.copied.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes that are not current: stale records, tombstones, and the originals of copies.
+    #[cfg(feature = "server")]
+    pub fn outdated(&self) -> u64 {
+        let Usage { stale, tombstones, .. } = self.usage();
+        let others = self.records_length().saturating_sub(stale + tombstones);
+        stale + tombstones + self.copied.load(Ordering::Relaxed).min(others)
     }
 
     /// Counts a tombstone.

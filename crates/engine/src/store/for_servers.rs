@@ -214,13 +214,12 @@ impl KvStore {
         self.fullness() < Fullness::Full || self.contents().segments.reserve.takes_removes()
     }
 
-    /// [`Stats::live_bytes`](crate::Stats::live_bytes) alone. Cheap enough to call ten times a
-    /// second.
+    /// [`Stats::live_bytes`](crate::Stats::live_bytes) alone, but a record that compaction has just
+    /// copied counts only once. Cheap enough to call ten times a second.
     pub fn live_bytes(&self) -> u64 {
         let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
-            let usage = segment.usage();
-            (log + segment.records_length(), stale + usage.stale + usage.tombstones)
+            (log + segment.records_length(), stale + segment.outdated())
         });
         log.saturating_sub(stale)
     }

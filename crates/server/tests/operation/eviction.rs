@@ -108,6 +108,26 @@ fn no_more_is_evicted_than_necessary() {
     }
 }
 
+/// Otherwise each compaction would evict as much as it copies.
+#[test]
+fn copies_of_compaction_do_not_count_towards_the_limit() {
+    let service = Service::start(&[]);
+    let store = &service.server().store;
+    for keys in [KEYS / 2, 1] {
+        fill(&service, "key", keys);
+    }
+    let (size, mut peak) = (store.live_bytes(), 0);
+    std::thread::scope(|scope| {
+        let compaction = scope.spawn(|| store.compact().unwrap());
+        while !compaction.is_finished() {
+            peak = peak.max(store.live_bytes());
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        assert!(compaction.join().unwrap().segments > 0);
+    });
+    assert!(peak < size * 3 / 2, "{peak} bytes instead of {size}");
+}
+
 #[test]
 fn a_cache_survives_a_restart_without_what_was_evicted() {
     let directory = tempfile::tempdir().unwrap();
