@@ -49,6 +49,8 @@ const BATCHES: usize = 16;
 const BARREN_ROUNDS: u32 = 10;
 /// Number of such rounds after which the next one begins later, when writes in flight have completed.
 const QUICK_ROUNDS: u32 = 2;
+/// How long commands wait for the leaders of other shards, if only they have keys to evict.
+const OTHER_LEADERS: Duration = Duration::from_secs(1);
 
 /// What the eviction shares with the rest of the server.
 #[derive(Default)]
@@ -156,6 +158,8 @@ struct Evictor {
     barren_rounds: u32,
     /// The state before the current round through the log.
     round: Option<Search>,
+    /// Since when commands wait, by the monotonic clock.
+    waiting_since: Option<Duration>,
 }
 
 impl Evictor {
@@ -212,6 +216,8 @@ impl Evictor {
         let is_far_above = excess > limit / MARGIN;
         let storing = if is_far_above { Storing::Waiting } else { Storing::Allowed };
         server.data_limit.set_storing(storing);
+        self.waiting_since =
+            is_far_above.then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
         excess
     }
 
@@ -244,6 +250,12 @@ impl Evictor {
         }
     }
 
+    /// Whether the leaders of other shards had their time to evict keys.
+    fn has_waited_in_vain(&self, server: &Server) -> bool {
+        let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS;
+        server.data_limit.is_exceeded() || self.waiting_since.is_some_and(is_over)
+    }
+
     /// Searches for victims. Returns false if nothing can be evicted at the moment.
     fn search(&mut self, server: &Server, policy: EvictionPolicy) -> bool {
         let round = *self.round.get_or_insert_with(|| Search {
@@ -252,17 +264,19 @@ impl Evictor {
         });
         match self.walk.step(server, policy) {
             Ok(Step::Within) => true,
-            Ok(Step::AtEnd { has_met }) => {
+            Ok(Step::AtEnd { met }) => {
                 self.round = None;
                 if self.removed > 0 {
                     // What is left may be on its way out.
                     return false;
                 }
                 self.barren_rounds += 1;
-                let is_over = !has_met || self.barren_rounds >= BARREN_ROUNDS;
+                let is_over = !met.own || self.barren_rounds >= BARREN_ROUNDS;
                 if is_over {
                     self.barren_rounds = 0;
-                    server.data_limit.refuse_after(round);
+                    if !met.foreign || self.has_waited_in_vain(server) {
+                        server.data_limit.refuse_after(round);
+                    }
                 }
                 !is_over && self.barren_rounds <= QUICK_ROUNDS
             }

@@ -32,6 +32,7 @@ use aryavarth_topology::reserved::is_reserved;
 use super::uses::IS_USED;
 use crate::config::EvictionPolicy;
 use crate::server::Server;
+use crate::server::scope::Scope;
 use crate::value::types::{self, ValueType};
 
 /// Maximum number of records that a step reads.
@@ -65,9 +66,17 @@ pub enum Step {
     Within,
     /// At the end of the log. The next step begins at the oldest record.
     AtEnd {
-        /// Whether the walk has met a key that the policy covers since it began at the oldest record.
-        has_met: bool,
+        met: Met,
     },
+}
+
+/// Which keys that the policy covers the walk has met since it began at the oldest record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Met {
+    /// Keys that this node can evict.
+    pub own: bool,
+    /// Keys of shards that another node leads.
+    pub foreign: bool,
 }
 
 /// The walk along the log.
@@ -76,7 +85,7 @@ pub struct Walk {
     position: LogPosition,
     victims: VecDeque<Victim>,
     ranks: Ranks,
-    has_met: bool,
+    met: Met,
     /// Keys with a later version wait for the next round.
     last_version: Sequence,
     /// Number of keys met in this round, and in the one before it.
@@ -130,9 +139,15 @@ impl Walk {
         }
         let (now, last_version) = (server.store.now(), self.last_version);
         let (mut candidates, mut has_later) = (Vec::new(), false);
+        let led = Scope::led(server);
         let walked = self.position.walk(&server.store, visited, RECORDS, |record| {
             let (keyspace, version) = (record.keyspace, record.version);
             if is_reserved(record.key) || server.databases.of_keyspace(keyspace).is_none() {
+                return ControlFlow::Continue(());
+            }
+            // Only the leader knows how they are used. Their ranks would also exclude the own keys.
+            if !led.has(record.key) {
+                self.met.foreign = true;
                 return ControlFlow::Continue(());
             }
             if version > last_version {
@@ -158,7 +173,7 @@ impl Walk {
         if is_volatile(policy) {
             candidates.retain(|candidate| candidate.expires(server));
         }
-        self.has_met |= has_later || !candidates.is_empty();
+        self.met.own |= has_later || !candidates.is_empty();
         self.keys[0] += candidates.len() as u64;
         self.choose(server, policy, candidates);
         match walked {
@@ -173,7 +188,7 @@ impl Walk {
                 }
                 self.position = LogPosition::default();
                 self.keys = [0, self.keys[0]];
-                Ok(Step::AtEnd { has_met: std::mem::take(&mut self.has_met) })
+                Ok(Step::AtEnd { met: std::mem::take(&mut self.met) })
             }
         }
     }
