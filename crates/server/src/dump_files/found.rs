@@ -99,14 +99,20 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
         tracing::warn!("an earlier load of Redis' data was interrupted: it begins again");
         remove_store(directory)?;
     } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
+        if let Some(file) = newer_than_store(config, directory) {
+            tracing::warn!(
+                file = %file.display(),
+                "a file of Redis is newer than the store, and is NOT loaded. To use it instead of the store, stop the \
+                 server and move the folder `{SEGMENTS}` away"
+            );
+        }
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
-    let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
-    let snapshot = directory.join(option("dbfilename"));
-    let append_only = append_only(directory, option("appenddirname"), option("appendfilename"))?;
+    let snapshot = directory.join(option(config, "dbfilename"));
+    let append_only = append_only(config, directory)?;
     let is_newer = || {
-        let is_stale = option("appendonly") == "no";
+        let is_stale = option(config, "appendonly") == "no";
         Ok::<bool, LoadError>(is_stale || created_at(&snapshot)? > newest(&append_only))
     };
     let files = match (snapshot.is_file(), append_only.is_empty()) {
@@ -129,6 +135,30 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
     }
 }
 
+fn option<'c>(config: &'c Config, name: &str) -> &'c str {
+    redis_option(name).map_or("", |option| config.redis.get(option))
+}
+
+/// A file of Redis that was written after the store, as when a Redis has run here in between.
+fn newer_than_store(config: &Config, directory: &Path) -> Option<PathBuf> {
+    let folder = KvStore::folder(&OsDisk::new(), directory).ok()??;
+    let stored = fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
+    let last_use = newest(&stored.collect::<Vec<_>>());
+    let mut files = append_only(config, directory).unwrap_or_default();
+    files.push(directory.join(option(config, "dbfilename")));
+    files.into_iter().find(|file| newest(std::slice::from_ref(file)) > last_use)
+}
+
+/// Called after a save. A Redis with `appendonly yes` would load its old file, and lose all later writes.
+pub(crate) fn warn_of_append_only(config: &Config) {
+    if let Some(file) = append_only(config, &config.dir).unwrap_or_default().first() {
+        tracing::warn!(
+            file = %file.display(),
+            "this append-only file is outdated. To go back to Redis, move it away, and start Redis with `appendonly no`"
+        );
+    }
+}
+
 /// Removes the store that an interrupted load has created, but no files of another program.
 fn remove_store(directory: &Path) -> Result<(), LoadError> {
     let failed = |source| LoadError::Io { path: directory.join(SEGMENTS), source };
@@ -143,8 +173,9 @@ fn remove_store(directory: &Path) -> Result<(), LoadError> {
 }
 
 /// The files of the append-only log; empty if there is none.
-fn append_only(directory: &Path, folder: &str, name: &str) -> Result<Vec<PathBuf>, LoadError> {
-    let folder = directory.join(folder);
+fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
+    let folder = directory.join(option(config, "appenddirname"));
+    let name = option(config, "appendfilename");
     let manifest = folder.join(format!("{name}.manifest"));
     match fs::read_to_string(&manifest) {
         Ok(text) => {

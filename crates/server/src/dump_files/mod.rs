@@ -2,13 +2,11 @@
 //! `SAVE` and `BGSAVE` write `dump.rdb`, with which a Redis can continue.
 //!
 //! ```text
-//!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─┐                  ┌─▶ a worker ─▶ write path
-//!                                             ├─▶ own connection ┤
-//!            dump.rdb, a client ◀─ save ──────┘                  └─▶ SCAN, DUMP
+//!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─▶ own connection ─▶ a worker ─▶ write path
+//!            dump.rdb, a client ◀─ save ◀─ moment: a snapshot of the store
 //! ```
 //!
-//! Both work as clients of the server do, by commands. So the files may be larger than the memory, and no
-//! other client waits.
+//! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
 //!
 //! Invariants:
 //! - Files of Redis are never changed, except that `SAVE` replaces `dump.rdb` as a whole.
@@ -18,12 +16,13 @@
 mod applier;
 mod found;
 mod load;
+mod moment;
 mod own_connection;
 mod save;
 mod transfer;
 
 pub(crate) use applier::{Applier, Refused, command_for};
-pub(crate) use found::{Found, find};
+pub(crate) use found::{Found, find, warn_of_append_only};
 pub(crate) use load::{LoadError, load};
 pub(crate) use save::{Content, save};
 pub(crate) use transfer::send;

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_resp::{ReplyDecoder, Value};
 
 use crate::clients::Origin;
 use crate::net::handle::Message;
@@ -49,17 +49,5 @@ impl OwnConnection {
     /// If the server stops.
     pub fn reply(&mut self) -> io::Result<Value> {
         Ok(self.decoder.read(&mut self.stream)?)
-    }
-
-    /// Sends a command and returns its reply. An error reply becomes an error.
-    ///
-    /// # Errors
-    /// The error reply, or that the server stops.
-    pub fn ask(&mut self, command: &Command) -> io::Result<Value> {
-        self.send(&command.packed())?;
-        match self.reply()? {
-            Value::Error(error) => Err(io::Error::other(error.to_string())),
-            value => Ok(value),
-        }
     }
 }

@@ -7,6 +7,8 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime};
 
 use redis::{Commands, Connection};
 
@@ -84,6 +86,28 @@ fn a_dump_file_is_loaded_once_and_stays_as_it_is() {
     let (now, before) =
         (fs::read(directory.path().join("dump.rdb")), fs::read(fixture("dump.rdb")));
     assert_eq!(now.unwrap(), before.unwrap());
+}
+
+/// As after a Redis has run in the directory again.
+#[test]
+fn a_file_that_is_newer_than_the_store_is_reported() {
+    let directory = directory(DUMP);
+    drop(client(&Service::start_in(directory.path()).unwrap()));
+    let is_reported = |written| {
+        fs::File::open(directory.path().join("dump.rdb")).unwrap().set_modified(written).unwrap();
+        let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
+        server.args(["--port", "0", "--admin-address", "", "--unixsocket"]);
+        server.arg(directory.path().join("socket")).arg("--dir").arg(directory.path());
+        let mut server = server.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut log = BufReader::new(server.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let line = log.find(|line| line.contains("NOT loaded") || line.contains("serving"));
+        server.kill().unwrap();
+        server.wait().unwrap();
+        line.unwrap().contains("dump.rdb")
+    };
+    let hour = Duration::from_secs(3600);
+    assert!(!is_reported(SystemTime::now() - hour));
+    assert!(is_reported(SystemTime::now() + hour));
 }
 
 #[test]
@@ -287,6 +311,52 @@ fn a_client_receives_a_snapshot() {
     let functions = receive_snapshot(&mut receiver, "SYNC");
     assert!(functions.len() < 1000, "only functions");
     assert!(functions.windows(5).any(|part| part == b"hello"));
+}
+
+/// The receiver reads nothing while the data changes, so the server has sent only the first database by then.
+#[test]
+fn a_snapshot_is_of_one_moment() {
+    let service = Service::start(&[]);
+    let mut connection = client(&service);
+    let run = |connection: &mut Connection, line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        redis::cmd(words[0]).arg(&words[1..]).query::<redis::Value>(connection).unwrap()
+    };
+    // More than the buffers of a connection have room for, also if it is compressed.
+    let mut random = fastrand::Rng::with_seed(1);
+    let long: Vec<u8> = (0..2 << 20).flat_map(|_| random.u64(..).to_le_bytes()).collect();
+    let () = connection.set("long", long).unwrap();
+    run(&mut connection, "SELECT 1");
+    let () = connection.rpush("jobs", (0..5000).collect::<Vec<u32>>()).unwrap();
+    for line in [
+        "SET old value",
+        "SETBIT bits 9000000 1",
+        "HSET hash a 1 b 2",
+        "HPEXPIRE hash 1 FIELDS 1 a",
+    ] {
+        run(&mut connection, line);
+    }
+    eventually("the field expires", || !connection.hexists::<_, _, bool>("hash", "a").unwrap());
+    let reads =
+        ["DBSIZE", "GET old", "LLEN jobs", "LINDEX jobs 0", "BITPOS bits 1", "HGETALL hash"];
+    let before = reads.map(|line| run(&mut connection, line));
+
+    let mut receiver = BufReader::new(service.connect());
+    assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
+    let mark = ask(&mut receiver, "SYNC").strip_prefix("$EOF:").unwrap().to_owned();
+    for line in ["RENAME old new", "LMOVE jobs active LEFT LEFT", "DEL bits", "SWAPDB 1 2"] {
+        run(&mut connection, line);
+    }
+    let mut snapshot = Vec::new();
+    receiver.read_to_end(&mut snapshot).unwrap();
+
+    let second = directory(&[]);
+    let file = snapshot.strip_suffix(mark.as_bytes()).unwrap();
+    fs::write(second.path().join("dump.rdb"), file).unwrap();
+    let copy = Service::start_in(second.path()).unwrap();
+    let mut connection = client(&copy);
+    run(&mut connection, "SELECT 1");
+    assert_eq!(reads.map(|line| run(&mut connection, line)), before);
 }
 
 #[test]

@@ -116,6 +116,7 @@ fn dump(server: &Arc<Server>) -> CommandResult {
     let path = config.dir.join(name);
     let keys = dump_files::save(server, &path).map_err(CommandError::because)?;
     tracing::info!(file = %path.display(), keys, "dump file written");
+    dump_files::warn_of_append_only(&config);
     Ok(())
 }
 
