@@ -178,6 +178,11 @@ impl Kind for Vec<TlsVersion> {
         Ok(versions)
     }
 
+    /// In Redis, no version means all secure ones.
+    fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
+        Self::parse(if text.is_empty() { "TLSv1.2 TLSv1.3" } else { text }, bounds)
+    }
+
     fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
         Self::parse(&written.words()?, bounds)
     }
