@@ -142,7 +142,7 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 /// # Errors
 /// As [`start`].
 pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
+    let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     if config.mode() == Mode::Replicated {
         refuse_old_data(&config, &directory)?;
@@ -196,6 +196,16 @@ fn refuse_old_data(config: &Config, directory: &Path) -> Result<()> {
          once without `replicated`; on other nodes, move the files away",
         directory.display()
     )))
+}
+
+/// Mapped files would use up a limited address space as the data grows, and the next allocation would end the process.
+fn os_disk() -> OsDisk {
+    let Some(bytes) = process::address_space() else { return OsDisk::new() };
+    tracing::warn!(
+        bytes,
+        "address space limited (ulimit -v): files are not mapped, so reads are slower"
+    );
+    OsDisk::without_mappings()
 }
 
 fn old_data(error: LoadError) -> Error {
@@ -324,6 +334,8 @@ pub(crate) fn assemble(
     // The committer syncs the log, so the store need not.
     let home = Home::on(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
+    // A save needs its snapshot until the end, however many keys clients change meanwhile.
+    let options = options.snapshot_memory(process::usable_memory() / 4);
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use super::definition::Command;
 use crate::clients::{Kind, Publication};
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::resp::{Args, Command as Request, Protocol, Reply};
 use crate::session::{Sender, Session};
 use crate::spec::flags::Flags;
@@ -282,22 +282,26 @@ fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     if server.is_sharded() && cx.session.sender != Sender::Node {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
-    send(cx, message, reply);
-    Ok(())
+    send(cx, message, reply)
 }
 
 /// `SPUBLISH shardchannel message`
 fn spublish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let message = cx.server().notifier.registry.address(Kind::Shard, &args[1], &args[2]);
-    send(cx, message, reply);
-    Ok(())
+    send(cx, message, reply)
 }
 
-fn send(cx: &mut Context<'_, '_>, message: Publication, reply: &mut Reply<'_>) {
-    reply.count(message.receivers);
-    if message.receivers > 0 || message.relayed.is_some() {
+fn send(cx: &mut Context<'_, '_>, message: Publication, reply: &mut Reply<'_>) -> CommandResult {
+    let receivers = message.receivers;
+    if receivers > 0 || message.relayed.is_some() {
+        let bytes = size_of::<Publication>() + message.size();
+        if cx.mode == Mode::Transaction && !cx.turn.held_back.take(bytes) {
+            return Err(NO_MEMORY);
+        }
         cx.turn.published.push(message);
     }
+    reply.count(receivers);
+    Ok(())
 }
 
 /// `PUBSUB CHANNELS [pattern]`

@@ -72,6 +72,8 @@ pub struct Turn<'s> {
     pub(crate) runs_script: bool,
     /// Messages that the current command publishes.
     pub(crate) published: Vec<Publication>,
+    /// The memory of the messages and events that transactions and scripts hold back until they end.
+    pub(crate) held_back: Charge<'s>,
     /// Why a write of the current command was left out.
     pub(crate) refused_write: Option<CommandError>,
     /// The keys that commands have opened.
@@ -113,6 +115,7 @@ impl<'s> Turn<'s> {
             copies: server.charge(),
             runs_script: false,
             published: Vec::new(),
+            held_back: server.charge(),
             refused_write: None,
             #[cfg(test)]
             opened: Vec::new(),

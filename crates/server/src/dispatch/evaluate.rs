@@ -369,6 +369,7 @@ impl Turn<'_> {
         }
         self.hold_reply(output, start, depends);
         if !self.published.is_empty() {
+            self.held_back.end();
             let published = self.published.drain(..);
             published.for_each(|message| output.publish(message, depends.is_some()));
         }

@@ -83,11 +83,16 @@ pub fn usage() -> Usage {
 }
 
 /// Bytes of memory that the process can use for its own data, according to the hardware, the control
-/// group and `ulimit -v`. The latter also counts mapped files, so only half of it remains.
+/// group and `ulimit -v`. The latter also counts what stacks and the allocator reserve, so only half of it remains.
 pub fn usable_memory() -> u64 {
-    let addresses = getrlimit(Resource::As).current.map(|limit| limit / 2);
+    let addresses = address_space().map(|limit| limit / 2);
     let limits = [Some(system::total_memory()), system::memory_of_group(), addresses];
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
+}
+
+/// The limit of `ulimit -v` in bytes, if there is one.
+pub fn address_space() -> Option<u64> {
+    getrlimit(Resource::As).current
 }
 
 /// In bytes.

@@ -3,10 +3,15 @@
 
 use super::{long_reads, observers};
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandResult, WRONG_LENGTH};
+use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use crate::resp::{Args, Reply, is_one_reply};
 use crate::session::ReplyMode;
 use crate::spec::CommandId;
+
+/// Length of a request from which its copies in the write path count as memory of clients.
+const LONG_WRITE: usize = 1 << 20;
+/// Number of such copies that count. The others exist for one batch at a time.
+const COPIES: usize = 2;
 
 impl Context<'_, '_> {
     /// Runs the command.
@@ -30,6 +35,7 @@ impl Context<'_, '_> {
         };
         if result.is_err() && self.needs_other_thread() {
             reply.buffer().truncate(start);
+            self.turn.copies.end();
             result = long_reads::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
@@ -55,8 +61,20 @@ impl Context<'_, '_> {
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         self.turn.refused_write = None;
         self.turn.copies.end();
+        if self.spec.may_write() && args.bytes() > LONG_WRITE {
+            self.charge_long_write(args.bytes())?;
+        }
         let result = (self.handler)(self, args, reply);
         self.turn.refused_write.take().map_or(result, Err)
+    }
+
+    /// Refuses a write whose copies would exhaust the memory of the process. An operator who sets
+    /// `maxmemory-clients` decides how long requests may be.
+    #[cold]
+    fn charge_long_write(&mut self, bytes: usize) -> CommandResult {
+        let is_exempt = self.session.sender.is_trusted()
+            || self.server().config.hot().clients_memory().is_some();
+        if is_exempt || self.turn.copies.take(COPIES * bytes) { Ok(()) } else { Err(NO_MEMORY) }
     }
 
     /// Whether the reply has the length that it states. If a stored value is malformed, it may not.

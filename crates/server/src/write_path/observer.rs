@@ -23,6 +23,14 @@ pub enum Note {
     Author { client: ClientId, key: Box<[u8]> },
 }
 
+impl Note {
+    /// Its memory in bytes.
+    pub fn size(&self) -> usize {
+        let (Note::Event { key, .. } | Note::Changed { key, .. } | Note::Author { key, .. }) = self;
+        size_of::<Note>() + key.len()
+    }
+}
+
 /// Is notified of committed writes.
 pub trait Observer: Send + Sync {
     /// The effects of a batch are committed, and readers see them. The batches of a queue are in

@@ -108,6 +108,11 @@ impl State {
         self.open.notes.extend(notes);
     }
 
+    /// The notes of the open batch.
+    pub fn notes(&self) -> &[Note] {
+        &self.open.notes
+    }
+
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
         self.open.fixed = self.open.batch.len();

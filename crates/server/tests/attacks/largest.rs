@@ -263,3 +263,17 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     assert!(server.is_running(), "{}", server.log());
     watch.assert_undisturbed();
 }
+
+/// The request fits into the memory of clients, but its copies on the way to the log would not.
+#[test]
+fn a_write_that_is_too_long_for_the_memory_is_refused() {
+    let mut server = Server::start(&[]);
+    let mut client = server.connect();
+    assert!(client.ask(&words("CONFIG SET proto-max-bulk-len 512mb")).unwrap().is_ok());
+    let reply = client.ask(&words("RPUSH key").arg(vec![b'x'; 200 << 20]));
+    assert!(format!("{reply:?}").contains("maxmemory-clients"), "{reply:?}: {}", server.log());
+    assert!(client.ask(&words("SET key").arg(vec![b'x'; LONGEST])).unwrap().is_ok());
+    assert!(server.is_running());
+    // So the data can be larger than the address space.
+    assert!(!server.mappings().contains(".seg"));
+}

@@ -1,9 +1,8 @@
 //! Attacks on a real process: requests with the largest arguments, replies that no client reads, guessed
 //! passwords, forged lines of the log.
 //!
-//! Most of these servers have 2 GB of address space (`ulimit -v`). The process also maps the files of
-//! its store and the stacks of its threads there. So the tests set small segments, and 32 MB for the
-//! longest argument. All other limits are the defaults.
+//! Most of these servers have 2 GB of address space (`ulimit -v`). To be quick, the tests set 32 MB for
+//! the longest argument, unless they are about longer ones. All other limits are the defaults.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests look from outside")]
 

@@ -64,6 +64,11 @@ impl Server {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
+    /// What the process has in its address space.
+    pub fn mappings(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/maps", self.process.id())).unwrap()
+    }
+
     pub fn port(&self) -> u16 {
         self.port
     }

@@ -54,3 +54,24 @@ fn unread_messages_and_replies_leave_the_server_alive() {
     assert!(server.is_running());
     watch.assert_undisturbed();
 }
+
+/// Messages and events wait for the end of their script.
+#[test]
+fn what_a_script_holds_back_is_limited() {
+    let mut server = Server::start(&[]);
+    let (mut client, mut subscriber) = (server.connect(), server.connect());
+    subscriber.ask(&words("SUBSCRIBE news"));
+    let scripts = [
+        "local text = ('x'):rep(1e7) for i = 1, 400 do redis.call('PUBLISH', 'news', text) end",
+        "local key = ('k'):rep(6e4) redis.call('HSET', key, 'a', ('x'):rep(1e4), 'b', 0) \
+         for i = 1, 1e5 do redis.call('HSET', key, 'b', i) end",
+    ];
+    for script in scripts {
+        client.stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+        let reply = format!("{:?}", client.ask(&cmd("EVAL").arg(script).arg("0")));
+        assert!(server.is_running(), "{script}: {}", server.log());
+        // The messages may cost the client its connection.
+        assert!(reply.contains("maxmemory-clients") || reply == "None", "{script}: {reply}");
+        client = server.connect();
+    }
+}

@@ -12,13 +12,16 @@ use crate::cluster::reserved;
 use crate::command::{Command, registry};
 use crate::data::context::{Context, Mode};
 use crate::data::turn::Source;
-use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED};
+use crate::error::{
+    CommandError, CommandResult, NO_MEMORY, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
+};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::offload::lock_records;
 use crate::scripting::running::Running;
 use crate::session::Sender;
 use crate::spec::flags::Flags;
 use crate::spec::{CommandId, Spec};
+use crate::write_path::Note;
 
 /// How often a script may be checked on a worker, and how long it may run there. Then it moves to a
 /// thread of its own.
@@ -77,6 +80,8 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     rights: Rights,
     place: Place,
     has_written: bool,
+    /// Number of notes in the open batch that are charged, or are not those of the script.
+    charged_notes: Option<usize>,
     /// The error of the last command. It is counted unless the script fails with it, as that is
     /// counted anyway.
     uncounted: Option<String>,
@@ -89,7 +94,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         rights: Rights,
         place: Place,
     ) -> ScriptHost<'h, 'c, 's> {
-        ScriptHost { cx, first, rights, place, has_written: false, uncounted: None }
+        let (charged_notes, uncounted) = (None, None);
+        ScriptHost { cx, first, rights, place, has_written: false, charged_notes, uncounted }
     }
 
     /// Called after the script. Returns whether it can start again elsewhere.
@@ -145,7 +151,24 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             let refusal = if grows { state.refusal() } else { state.fence() };
             refusal.map_or(Ok(()), |error| Err(CommandError::from(error)))?;
         }
+        if writes {
+            self.charge_notes()?;
+        }
         spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
+    }
+
+    /// Charges the notes of earlier writes. Each has a copy of its key, so the limit of a batch does not
+    /// bound them: a change of an element is short, however long the key of its collection is.
+    fn charge_notes(&mut self) -> CommandResult {
+        let notes = self.cx.queue().notes();
+        let count = notes.len();
+        let new = notes.get(self.charged_notes.unwrap_or(count)..).unwrap_or_default();
+        let bytes = new.iter().map(Note::size).sum();
+        if !self.cx.turn.held_back.take(bytes) {
+            return Err(NO_MEMORY);
+        }
+        self.charged_notes = Some(count);
+        Ok(())
     }
 
     fn permit(&mut self, spec: &'static Command, args: Args<'_>) -> CommandResult {
