@@ -11,8 +11,8 @@ use crate::cluster::NodeError;
 use crate::config::{ConfigError, Place};
 
 pub use command::{
-    CommandError, CommandResult, LEADERLESS, LOADING, LONG_REPLY, LOST, NO_MEMORY, OUT_OF_MEMORY,
-    READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN, WRONG_LENGTH, whole,
+    CommandError, CommandResult, LEADERLESS, LOADING, LONG_REPLY, LOST, NO_MEMORY, NO_REPLICAS,
+    OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN, WRONG_LENGTH, whole,
 };
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -23,6 +23,7 @@ mod databases;
 mod dispatch;
 mod dump_files;
 mod error;
+mod feed;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -32,6 +33,7 @@ pub mod net;
 mod notify;
 mod os;
 mod replica;
+mod replicas;
 pub mod run;
 mod scripting;
 mod sentinel;

@@ -39,6 +39,7 @@ pub(crate) mod users;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::{Durability, KvStore};
@@ -62,6 +63,7 @@ use crate::cluster::{Clustered, NodeError};
 use crate::config::{LiveConfig, Switch};
 use crate::databases::Databases;
 use crate::error::CommandError;
+use crate::feed::Feed;
 use crate::logging::Logging;
 use crate::metrics::LogMetrics;
 use crate::net::{Message, WorkerHandle};
@@ -138,6 +140,10 @@ pub struct Server {
     pub loading: Loading,
     /// The Redis that this server follows.
     pub(crate) replica: Replica,
+    /// The changes for the replicas that follow this server.
+    pub(crate) feed: Arc<Feed>,
+    /// The thread that serves all of them, once one has come.
+    pub(crate) upkeep_of_replicas: Mutex<Option<JoinHandle<()>>>,
     /// Whether `SAVE` writes a dump file: not in a cluster, and not on a simulated disk.
     pub writes_dump_file: AtomicBool,
     /// Has a clone for each snapshot that is being sent to a client.

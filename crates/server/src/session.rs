@@ -122,6 +122,8 @@ pub struct Announced {
     pub only_functions: bool,
     /// It recognizes the end of a snapshot of unknown length.
     pub finds_end: bool,
+    /// The port on which the replica listens.
+    pub port: u16,
 }
 
 /// The backup of a connection; `None` before it has begun and once it has ended.
@@ -166,7 +168,7 @@ pub struct Session {
     pub key_wait: Option<KeyWait>,
     /// What the client has announced by `REPLCONF`.
     pub announced: Announced,
-    /// The snapshot that the client receives: its last reply.
+    /// The snapshot or the stream of changes that the client receives: its last reply.
     pub transfer: Option<Transfer>,
     pub tie: Tie,
     /// On a follower: the tunnel to the leader, which serves the client from now on.

@@ -94,6 +94,9 @@ impl Running {
         for worker in self.workers {
             worker.join().expect("workers do not panic");
         }
+        if let Some(upkeep) = self.server.upkeep_of_replicas.lock().take() {
+            upkeep.join().expect("the thread does not panic");
+        }
         let script_threads = self.server.jobs.stop();
         for job in self.jobs.into_iter().chain(script_threads) {
             job.join().expect("jobs do not panic");

@@ -20,7 +20,7 @@ use super::lookup::resolve;
 use super::server::databases;
 use crate::acl::Denial;
 use crate::data::context::{After, Context, Mode};
-use crate::error::{CommandError, CommandResult, READ_ONLY_REPLICA};
+use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
@@ -155,6 +155,13 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     {
         forget_watched(cx);
         return Err(READ_ONLY_REPLICA);
+    }
+    if cx.server().feed.lacks_replicas()
+        && cx.session.sender != Sender::Server
+        && commands(&transaction).any(writes)
+    {
+        forget_watched(cx);
+        return Err(aborted(&NO_REPLICAS.to_string()));
     }
     if !transaction.has_errors && long::is_long(cx, &transaction) {
         return long::start(cx, transaction, reply);

@@ -8,9 +8,10 @@
 //! Most functions here read or write a whole collection, small or large. Commands that need only a few
 //! elements use `selection` or `elements`.
 
-use aryavarth::{EntryRef, UnixMillis};
+use aryavarth::{Effect, EntryRef, UnixMillis};
 use aryavarth_topology::is_root;
 
+use super::changes::Change;
 use super::context::{Context, FoundRoot, Value};
 use super::elements::Root;
 use crate::config::KeyEvents;
@@ -281,7 +282,11 @@ impl Context<'_, '_> {
         let mut scatter =
             |put: &mut Put<'_>| Division { scattered: value.scatter(put), end: value.end() };
         match self.divide(key, C::TYPE, bytes.len(), &mut scatter)? {
-            Some(root) => self.put_noting(key, &Value { expires_at, ..root }, event),
+            Some(root) => {
+                let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
+                Change::whole(self, key, packed)
+                    .write(self, |cx| cx.put_noting(key, &Value { expires_at, ..root }, event))
+            }
             None => self.put_noting(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, event),
         }
     }

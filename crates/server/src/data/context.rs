@@ -348,7 +348,7 @@ impl<'s> Context<'_, 's> {
     }
 
     #[inline]
-    fn find<R>(
+    pub(super) fn find<R>(
         &mut self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,

@@ -18,6 +18,7 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_topology::{Slot, is_root};
 
 use super::batch_limits::ELEMENT_OVERHEAD;
+use super::changes::Change;
 use super::collections::MALFORMED;
 use super::context::{Context, Mode, Value};
 use super::random::random;
@@ -59,7 +60,8 @@ impl Context<'_, '_> {
             scatter(put).unwrap_or(Division { scattered: Scattered::No, end: None })
         };
         match self.divide(key, value_type, bytes.len(), &mut scatter)? {
-            Some(root) => self.put(key, &Value { expires_at: *expires_at, ..root }),
+            Some(root) => Change::whole(self, key, value.effect())
+                .write(self, |cx| cx.put(key, &Value { expires_at: *expires_at, ..root })),
             None => self.put(key, value),
         }
     }

@@ -1,7 +1,9 @@
 //! The hash at a key.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
+use super::changes::{self, Change};
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
@@ -117,14 +119,30 @@ impl HashAt<'_, '_, '_> {
     /// or `None` if it has changed nothing.
     pub fn change<'n, R>(
         &mut self,
-        names: impl ExactSizeIterator<Item = &'n [u8]>,
+        names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
         change: impl FnOnce(&mut NamedElements<Hash>) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
-        let mut fields = self.cx.select_named::<Hash>(self.key, names)?;
-        fields.remove_expired(self.cx.now());
+        let mut fields = self.cx.select_named::<Hash>(self.key, names.clone())?;
+        let now = self.cx.now();
+        let mut absent =
+            if changes::are_wanted(self.cx) { fields.expired(now) } else { Vec::new() };
+        fields.remove_expired(now);
         let (result, event) = change(&mut fields)?;
         if let Some(event) = event {
-            self.cx.save_named(self.key, &fields, (KeyEvents::HASH, event))?;
+            let change = Change::partial(self.cx, self.key, |it| {
+                absent.retain(|name| fields.get(name).is_none());
+                let mut present = Vec::new();
+                for name in names {
+                    match fields.get(name) {
+                        Some((value, _)) => present.push((name, value.to_vec())),
+                        None => absent.push(name.to_vec()),
+                    }
+                }
+                it.set_fields(present.iter().map(|(name, value)| (*name, &value[..])));
+                it.remove_fields(absent);
+            });
+            change
+                .write(self.cx, |cx| cx.save_named(self.key, &fields, (KeyEvents::HASH, event)))?;
         }
         Ok(result)
     }
@@ -138,7 +156,13 @@ impl HashAt<'_, '_, '_> {
 
     /// Writes the changes of fields that were [loaded](HashAt::load). If none is left, removes the key.
     pub fn save(&mut self, fields: &Selection<Hash>, event: &'static str) -> CommandResult {
-        self.cx.save(self.key, fields, (KeyEvents::HASH, event))
+        let change = Change::partial(self.cx, self.key, |it| {
+            let Some(loaded) = fields.loaded_names() else { return it.give_up() };
+            let present: HashSet<&[u8]> = fields.value.fields().map(|field| field.name).collect();
+            it.set_fields(fields.value.fields().map(|field| (field.name, field.value)));
+            it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
+        });
+        change.write(self.cx, |cx| cx.save(self.key, fields, (KeyEvents::HASH, event)))
     }
 
     /// Replaces the value of the key, which must be a hash if it exists.

@@ -12,6 +12,7 @@ pub(crate) use self::search::Search;
 pub(crate) use self::transfer::{Amount, Order, Transfer};
 
 use self::items::Inserted;
+use super::changes::Change;
 use super::collections::{Event, Found};
 use super::context::Context;
 use crate::config::KeyEvents;
@@ -148,27 +149,32 @@ impl ListAt<'_, '_, '_> {
     /// Also if there is no such item.
     pub fn replace_item(&mut self, index: i64, item: &[u8]) -> CommandResult {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lset"));
-        match cx.find_decoded::<List>(key)? {
-            Found::Missing => Err(CommandError::NoSuchKey),
-            Found::Small(Stored { mut value, expires_at }) => {
-                let place = list::index(index, value.count()).ok_or(OUT_OF_RANGE)?;
-                value.splice(place..place + 1, [item]);
-                cx.store(key, &value, expires_at, event)
+        Change::partial(cx, key, |it| it.set_item(index, item)).write(cx, |cx| {
+            match cx.find_decoded::<List>(key)? {
+                Found::Missing => Err(CommandError::NoSuchKey),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let place = list::index(index, value.count()).ok_or(OUT_OF_RANGE)?;
+                    value.splice(place..place + 1, [item]);
+                    cx.store(key, &value, expires_at, event)
+                }
+                Found::Large(root) => {
+                    let old = cx.elements::<List>(root.id).item(index)?.ok_or(OUT_OF_RANGE)?;
+                    cx.check_elements(2, key.len() + item.len())?;
+                    cx.elements::<List>(root.id).replace(Part::Items, old.suffix(), item)?;
+                    cx.note_change(key, root.id, event);
+                    Ok(())
+                }
             }
-            Found::Large(root) => {
-                let old = cx.elements::<List>(root.id).item(index)?.ok_or(OUT_OF_RANGE)?;
-                cx.check_elements(2, key.len() + item.len())?;
-                cx.elements::<List>(root.id).replace(Part::Items, old.suffix(), item)?;
-                cx.note_change(key, root.id, event);
-                Ok(())
-            }
-        }
+        })
     }
 
     /// Removes up to `most` items that equal `item`, beginning at an end. Returns how many there were.
     pub fn remove(&mut self, item: &[u8], end: End, most: usize) -> Result<usize, CommandError> {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lrem"));
-        match cx.find_decoded::<List>(key)? {
+        Change::partial(cx, key, |it| it.remove_items(item, end, most)).write(cx, |cx| match cx
+            .find_decoded::<List>(
+            key,
+        )? {
             Found::Missing => Ok(0),
             Found::Small(Stored { mut value, expires_at }) => {
                 let removed = value.remove_equal(item, end, most);
@@ -193,26 +199,39 @@ impl ListAt<'_, '_, '_> {
                 }
                 Ok(found.len())
             }
-        }
+        })
     }
 
     /// Removes all items outside of a range. Negative numbers count from the end.
     pub fn trim(&mut self, start: i64, stop: i64) -> CommandResult {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "ltrim"));
-        match cx.find_decoded::<List>(key)? {
-            Found::Missing => Ok(()),
-            Found::Small(Stored { mut value, expires_at }) => {
-                let kept = list::resolve(start, stop, value.count());
-                value.trim(End::Right, value.count() - kept.end);
-                value.trim(End::Left, kept.start);
-                cx.store(key, &value, expires_at, event)
+        Change::partial(cx, key, |it| it.trim(start, stop)).write(cx, |cx| {
+            match cx.find_decoded::<List>(key)? {
+                Found::Missing => Ok(()),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let kept = list::resolve(start, stop, value.count());
+                    value.trim(End::Right, value.count() - kept.end);
+                    value.trim(End::Left, kept.start);
+                    cx.store(key, &value, expires_at, event)
+                }
+                Found::Large(root) => items::trim(cx, key, root, (start, stop), event),
             }
-            Found::Large(root) => items::trim(cx, key, root, (start, stop), event),
-        }
+        })
     }
 
     /// Inserts an item beside the first one that equals `pivot`.
     pub fn insert(
+        &mut self,
+        side: End,
+        pivot: &[u8],
+        item: &[u8],
+    ) -> Result<Insertion, CommandError> {
+        let key = self.key;
+        Change::partial(self.cx, key, |it| it.insert(side, pivot, item))
+            .write(self.cx, |cx| ListAt { cx, key }.insert_beside(side, pivot, item))
+    }
+
+    fn insert_beside(
         &mut self,
         side: End,
         pivot: &[u8],

@@ -14,6 +14,7 @@
 //! | `string`, `list`, `hash`, `set`, `sorted_set` | the handles; `open_stream` for streams, `open_string` for parts of strings |
 //! | `context` | [`Context`](context::Context): one call of a command; keys of any type |
 //! | `write` | writes keys, and notifies clients |
+//! | `changes` | describes each change as commands of Redis, for replicas |
 //! | `opening` | the second check of keys |
 //! | `turn` | what requests share that were read together |
 //! | `all_keys`, `uncommitted` | scans all keys in short steps; uncommitted writes of many keys |
@@ -33,6 +34,7 @@
 pub(crate) mod all_keys;
 pub(crate) mod awaited_keys;
 pub(crate) mod batch_limits;
+pub(crate) mod changes;
 pub(crate) mod collections;
 pub(crate) mod context;
 mod difference;

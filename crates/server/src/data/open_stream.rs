@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth::UnixMillis;
 
+use super::changes::{self, Change};
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::difference::Difference;
@@ -46,6 +47,18 @@ pub(crate) struct OpenStream {
     expires_at: Option<UnixMillis>,
     /// `None` if the stream is small or new.
     large: Option<Large>,
+    /// Whether the key had the stream before.
+    exists: bool,
+    /// `None` if the stream is new, or changes are not described.
+    unchanged: Option<Box<Loaded>>,
+}
+
+/// What a command has loaded of a stream, without its changes.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    pub stream: Stream<'static>,
+    /// How the command trims it. It need not load the entries that it removes, unless there may be gaps.
+    pub trimming: Option<DeletionPolicy>,
 }
 
 #[derive(Debug)]
@@ -104,19 +117,25 @@ pub(crate) fn view<R>(
 impl OpenStream {
     /// The stream at `key`.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<Option<OpenStream>, CommandError> {
-        match cx.find_decoded::<Stream<'static>>(key)? {
-            Found::Missing => Ok(None),
+        let mut found = match cx.find_decoded::<Stream<'static>>(key)? {
+            Found::Missing => return Ok(None),
             Found::Small(Stored { value, expires_at }) => {
-                Ok(Some(OpenStream { value, expires_at, large: None }))
+                OpenStream { value, expires_at, ..OpenStream::default() }
             }
-            Found::Large(root) => OpenStream::of_root(cx, root).map(Some),
+            Found::Large(root) => OpenStream::of_root(cx, root)?,
+        };
+        found.exists = true;
+        if changes::are_wanted(cx) {
+            found.unchanged =
+                Some(Box::new(Loaded { stream: found.value.clone(), trimming: None }));
         }
+        Ok(Some(found))
     }
 
     fn of_root(cx: &mut Context<'_, '_>, root: Root) -> Result<OpenStream, CommandError> {
         let Root { id, expires_at, .. } = root;
         let large = Some(Large { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
-        let mut stream = OpenStream { value: Stream::default(), expires_at, large };
+        let mut stream = OpenStream { expires_at, large, ..OpenStream::default() };
         stream.load(cx, ElementKey::State)?;
         let is_found = stream.large.as_ref().is_some_and(|large| !large.loaded.is_empty());
         if is_found { Ok(stream) } else { Err(MALFORMED) }
@@ -154,6 +173,9 @@ impl OpenStream {
     fn insert_value(&mut self, suffix: Vec<u8>, mut value: Vec<u8>) -> CommandResult {
         let Some(large) = &mut self.large else { return Ok(()) };
         if let Entry::Vacant(place) = large.loaded.entry(suffix) {
+            if let Some(unchanged) = &mut self.unchanged {
+                unchanged.stream.insert(place.key(), &mut value.clone()).ok_or(MALFORMED)?;
+            }
             self.value.insert(place.key(), &mut value).ok_or(MALFORMED)?;
             let delivery = self.value.delivery_of(place.key(), &value);
             place.insert(value);
@@ -264,6 +286,9 @@ impl OpenStream {
         policy: DeletionPolicy,
     ) -> Result<usize, CommandError> {
         let Some(trim) = trim else { return Ok(0) };
+        if let Some(unchanged) = &mut self.unchanged {
+            unchanged.trimming = Some(policy);
+        }
         if policy != DeletionPolicy::KeepReferences {
             return self.trim_entries(cx, EntryTrimming::new(trim, policy, &self.value));
         }
@@ -332,6 +357,22 @@ impl OpenStream {
     /// # Errors
     /// As [`set_string`](Context::set_string); nothing is written then.
     pub fn save(
+        mut self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        event: Option<&'static str>,
+    ) -> CommandResult {
+        let change = Change::partial(cx, key, |it| match self.unchanged.take() {
+            Some(loaded) => it.change_stream(&loaded, &self.value),
+            None if !self.exists && self.value.count() > 0 => {
+                it.change_stream(&Loaded::default(), &self.value)
+            }
+            None => it.give_up(),
+        });
+        change.write(cx, |cx| self.store(cx, key, event))
+    }
+
+    fn store(
         mut self,
         cx: &mut Context<'_, '_>,
         key: &[u8],

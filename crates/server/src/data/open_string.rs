@@ -14,6 +14,7 @@ use std::ops::Range;
 use aryavarth::UnixMillis;
 use aryavarth_topology::Slot;
 
+use super::changes::{self, Change};
 use super::collections::{Event, Found, MALFORMED};
 use super::context::{Context, Value};
 use super::elements::Root;
@@ -35,6 +36,8 @@ pub(crate) struct OpenString {
     /// The length of the string in the store.
     stored_length: usize,
     expires_at: Option<UnixMillis>,
+    /// The bytes that the command has written. `None` if changes are not described.
+    written: Option<Vec<Range<usize>>>,
 }
 
 #[derive(Debug)]
@@ -149,7 +152,8 @@ impl OpenString {
             Found::Large(root) => return OpenString::of_root(cx, root),
         };
         let stored_length = bytes.len();
-        Ok(OpenString { content: Content::Whole(bytes), stored_length, expires_at })
+        let written = changes::are_wanted(cx).then(Vec::new);
+        Ok(OpenString { content: Content::Whole(bytes), stored_length, expires_at, written })
     }
 
     /// The long string with this root.
@@ -159,7 +163,8 @@ impl OpenString {
         let chunks = last.and_then(Chunks::ending_with).ok_or(MALFORMED)?;
         let stored_length = chunks.length();
         let content = Content::Divided { chunks, id: Some(id) };
-        Ok(OpenString { content, stored_length, expires_at })
+        let written = changes::are_wanted(cx).then(Vec::new);
+        Ok(OpenString { content, stored_length, expires_at, written })
     }
 
     pub fn length(&self) -> usize {
@@ -193,6 +198,9 @@ impl OpenString {
     /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap. The bytes
     /// that are overwritten must be loaded.
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
+        if let Some(written) = self.written.as_mut().filter(|_| !bytes.is_empty()) {
+            written.push(at..at + bytes.len());
+        }
         if let Content::Whole(value) = &self.content
             && value.len().max(at + bytes.len()) > LONGEST_WHOLE
         {
@@ -208,7 +216,20 @@ impl OpenString {
     ///
     /// # Errors
     /// As [`set_string`](Context::set_string); nothing is written then.
-    pub fn save(mut self, cx: &mut Context<'_, '_>, key: &[u8]) -> CommandResult {
+    pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8]) -> CommandResult {
+        let change = Change::partial(cx, key, |it| match &self.written {
+            // `SETRANGE` creates no empty string.
+            Some(written) if self.length() > 0 => {
+                written
+                    .iter()
+                    .for_each(|bytes| it.set_range(bytes.start, &self.read(bytes.clone())));
+            }
+            _ => it.give_up(),
+        });
+        change.write(cx, |cx| self.store(cx, key))
+    }
+
+    fn store(mut self, cx: &mut Context<'_, '_>, key: &[u8]) -> CommandResult {
         let (chunks, id) = match &self.content {
             Content::Whole(value) => return cx.set_string(key, value, self.expires_at),
             Content::Divided { chunks, id } => (chunks, *id),

@@ -4,6 +4,7 @@ use aryavarth::EntryRef;
 use aryavarth::limits::MAX_KEY_LENGTH;
 use aryavarth_topology::is_root;
 
+use super::changes;
 use super::context::{Context, Value};
 use crate::acl::Opening;
 use crate::error::{CommandError, CommandResult};
@@ -59,8 +60,13 @@ pub(crate) fn restore_element(
     let id = id.ok_or(DumpError::Format).map_err(CommandError::because)?;
     if key != id.key(Part::Owner, &[]) {
         cx.check_elements(1, key.len() + value.map_or(0, <[u8]>::len))?;
+        let (is_described, keyspace) = (changes::are_wanted(cx), cx.keyspace().number());
         let state = cx.queue();
         state.stage_element(key, value);
+        if is_described {
+            // The key of the collection is unknown here.
+            state.describe(keyspace, None);
+        }
         state.drop_summary(id);
         let batch = state.open_batch();
         cx.depend_on(batch);

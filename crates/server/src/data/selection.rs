@@ -73,6 +73,11 @@ impl<C: Named> Selection<C> {
         Ok(Selection { value, expires_at: root.expires_at, large })
     }
 
+    /// The names of the elements that were loaded. `None` if the collection is small or missing.
+    pub(super) fn loaded_names(&self) -> Option<Vec<&[u8]>> {
+        self.large.as_ref().map(Before::names::<C>)
+    }
+
     /// Whether the key does not exist.
     pub fn is_missing(&self) -> bool {
         self.large.is_none() && self.value.is_empty()

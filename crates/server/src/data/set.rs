@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::changes::Change;
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
@@ -94,7 +95,8 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
         if added > 0 {
-            self.cx.save_named(self.key, &stored, (KeyEvents::SET, "sadd"))?;
+            Change::partial(self.cx, self.key, |it| it.add_members(members.iter()))
+                .write(self.cx, |cx| cx.save_named(self.key, &stored, (KeyEvents::SET, "sadd")))?;
         }
         Ok(added)
     }
@@ -104,7 +106,8 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
-            self.cx.save_named(self.key, &stored, (KeyEvents::SET, "srem"))?;
+            Change::partial(self.cx, self.key, |it| it.remove_members(members.iter()))
+                .write(self.cx, |cx| cx.save_named(self.key, &stored, (KeyEvents::SET, "srem")))?;
         }
         Ok(removed)
     }
@@ -117,9 +120,10 @@ impl SetAt<'_, '_, '_> {
             return Ok(Vec::new());
         }
         let members = picks::at(&picked, stored.value.iter());
-        let members = members.map(|member| member.as_bytes().to_vec()).collect();
+        let members: Vec<Vec<u8>> = members.map(|member| member.as_bytes().to_vec()).collect();
         stored.value.remove_at(&picked);
-        save(self.cx, self.key, &stored, "spop")?;
+        Change::partial(self.cx, self.key, |it| it.remove_members(&members))
+            .write(self.cx, |cx| save(cx, self.key, &stored, "spop"))?;
         Ok(members)
     }
 
@@ -141,8 +145,13 @@ impl SetAt<'_, '_, '_> {
         let lengths = [(source, from.written_length()), (target, to.written_length())];
         cx.check_all(lengths.into_iter())?;
         cx.write_together(|cx| {
-            save(cx, source, &from, "srem")?;
-            if is_new { save(cx, target, &to, "sadd") } else { Ok(()) }
+            Change::partial(cx, source, |it| it.remove_members([member]))
+                .write(cx, |cx| save(cx, source, &from, "srem"))?;
+            if !is_new {
+                return Ok(());
+            }
+            Change::partial(cx, target, |it| it.add_members([member]))
+                .write(cx, |cx| save(cx, target, &to, "sadd"))
         })?;
         Ok(true)
     }

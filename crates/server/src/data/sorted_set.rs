@@ -10,6 +10,7 @@ pub(crate) use self::span::{Direction, Slice, Span};
 
 use std::ops::{Range, RangeInclusive};
 
+use super::changes::Change;
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::draws::Draws;
@@ -204,7 +205,13 @@ impl SortedSetAt<'_, '_, '_> {
         let mut stored = self.cx.select_named::<SortedSet>(self.key, names)?;
         let changes = stored.add(members, condition);
         if changes.total() > 0 {
-            self.cx.save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zadd"))?;
+            let change = Change::partial(self.cx, self.key, |it| {
+                let names: Vec<&[u8]> = members.iter().map(|(member, _)| *member).collect();
+                it.set_scores(stored.scores(&names));
+            });
+            change.write(self.cx, |cx| {
+                cx.save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zadd"))
+            })?;
         }
         Ok(changes)
     }
@@ -224,7 +231,9 @@ impl SortedSetAt<'_, '_, '_> {
         let done = stored.increment(member, by, condition).map_err(CommandError::because)?;
         let Some((score, changes)) = done else { return Ok(None) };
         if changes.total() > 0 {
-            self.cx.save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zincr"))?;
+            let event = (KeyEvents::SORTED_SET, "zincr");
+            Change::partial(self.cx, self.key, |it| it.set_scores([(member, score)]))
+                .write(self.cx, |cx| cx.save_named(self.key, &stored, event))?;
         }
         Ok(Some(score))
     }
@@ -234,7 +243,9 @@ impl SortedSetAt<'_, '_, '_> {
         let mut stored = self.cx.select_named::<SortedSet>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
-            self.cx.save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zrem"))?;
+            let event = (KeyEvents::SORTED_SET, "zrem");
+            Change::partial(self.cx, self.key, |it| it.remove_scores(members.iter()))
+                .write(self.cx, |cx| cx.save_named(self.key, &stored, event))?;
         }
         Ok(removed)
     }
@@ -245,11 +256,10 @@ impl SortedSetAt<'_, '_, '_> {
         span: &Span<'_>,
         event: &'static str,
     ) -> Result<usize, CommandError> {
-        let (mut stored, places) = self.cx.select_places(self.key, |set| span.places(set))?;
+        let (stored, places) = self.cx.select_places(self.key, |set| span.places(set))?;
         let removed = places.len();
         if removed > 0 {
-            stored.value.remove_places(places);
-            save(self.cx, self.key, &stored, event)?;
+            self.remove_places(stored, places, event)?;
         }
         Ok(removed)
     }
@@ -258,7 +268,7 @@ impl SortedSetAt<'_, '_, '_> {
     /// does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
         let mut length = 0;
-        let (mut stored, places) = self.cx.select_places(self.key, |set| {
+        let (stored, places) = self.cx.select_places(self.key, |set| {
             length = set.count()?;
             Ok(end.places(count, length))
         })?;
@@ -272,10 +282,22 @@ impl SortedSetAt<'_, '_, '_> {
             members.reverse();
         }
         if !places.is_empty() {
-            stored.value.remove_places(places);
-            save(self.cx, self.key, &stored, end.event())?;
+            self.remove_places(stored, places, end.event())?;
         }
         Ok(Some(members))
+    }
+
+    fn remove_places(
+        &mut self,
+        mut stored: Selection<SortedSet>,
+        places: Range<usize>,
+        event: &'static str,
+    ) -> CommandResult {
+        let change = Change::partial(self.cx, self.key, |it| {
+            it.remove_scores(stored.value.slice(places.clone()).map(|(member, _)| member));
+        });
+        stored.value.remove_places(places);
+        change.write(self.cx, |cx| save(cx, self.key, &stored, event))
     }
 
     /// Replaces the value of the key, which may have any type.

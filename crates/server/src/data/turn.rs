@@ -8,6 +8,7 @@ use aryavarth::{Keyspace, Reader, Snapshot, Term};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 
+use super::changes::OpenChange;
 use super::element_reads::ElementReads;
 use super::known_ranks::KnownRanks;
 use crate::clients::Publication;
@@ -76,6 +77,8 @@ pub struct Turn<'s> {
     pub(crate) held_back: Charge<'s>,
     /// Why a write of the current command was left out.
     pub(crate) refused_write: Option<CommandError>,
+    /// The described change that the current command is writing.
+    pub(crate) change: Option<OpenChange>,
     /// The keys that commands have opened.
     #[cfg(test)]
     pub(crate) opened: Vec<(Vec<u8>, crate::acl::Opening)>,
@@ -117,6 +120,7 @@ impl<'s> Turn<'s> {
             published: Vec::new(),
             held_back: server.charge(),
             refused_write: None,
+            change: None,
             #[cfg(test)]
             opened: Vec::new(),
         }

@@ -8,6 +8,7 @@ use aryavarth::{Effect, KeyspaceNumber, UnixMillis, ValueTag};
 use aryavarth_topology::is_root;
 
 use super::awaited_keys::change_of;
+use super::changes;
 use super::collections::Event;
 use super::context::{Context, Value};
 use super::elements::Root;
@@ -55,7 +56,8 @@ impl Context<'_, '_> {
     ) -> Result<bool, CommandError> {
         // Of a large collection, this is only the root.
         let Some(value) = self.look_up(key, Value::of)? else { return Ok(false) };
-        self.put(key, &Value { expires_at: deadline, ..value })?;
+        let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
+        change.write(self, |cx| cx.put(key, &Value { expires_at: deadline, ..value }))?;
         Ok(true)
     }
 
@@ -149,12 +151,18 @@ impl Context<'_, '_> {
             false => Vec::new(),
         };
         self.turn.may_make_room = false;
+        let is_described = changes::are_wanted(self);
+        if is_described {
+            changes::note_record(self, key, effect);
+        }
         let change = if effect == Effect::Remove { Change::Any } else { change_of(self.spec) };
         let (first, keyspace) = (self.first_own, self.turn.keyspace.number());
         let state = self.queue();
         if state.stage_together(first, keyspace, key, effect, change) == Staged::Replaced {
             // Each operation has one author.
             notes.retain(|note| !matches!(note, Note::Author { .. }));
+        } else if is_described {
+            state.cover_last();
         }
         if !notes.is_empty() {
             state.annotate(notes);
@@ -186,13 +194,18 @@ impl Context<'_, '_> {
             }
             false => Vec::new(),
         };
+        let is_described = changes::are_wanted(self);
+        if is_described {
+            self.stay_on_thread();
+            changes::note_elements(self, key);
+        }
         let (keyspace, change) = (self.turn.keyspace.number(), change_of(self.spec));
         let state = self.queue();
         state.touched(keyspace, key, change);
         if state.notes_changes() {
             notes.push(Note::Changed { keyspace, key: key.into() });
         }
-        if notes.is_empty() {
+        if notes.is_empty() && !is_described {
             return;
         }
         if state.gathered().0 == 0 {

@@ -18,7 +18,7 @@ use crate::command::lookup::resolve;
 use crate::command::{Command, pubsub, timing, transactions};
 use crate::data::context::{After, Context, Visibility};
 use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, LOADING, LOST, OUT_OF_MEMORY, READ_ONLY_REPLICA};
+use crate::error::{CommandError, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA};
 use crate::metrics::Outcome;
 use crate::net::{MAX_FETCHES, Output};
 use crate::resp::{Args, OwnedRequest, Reply};
@@ -219,6 +219,13 @@ impl Turn<'_> {
             && session.sender != Sender::Server
         {
             self.reject(session, output, Some(spec), &READ_ONLY_REPLICA);
+            return Err(Flow::Next);
+        }
+        if self.server.feed.lacks_replicas()
+            && spec.flags.contains(Flags::WRITE)
+            && session.sender != Sender::Server
+        {
+            self.reject(session, output, Some(spec), &NO_REPLICAS);
             return Err(Flow::Next);
         }
         if spec.flags.contains(Flags::PUBSUB) && self.server.notifier.is_congested() {

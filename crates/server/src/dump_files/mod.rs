@@ -25,4 +25,4 @@ pub(crate) use applier::{Applier, Refused, command_for};
 pub(crate) use found::{Found, find, warn_of_append_only};
 pub(crate) use load::{LoadError, load};
 pub(crate) use save::{Content, save};
-pub(crate) use transfer::send;
+pub(crate) use transfer::{Pieces, send, start_transfer};

@@ -37,14 +37,11 @@ pub(crate) fn send(
     if Arc::strong_count(&guard) > MAX_TRANSFERS + 1 {
         return Err(io::Error::other("too many clients receive a snapshot: try again later"));
     }
-    let (pieces, receiver) = sync_channel(AHEAD);
-    let (server, client) = (Arc::clone(server), Arc::clone(client));
-    std::thread::Builder::new().name("aryavarth-send".to_owned()).spawn(move || {
+    start_transfer(server, client, move |server, client, mut to| {
         let _guard = guard;
         let id = client.id.0;
-        let next = before.into_bytes();
-        let to = Pieces { server: &server, client: &client, pieces: Some(pieces), next };
-        let sent = write_snapshot(&server, to, content).and_then(|(mut to, keys)| {
+        to.next = before.into_bytes();
+        let sent = write_snapshot(server, to, content).and_then(|(mut to, keys)| {
             to.write_all(after.as_bytes())?;
             to.flush().map(|()| keys)
         });
@@ -52,12 +49,30 @@ pub(crate) fn send(
             Ok(keys) => tracing::info!(client = id, keys, "snapshot sent"),
             Err(error) => tracing::warn!(client = id, %error, "snapshot not sent"),
         }
+    })
+}
+
+/// Runs `write` on a new thread. The client receives what it writes.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn start_transfer(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    write: impl FnOnce(&Arc<Server>, &Client, Pieces<'_>) + Send + 'static,
+) -> io::Result<Transfer> {
+    let (pieces, receiver) = sync_channel(AHEAD);
+    let (server, client) = (Arc::clone(server), Arc::clone(client));
+    std::thread::Builder::new().name("aryavarth-send".to_owned()).spawn(move || {
+        let to =
+            Pieces { server: &server, client: &client, pieces: Some(pieces), next: Vec::new() };
+        write(&server, &client, to);
     })?;
     Ok(Transfer::new(receiver))
 }
 
 /// Passes bytes to the worker of a client.
-struct Pieces<'s> {
+pub(crate) struct Pieces<'s> {
     server: &'s Server,
     client: &'s Client,
     /// `None` when it is dropped.
@@ -66,6 +81,19 @@ struct Pieces<'s> {
 }
 
 impl Pieces<'_> {
+    /// Passes a piece on as it is. All that was written before must be flushed.
+    ///
+    /// # Errors
+    /// If the client has left.
+    pub fn send(&self, piece: Vec<u8>) -> io::Result<()> {
+        let sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
+        if !sent {
+            return Err(io::Error::new(ErrorKind::BrokenPipe, "the client has left"));
+        }
+        self.wake_worker();
+        Ok(())
+    }
+
     fn wake_worker(&self) {
         self.server.workers()[self.client.worker].send(Message::Refill(self.client.id));
     }
@@ -83,12 +111,7 @@ impl Write for Pieces<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         let piece = std::mem::replace(&mut self.next, Vec::with_capacity(PIECE));
-        let sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
-        if !sent {
-            return Err(io::Error::new(ErrorKind::BrokenPipe, "the client has left"));
-        }
-        self.wake_worker();
-        Ok(())
+        if piece.is_empty() { Ok(()) } else { self.send(piece) }
     }
 }
 

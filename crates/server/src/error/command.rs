@@ -97,6 +97,10 @@ pub const LOADING: CommandError =
 pub const READ_ONLY_REPLICA: CommandError =
     CommandError::text("READONLY You can't write against a read only replica.");
 
+/// The reply to a write while fewer replicas follow than `min-replicas-to-write` asks for.
+pub const NO_REPLICAS: CommandError =
+    CommandError::text("NOREPLICAS Not enough good replicas to write.");
+
 /// The reply of a command that stores something while the data exceeds `maxmemory`.
 pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");

@@ -22,7 +22,7 @@ use aryavarth::{
 };
 use parking_lot::Mutex;
 
-use super::expiry::{Expired, Expiry};
+use super::expiry::{Expired, Expiry, has_expired_fields};
 use crate::databases::Databases;
 use crate::value::types::ValueType;
 
@@ -213,12 +213,14 @@ impl Deadlines {
         self.table.lock().is_scanning = false;
     }
 
-    /// Looks for keys that expire soon, among those that `is_covered` chooses.
+    /// Looks for keys that expire soon, among those that `is_covered` chooses. `late` gets the small
+    /// hashes with fields that have expired already.
     pub fn scan(
         &self,
         (store, databases): (&KvStore, &Databases),
         order: ScanOrder,
         is_covered: impl Fn(&[u8]) -> bool,
+        late: impl Fn(KeyspaceNumber, &[u8]),
     ) {
         for keyspace in databases.all().map(|database| databases.keyspace(database)) {
             let may_find = order.reads_hashes || store.may_expire();
@@ -227,7 +229,7 @@ impl Deadlines {
                 self.begin_step();
                 // The table may already have published the events of earlier fields.
                 let fields_after = self.fields_after(store.now());
-                let (found, next) = find(keyspace, (at, order), fields_after, &is_covered);
+                let (found, next) = find(keyspace, (at, order), fields_after, &is_covered, &late);
                 self.end_step(order, found);
                 position = next;
             }
@@ -242,10 +244,14 @@ fn find(
     (at, order): (ScanPosition, ScanOrder),
     fields_after: Option<UnixMillis>,
     is_covered: impl Fn(&[u8]) -> bool,
+    late: impl Fn(KeyspaceNumber, &[u8]),
 ) -> (Vec<(KeyOfKeyspace, Expiry)>, Option<ScanPosition>) {
     let mut found = Vec::new();
     let mut add = |entry: EntryRef<'_>| {
         let EntryRef { key, value, tag, expires_at, .. } = entry;
+        if fields_after.is_some_and(|now| has_expired_fields(tag, value, now)) {
+            late(keyspace.number(), key);
+        }
         if let Some(expiry) = Expiry::of(tag, value, expires_at, fields_after) {
             found.push(((keyspace.number(), key.into()), expiry));
         }

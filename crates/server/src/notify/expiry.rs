@@ -35,6 +35,11 @@ impl Expired {
     }
 }
 
+/// Whether a record is a small hash that still contains expired fields.
+pub fn has_expired_fields(tag: ValueTag, value: &[u8], now: UnixMillis) -> bool {
+    types::field_deadlines(tag, value, UnixMillis(0)).iter().any(|at| *at <= now)
+}
+
 /// The moments at which something of a key expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {

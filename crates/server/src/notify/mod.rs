@@ -35,11 +35,11 @@ pub(crate) mod tracking;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use aryavarth::{KvStore, Term, WriteBatch};
+use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
 use aryavarth_topology::{ELEMENTS, ShardId};
 use parking_lot::Mutex;
 
-use self::deadlines::{Deadlines, ExpiredKey, ScanOrder};
+use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
 use self::monitors::Monitors;
 use self::registry::Registry;
 use self::tracking::Tracking;
@@ -73,6 +73,8 @@ pub struct Notifier {
     switching: Mutex<()>,
     /// The shards that this node led when it was last checked, and since when.
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
+    /// While the feed is on: keys that have expired, or whose fields have, and that it does not know yet.
+    expired_keys: Mutex<Vec<KeyOfKeyspace>>,
 }
 
 impl Notifier {
@@ -95,6 +97,7 @@ impl Notifier {
             events: AtomicU16::new(0),
             switching: Mutex::new(()),
             led: Mutex::new(None),
+            expired_keys: Mutex::default(),
         });
         let observer: Arc<dyn Observer> = Arc::clone(&notifier) as Arc<dyn Observer>;
         observed.set_observer(Arc::downgrade(&observer));
@@ -126,8 +129,10 @@ impl Notifier {
         let events = self.events();
         // A hash whose last field expires has events of the other two classes.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
-        let is_on = self.tracking.is_on() || classes.iter().any(|class| events.wants(*class));
-        self.deadlines.switch(is_on, events.wants(KeyEvents::HASH), self.store.now());
+        let has_feed = self.observed.wants_descriptions();
+        let is_on =
+            has_feed || self.tracking.is_on() || classes.iter().any(|class| events.wants(*class));
+        self.deadlines.switch(is_on, has_feed || events.wants(KeyEvents::HASH), self.store.now());
         self.observed.want_all(is_on);
     }
 
@@ -206,6 +211,19 @@ impl Notifier {
         expired.len() == EXPIRED_AT_ONCE
     }
 
+    pub(crate) fn has_expired_keys(&self) -> bool {
+        !self.expired_keys.lock().is_empty()
+    }
+
+    /// Takes up to `most` keys of which something has expired while the feed was on.
+    pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<KeyOfKeyspace> {
+        let mut keys = self.expired_keys.lock();
+        match keys.len().checked_sub(most) {
+            Some(rest) => keys.split_off(rest),
+            None => std::mem::take(&mut keys),
+        }
+    }
+
     /// Whether to look for further deadlines, by [`scan_deadlines`](Notifier::scan_deadlines). Called
     /// several times a second.
     pub(crate) fn check_deadlines(&self) -> Option<ScanOrder> {
@@ -214,7 +232,15 @@ impl Notifier {
 
     /// Looks for keys that expire soon, among those that `is_covered` chooses.
     pub(crate) fn scan_deadlines(&self, order: ScanOrder, is_covered: impl Fn(&[u8]) -> bool) {
-        self.deadlines.scan((&self.store, &self.databases), order, is_covered);
+        let late = |keyspace, key: &[u8]| self.note_expired(keyspace, key);
+        self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
+    }
+
+    /// Keeps a key of which something has expired for the feed, if that is on.
+    fn note_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
+        if self.observed.wants_descriptions() {
+            self.expired_keys.lock().push((keyspace, key.into()));
+        }
     }
 
     /// Makes clients forget all keys after a change of leadership: this node does not know what
@@ -230,6 +256,7 @@ impl Notifier {
 
     /// Adds the events of a key that has expired, or whose fields have.
     fn add_expired(&self, publication: &mut Publication, ((keyspace, key), what): &ExpiredKey) {
+        self.note_expired(*keyspace, key);
         // Only databases have keys of clients.
         if let Some(database) = self.databases.of_keyspace(*keyspace) {
             for (class, event) in what.events() {
@@ -243,7 +270,17 @@ impl Observer for Notifier {
     fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
         let mut publication = Publication::default();
         if self.deadlines.is_on() {
-            let expired = self.deadlines.note(batch, self.store.now());
+            let now = self.store.now();
+            let expired = self.deadlines.note(batch, now);
+            // The table does not get the fields that have expired before their commit.
+            for Operation { keyspace, key, effect } in batch.operations() {
+                if self.observed.wants_descriptions()
+                    && let Effect::Set { value, tag, .. } = effect
+                    && expiry::has_expired_fields(tag, value, now)
+                {
+                    self.note_expired(keyspace, key);
+                }
+            }
             expired.iter().for_each(|key| self.add_expired(&mut publication, key));
         }
         for note in notes {

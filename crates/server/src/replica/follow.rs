@@ -186,6 +186,7 @@ impl Follower<'_> {
         tracing::info!(%source, bytes, "loading the snapshot of a Redis");
         mark(Standing::Partial)?;
         server.loading.begin(bytes.unwrap_or(0));
+        server.feed.restart("this server loads a snapshot");
         input.get_mut().set_beat(Beat::Line);
         let mut applier = Applier::open(server)?;
         add_removal(&mut applier);

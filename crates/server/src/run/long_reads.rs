@@ -185,9 +185,10 @@ impl LongRead {
                 return Ok(None);
             }
         }
-        // If a key has expired meanwhile, some of its elements may already be removed.
-        let has_expired = self.existing(server) != existing;
         let mut state = self.lock(server, &effects.batch);
+        // If a key has expired meanwhile, some of its elements may already be removed, and replicas may
+        // have removed the key.
+        let has_expired = self.existing(server) != existing;
         if has_expired || flag.is_raised() {
             return Ok(None);
         }

@@ -23,11 +23,13 @@ use crate::data::random::random;
 use crate::data::write::stage_owner;
 use crate::error::{CommandError, CommandResult, LOST};
 use crate::resp::Reply;
+use crate::resp::cmd;
 use crate::server::Server;
 use crate::value::bits::{self, Operation};
 use crate::value::chunks::{self, Chunks};
 use crate::value::elements::{CollectionId, Element, Part};
 use crate::value::types::{self, ValueType};
+use crate::write_path::Commands;
 use crate::write_path::{Access, BatchId, QueueId, QueueIds, State, WatchFlag, WriteQueue};
 
 /// Number of attempts of `BITOP` before it blocks all other writers of its shard.
@@ -333,6 +335,12 @@ impl Combination {
             value => Effect::Set { value, tag: ValueTag::PLAIN, expires_at: None },
         };
         state.stage(keyspace.number(), &self.target, effect);
+        if server.feed.is_on() && !result.is_empty() {
+            // The feed cannot describe a root by itself.
+            let set = cmd("SET").arg(&self.target).arg(result);
+            state.cover_last();
+            state.describe(keyspace.number(), Some(Commands::of(&set)));
+        }
         let (mut notes, written) = (Vec::new(), (self.target.as_slice(), effect));
         server.notifier.note_effect(&mut notes, "bitop", self.database, written, false);
         state.annotate(notes);

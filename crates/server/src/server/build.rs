@@ -27,6 +27,7 @@ use crate::cluster::Clustered;
 use crate::config::{Config, LiveConfig, Sources};
 use crate::databases::Databases;
 use crate::error::{Error, Result};
+use crate::feed::Feed;
 use crate::metrics::LogMetrics;
 use crate::notify::Notifier;
 use crate::os::process;
@@ -79,7 +80,9 @@ pub(crate) fn build(
     eviction.follow(config.maxmemory, config.maxmemory_policy, &store);
     let replicated =
         cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
-    Ok(Arc::new(Server {
+    let (run_id, observed) = (random_id()?, write_queues.observed());
+    let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
+    let server = Arc::new(Server {
         config: LiveConfig::new(config, sources),
         store,
         databases,
@@ -109,12 +112,14 @@ pub(crate) fn build(
         started: clock::monotonic(),
         loading: Loading::default(),
         replica: Replica::default(),
+        feed,
+        upkeep_of_replicas: Mutex::new(None),
         writes_dump_file: AtomicBool::new(false),
         transfers: Arc::default(),
         checkpoints: Checkpoints::default(),
         users_at_start,
         last_save: AtomicU64::new(clock::wall().as_secs()),
-        run_id: random_id()?,
+        run_id,
         exclusive_ends: AtomicU64::new(0),
         workers: OnceLock::new(),
         ports: OnceLock::new(),
@@ -122,7 +127,9 @@ pub(crate) fn build(
         closing: AtomicBool::new(false),
         ended: Condvar::new(),
         ended_because: OnceLock::new(),
-    }))
+    });
+    server.configure_feed(&server.config.current());
+    Ok(server)
 }
 
 pub(crate) fn worker_count(config: &Config) -> usize {

@@ -13,10 +13,12 @@ use super::Server;
 use super::removed_collections::lock;
 use crate::config::KeyEvents;
 use crate::error::CommandError;
+use crate::feed::records;
+use crate::resp::{Command, cmd};
 use crate::value::elements::{
-    CollectionId, ElementRef, Part, name_suffix, read_owner, split_deadline, suffix,
+    CollectionId, ElementRef, Part, name, name_suffix, read_owner, split_deadline, suffix,
 };
-use crate::write_path::{BatchId, Note, State};
+use crate::write_path::{BatchId, Commands, Note, State};
 
 /// Maximum number of fields that one batch removes. They are checked while the queue is locked.
 const AT_ONCE: usize = 128;
@@ -50,6 +52,9 @@ pub(super) fn remove_some(
     if state.has_much_gathered() {
         state.propose_gathered();
     }
+    if server.feed.is_on() {
+        describe(server, &mut state, id, &removed)?;
+    }
     removed.iter().for_each(|key| state.stage_element(key, None));
     // Some removed elements may only be earlier deadlines of fields that still exist.
     if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
@@ -58,6 +63,28 @@ pub(super) fn remove_some(
     let batch = state.open_batch();
     state.flush();
     Ok(Some(batch))
+}
+
+/// Describes the removal of these elements as `HDEL`, if a key still has the collection.
+fn describe(
+    server: &Server,
+    state: &mut State,
+    id: CollectionId,
+    removed: &[Vec<u8>],
+) -> Result<(), CommandError> {
+    let (databases, now, owner) = (&server.databases, server.store.now(), id.key(Part::Owner, &[]));
+    let owner = records::newest(state, (databases.elements(), &owner), now, |_, it| it.to_vec())?;
+    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(()) };
+    let Some(database) = databases.of_keyspace(keyspace) else { return Ok(()) };
+    let place = (databases.keyspace(database), key);
+    let root = records::newest(state, place, now, |_, root| CollectionId::of_root(root))?;
+    let fields = removed.iter().filter(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring));
+    let mut names = fields.map(|key| name(suffix(key))).peekable();
+    if root.flatten() == Some(id) && names.peek().is_some() {
+        let removal = names.fold(cmd("HDEL").arg(key), Command::arg);
+        state.describe(keyspace, Some(Commands::of(&removal)));
+    }
+    Ok(())
 }
 
 /// The event for the key of a hash that loses expired fields. Empty if the whole hash has expired:

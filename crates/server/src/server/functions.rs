@@ -112,7 +112,7 @@ fn invalid(error: CommandError) -> CommandError {
 }
 
 /// The libraries in the store of a single server.
-fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
+pub(crate) fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
     if let Some(payload) = store.get(FUNCTIONS)? {
         return Ok(Some(payload));
     }

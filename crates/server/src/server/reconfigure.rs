@@ -46,7 +46,15 @@ impl Server {
         if changes.differ(|config| config.durability) {
             self.durability.set(changes.after.durability);
         }
+        self.configure_feed(&changes.after);
         Ok(())
+    }
+
+    /// A cluster has no feed, so the settings have no effect there.
+    pub(super) fn configure_feed(&self, config: &Config) {
+        if self.cluster.is_none() {
+            self.feed.configure(config);
+        }
     }
 
     /// Setting the same file again reloads it.

@@ -237,6 +237,10 @@ impl Connection {
     /// Appends more of the snapshot that the client receives, if it has read most of the last part.
     pub fn refill(&mut self) {
         self.refill_from_tunnel();
+        if self.half_closed && !self.session.closing {
+            // A replica has left. Its stream has no end.
+            self.session.transfer = None;
+        }
         let Some(transfer) = &self.session.transfer else { return };
         while self.output.pending() < REFILLED_BELOW {
             match transfer.next() {

@@ -60,6 +60,9 @@ impl State {
                 self.stale.push(batch);
                 continue;
             }
+            if self.observed.wants_descriptions() && !failed() {
+                self.observed.feed(&batch.proposed.batch, &batch.notes);
+            }
             if self.observed.wants(&batch.notes) && !failed() {
                 let is_large = batch.proposed.batch.len() > OBSERVED_AT_ONCE;
                 if is_large || !completed.unobserved.is_empty() {

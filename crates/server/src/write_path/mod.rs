@@ -60,7 +60,7 @@ use self::elements::UncommittedElements;
 pub use self::elements::{ElementChange, ElementOrder, Summary};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::log::{Accepted, Log, Order, Proposed};
-pub use self::observer::{Note, Observed, Observer};
+pub use self::observer::{Commands, Note, Observed, Observer};
 pub use self::open_batch::{Savepoint, Staged};
 pub use self::outcomes::{BatchError, BatchNumber, Outcomes};
 use self::overlay::Overlay;
@@ -177,6 +177,8 @@ struct Open {
     fixed: usize,
     overlay: Overlay,
     notes: Vec<Note>,
+    /// Bytes of the descriptions among the notes, including those that were taken back.
+    described: usize,
 }
 
 /// A batch that the log has accepted and not completed.
@@ -212,6 +214,7 @@ impl WriteQueue {
                 fixed: 0,
                 overlay: Overlay::default(),
                 notes: Vec::new(),
+                described: 0,
             },
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,

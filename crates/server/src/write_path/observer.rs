@@ -1,11 +1,12 @@
-//! Notifies observers of committed writes, for keyspace events and client-side caching.
+//! Notifies observers of committed writes, for keyspace events, client-side caching and replicas.
 //!
-//! Usually there is no observer. Then a batch costs one relaxed load.
+//! Usually there is no observer. Then a batch costs two relaxed loads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{OnceLock, Weak};
 
 use aryavarth::{KeyspaceNumber, WriteBatch};
+use aryavarth_resp::Command;
 use aryavarth_topology::Database;
 
 use crate::clients::ClientId;
@@ -21,13 +22,45 @@ pub enum Note {
     Changed { keyspace: KeyspaceNumber, key: Box<[u8]> },
     /// The client that wrote the key, and does not want to be notified of that.
     Author { client: ClientId, key: Box<[u8]> },
+    /// Commands that make a change on a replica. So many `operations` of the batch were before it.
+    Described { keyspace: KeyspaceNumber, commands: Commands, operations: usize },
+    /// A description stands for this operation of the batch.
+    Covered { operation: usize },
+    /// A description stands for a [`Note::Changed`].
+    CoveredElements,
+    /// A change has no description, so replicas need a snapshot.
+    Undescribed,
+}
+
+/// Encoded commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Commands {
+    pub packed: Vec<u8>,
+    pub count: usize,
+}
+
+impl Commands {
+    pub fn of(command: &Command) -> Commands {
+        Commands { packed: command.packed(), count: 1 }
+    }
+
+    pub fn add(&mut self, command: &Command) {
+        command.pack_into(&mut self.packed);
+        self.count += 1;
+    }
 }
 
 impl Note {
     /// Its memory in bytes.
     pub fn size(&self) -> usize {
-        let (Note::Event { key, .. } | Note::Changed { key, .. } | Note::Author { key, .. }) = self;
-        size_of::<Note>() + key.len()
+        let owned = match self {
+            Note::Event { key, .. } | Note::Changed { key, .. } | Note::Author { key, .. } => {
+                key.len()
+            }
+            Note::Described { commands, .. } => commands.packed.len(),
+            Note::Covered { .. } | Note::CoveredElements | Note::Undescribed => 0,
+        };
+        size_of::<Note>() + owned
     }
 }
 
@@ -44,6 +77,10 @@ pub struct Observed {
     /// Whether it wants to know of batches without notes.
     wants_all: AtomicBool,
     observer: OnceLock<Weak<dyn Observer>>,
+    /// Whether the feed is on. It is switched on only while no write is in flight.
+    wants_descriptions: AtomicBool,
+    /// Gets each batch while its queue is locked.
+    feed: OnceLock<Weak<dyn Observer>>,
 }
 
 impl Observed {
@@ -67,6 +104,30 @@ impl Observed {
     #[inline]
     pub(super) fn wants(&self, notes: &[Note]) -> bool {
         !notes.is_empty() || self.wants_all()
+    }
+
+    /// Called once.
+    pub fn set_feed(&self, feed: Weak<dyn Observer>) {
+        // Only the first one is kept.
+        let _ = self.feed.set(feed);
+    }
+
+    pub fn want_descriptions(&self, yes: bool) {
+        self.wants_descriptions.store(yes, Ordering::Release);
+    }
+
+    #[inline]
+    pub fn wants_descriptions(&self) -> bool {
+        self.wants_descriptions.load(Ordering::Relaxed)
+    }
+
+    /// Passes a committed batch to the feed. The queue must be locked.
+    pub(super) fn feed(&self, batch: &WriteBatch, notes: &[Note]) {
+        if self.wants_descriptions()
+            && let Some(feed) = self.feed.get().and_then(Weak::upgrade)
+        {
+            feed.committed(batch, notes);
+        }
     }
 
     pub(super) fn committed(&self, batch: &WriteBatch, notes: &[Note]) {

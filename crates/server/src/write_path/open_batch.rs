@@ -3,7 +3,7 @@
 use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
 
 use super::elements::UncommittedElements;
-use super::{BatchId, Change, Note, Open, State};
+use super::{BatchId, Change, Commands, Note, Open, State};
 
 /// Minimum size of a value that replaces an earlier one in the same batch, in bytes.
 #[cfg(not(any(test, feature = "simulation")))]
@@ -11,6 +11,9 @@ const WORTH_REPLACING: usize = 4 << 10;
 /// Small, so that random commands test the replacement.
 #[cfg(any(test, feature = "simulation"))]
 const WORTH_REPLACING: usize = 1;
+
+/// Maximum bytes of the descriptions of a batch. A script can change one value very often.
+const MAX_DESCRIBED: usize = 256 << 20;
 
 /// A position in the open batch, from which on effects can be taken back.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +116,44 @@ impl State {
         &self.open.notes
     }
 
+    /// Adds the commands for a change of the open batch. `None` if it cannot be described.
+    pub fn describe(&mut self, keyspace: KeyspaceNumber, commands: Option<Commands>) {
+        let Open { batch, notes, described, .. } = &mut self.open;
+        *described += commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<Note>());
+        match commands.filter(|_| *described <= MAX_DESCRIBED) {
+            Some(commands) if commands.count == 0 => {}
+            Some(commands) => {
+                notes.push(Note::Described { keyspace, commands, operations: batch.len() });
+            }
+            None if notes.last() == Some(&Note::Undescribed) => {}
+            None => notes.push(Note::Undescribed),
+        }
+    }
+
+    /// Notes that a description stands for the last effect.
+    pub fn cover_last(&mut self) {
+        let last = self.open.batch.len().checked_sub(1);
+        self.open.notes.extend(last.map(|operation| Note::Covered { operation }));
+    }
+
+    /// Notes that a description stands for the changed elements of a collection.
+    pub fn cover_elements(&mut self) {
+        self.open.notes.push(Note::CoveredElements);
+    }
+
+    /// Adds commands for a change that has no effect, such as an expiry. They follow all uncommitted changes.
+    pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: Commands) {
+        if !self.open.batch.is_empty() {
+            return self.describe(keyspace, Some(commands));
+        }
+        let operations = self.in_flight.back().map_or(0, |last| last.proposed.batch.len());
+        let note = Note::Described { keyspace, commands, operations };
+        match self.in_flight.back_mut() {
+            Some(last) => last.notes.push(note),
+            None => self.observed.feed(&self.open.batch, &[note]),
+        }
+    }
+
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
         self.open.fixed = self.open.batch.len();
@@ -131,7 +172,7 @@ impl State {
     /// Takes the open batch out with its notes, instead of proposing it.
     pub fn take_open(&mut self) -> (WriteBatch, Vec<Note>) {
         self.open.overlay.clear();
-        self.open.fixed = 0;
+        (self.open.fixed, self.open.described) = (0, 0);
         self.elements = UncommittedElements::default();
         (std::mem::take(&mut self.open.batch), std::mem::take(&mut self.open.notes))
     }

@@ -26,6 +26,7 @@ impl State {
     /// Whether the open batch must be proposed before more is added.
     pub fn has_much_gathered(&self) -> bool {
         let (operations, bytes) = self.gathered();
+        let bytes = if operations > 0 { bytes.max(self.open.described as u64) } else { bytes };
         let is_large = operations >= MAX_GATHERED || bytes >= MAX_GATHERED_BYTES;
         is_large || (operations > 0 && self.batches_single_commands())
     }
@@ -139,7 +140,7 @@ impl State {
         let overlay = std::mem::take(&mut self.open.overlay);
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
-        self.open.fixed = 0;
+        (self.open.fixed, self.open.described) = (0, 0);
         if self.chain_state == ChainState::Broken {
             self.take_back(&batch);
             return self.refused(number, BatchError::NotLed);
@@ -148,6 +149,7 @@ impl State {
         match self.log.propose(&proposed) {
             Ok(Accepted::Committed) => {
                 self.trouble = Trouble::None;
+                self.observed.feed(&proposed.batch, &notes);
                 self.outcomes.complete(number);
                 if self.observed.wants(&notes) {
                     self.observed.committed(&proposed.batch, &notes);

@@ -6,6 +6,7 @@ mod admin;
 mod certificates;
 mod clients;
 mod eviction;
+mod followed;
 mod old_data;
 #[path = "../support/ports.rs"]
 mod ports;

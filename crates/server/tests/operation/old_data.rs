@@ -292,8 +292,6 @@ fn a_client_receives_a_snapshot() {
     let () = connection.set("long", &long).unwrap();
     let before = contents(&mut connection);
     let mut receiver = BufReader::new(service.connect());
-    let refused = ask(&mut receiver, "SYNC");
-    assert!(refused.starts_with("-ERR this server has no replicas"), "{refused}");
     for announcement in ["capa eof", "rdb-only 1"] {
         assert_eq!(ask(&mut receiver, &format!("REPLCONF {announcement}")), "+OK");
     }

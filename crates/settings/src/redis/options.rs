@@ -91,6 +91,17 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
+        has_effect: true,
+        why: "as in Redis, for replicas that follow a single server; no effect in a cluster",
+        options: &[
+            both("min-replicas-max-lag", "min-slaves-max-lag", Whole(0, INT), "10"),
+            both("min-replicas-to-write", "min-slaves-to-write", Whole(0, INT), "0"),
+            live("repl-backlog-size", Size(1, LONG), "1048576"),
+            live("repl-backlog-ttl", Whole(0, LONG), "3600"),
+            both("repl-ping-replica-period", "repl-ping-slave-period", Whole(1, INT), "10"),
+        ],
+    },
+    Group {
         has_effect: false,
         why: "the log is the database: each write is in it, whatever these say",
         options: &[
@@ -153,23 +164,18 @@ pub static GROUPS: &[Group] = &[
     },
     Group {
         has_effect: false,
-        why: "only the nodes of a cluster replicate, and a majority of them has each write",
+        why: "replication has no such choice here",
         options: &[
-            both("min-replicas-max-lag", "min-slaves-max-lag", Whole(0, INT), "10"),
-            both("min-replicas-to-write", "min-slaves-to-write", Whole(0, INT), "0"),
             live(
                 "propagation-error-behavior",
                 Word(&["ignore", "panic-on-replicas", "panic-on-all-errors"]),
                 "ignore",
             ),
-            live("repl-backlog-size", Size(1, LONG), "1048576"),
-            live("repl-backlog-ttl", Whole(0, LONG), "3600"),
             live("repl-disable-tcp-nodelay", Switch, "no"),
             live("repl-diskless-load", Word(&["disabled", "on-empty-db", "swapdb"]), "disabled"),
             live("repl-diskless-sync", Switch, "yes"),
             live("repl-diskless-sync-delay", Whole(0, INT), "5"),
             live("repl-diskless-sync-max-replicas", Whole(0, INT), "0"),
-            both("repl-ping-replica-period", "repl-ping-slave-period", Whole(1, INT), "10"),
             both("replica-announce-ip", "slave-announce-ip", Text, ""),
             both("replica-announce-port", "slave-announce-port", Whole(0, 65_535), "0"),
             live("replica-announced", Switch, "yes"),

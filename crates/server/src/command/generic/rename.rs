@@ -5,6 +5,7 @@ use aryavarth_topology::Slot;
 
 use crate::command::definition::Command;
 use crate::command::server::databases;
+use crate::data::changes::Change;
 use crate::data::context::{Context, Value};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -100,9 +101,11 @@ fn movable(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8]) -> Result<Value, Co
 fn relocate(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> CommandResult {
     // Checked first, as this may fail. Only the last record of a batch may be very large.
     cx.check_move(from, to, value.bytes.len())?;
-    cx.write_together(|cx| {
-        cx.remove(from);
-        cx.put(to, value)
+    Change::rename(cx, from, to, value).write(cx, |cx| {
+        cx.write_together(|cx| {
+            cx.remove(from);
+            cx.put(to, value)
+        })
     })
 }
 
@@ -116,9 +119,11 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         Some(value) if !cx.in_database(database, |cx| cx.exists(key))? => {
             // Checked first, as in `relocate`.
             cx.in_database(database, |cx| cx.check_move(key, key, value.bytes.len()))?;
-            cx.write_together(|cx| {
-                cx.remove(key);
-                cx.in_database(database, |cx| cx.put(key, &value))
+            Change::move_to(cx, key, database, &value).write(cx, |cx| {
+                cx.write_together(|cx| {
+                    cx.remove(key);
+                    cx.in_database(database, |cx| cx.put(key, &value))
+                })
             })?;
             true
         }
@@ -153,7 +158,8 @@ fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         _ => None,
     };
     if let Some(value) = &value {
-        cx.in_database(database, |cx| cx.put_whole(to, value))?;
+        Change::copy(cx, from, (database, to), value)
+            .write(cx, |cx| cx.in_database(database, |cx| cx.put_whole(to, value)))?;
     }
     reply.integer(i64::from(value.is_some()));
     Ok(())

@@ -1,7 +1,7 @@
 //! `WAIT` and `WAITAOF`: wait until writes are on other nodes, or synced.
 //!
 //! ```text
-//!  single server  no replicas, so it replies 0 at once
+//!  single server  committed ─▶ REPLCONF GETACK ─▶ wait for replicas; 0 at once if none has followed
 //!  cluster        committed, so a majority has it ─▶ wait for more followers, or for the timeout
 //! ```
 //!
@@ -18,6 +18,7 @@ use crate::command::definition::Command;
 use crate::command::server::followers::Mark;
 use crate::data::context::{After, Context, Mode};
 use crate::error::{CommandError, CommandResult, whole};
+use crate::feed::Wait;
 use crate::resp::{Args, Reply};
 use crate::run::waiting::BlockTimeout;
 use crate::server::Server;
@@ -59,12 +60,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const SLOW_GLANCE: Duration = Duration::from_millis(20);
 
 /// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes. A
-/// single server replies 0 at once; Redis would wait for the timeout.
+/// single server whose feed is off replies 0 at once; Redis would wait for the timeout.
 fn wait(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let replicas = whole(&args[1])?;
     let longest = BlockTimeout::millis(&args[2])?.span();
     let Some(cluster) = &cx.server().cluster else {
-        reply.integer(0);
+        wait_for_replicas(cx, replicas, longest, reply);
         return Ok(());
     };
     if cx.mode == Mode::Transaction {
@@ -79,6 +80,29 @@ fn wait(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         bytes
     });
     Ok(())
+}
+
+/// `WAIT` on a single server.
+fn wait_for_replicas(
+    cx: &mut Context<'_, '_>,
+    replicas: i64,
+    longest: Option<Duration>,
+    reply: &mut Reply<'_>,
+) {
+    let feed = &cx.server().feed;
+    if !feed.is_on() || cx.mode == Mode::Transaction {
+        // No replica has uncommitted writes.
+        let has_all = feed.is_on() && cx.is_quiet();
+        return reply.count(if has_all { feed.count_having(feed.changed_until()) } else { 0 });
+    }
+    cx.after = After::Task;
+    feed.add_wait(Wait {
+        client: Arc::clone(&cx.session.client),
+        written: cx.propose_gathered(),
+        offset: None,
+        wanted: usize::try_from(replicas).unwrap_or(0),
+        until: longest.map(|longest| clock::monotonic() + longest),
+    });
 }
 
 /// `WAITAOF numlocal numreplicas timeout`: replies whether all earlier writes are synced here, and

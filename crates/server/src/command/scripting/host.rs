@@ -13,7 +13,7 @@ use crate::command::{Command, registry};
 use crate::data::context::{Context, Mode};
 use crate::data::turn::Source;
 use crate::error::{
-    CommandError, CommandResult, NO_MEMORY, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
+    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
 };
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::offload::lock_records;
@@ -142,6 +142,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(READ_ONLY_REPLICA);
         }
         if writes && !self.has_written {
+            if self.cx.server().feed.lacks_replicas() && self.cx.session.sender != Sender::Server {
+                return Err(NO_REPLICAS);
+            }
             let grows = spec.flags.contains(Flags::DENYOOM);
             let is_limited = !self.rights.ignores_data_limit;
             if grows && is_limited && self.cx.server().data_limit.is_exceeded() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
 
 use crate::command::definition::Command;
@@ -71,7 +72,8 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// The caller must have exclusive access.
 fn exchange(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
     let before = [one, other].map(|database| server.databases.keyspace(database));
-    server.databases.swap(&server.store, one, other)?;
+    let command = cmd("SWAPDB").number(one.0.into()).number(other.0.into());
+    server.feed.described_as(&[command], || server.databases.swap(&server.store, one, other))?;
     for queue_id in server.write_queues.queue_ids() {
         server.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
     }

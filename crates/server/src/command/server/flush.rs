@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use aryavarth::{EntryRef, Fullness, KvStore, ScanPosition, WriteBatch};
+use aryavarth_resp::cmd;
 use aryavarth_topology::{Database, ELEMENTS};
 
 use crate::command::definition::Command;
@@ -119,8 +120,13 @@ fn flush(
             Ok(())
         }
         Mode::Single => cx.offload(reply, move |server, reply| {
+            let commands = match databases[..] {
+                [only] => vec![cmd("SELECT").number(only.0.into()), cmd("FLUSHDB")],
+                _ => vec![cmd("FLUSHALL")],
+            };
             server.exclusively(server.write_queues.queue_ids(), || {
-                server.notifier.flush(|| remove_all(server, &databases))
+                let remove = || server.notifier.flush(|| remove_all(server, &databases));
+                server.feed.described_as(&commands, remove)
             })?;
             reply.ok();
             Ok(())

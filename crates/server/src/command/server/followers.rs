@@ -19,6 +19,7 @@ use crate::cluster::Clustered;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::error::CommandResult;
+use crate::feed::{self, Phase};
 use crate::replica::LinkState;
 use crate::resp::{Args, Reply};
 
@@ -57,6 +58,10 @@ fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         reply.integer(followed.offset as i64);
         return Ok(());
     }
+    if cx.server().cluster.is_none() {
+        show_replicas(&cx.server().feed.status(), reply);
+        return Ok(());
+    }
     let following = cx.server().cluster.as_ref().map(Following::of).unwrap_or_default();
     reply.array(3);
     reply.bulk(b"master");
@@ -69,6 +74,21 @@ fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         reply.bulk(follower.offset.to_string().as_bytes());
     }
     Ok(())
+}
+
+/// The reply to `ROLE` of a single server.
+fn show_replicas(feed: &feed::Status, reply: &mut Reply<'_>) {
+    let online = || feed.replicas.iter().filter(|replica| replica.phase == Phase::Online);
+    reply.array(3);
+    reply.bulk(b"master");
+    reply.integer(feed.offset as i64);
+    reply.array(online().count());
+    for replica in online() {
+        reply.array(3);
+        reply.bulk(replica.client.origin.address().to_string().as_bytes());
+        reply.bulk(replica.port.to_string().as_bytes());
+        reply.bulk(replica.offset().to_string().as_bytes());
+    }
 }
 
 /// The shards that this node leads, and their followers.

@@ -1,18 +1,26 @@
-//! `REPLCONF SYNC PSYNC`: sends a snapshot, as `redis-cli --rdb` asks for it.
+//! `REPLCONF SYNC PSYNC`: a replica follows this server, or `redis-cli --rdb` asks for a snapshot.
 //!
 //! ```text
-//!  REPLCONF capa eof ─▶ +OK      REPLCONF rdb-only 1 ─▶ +OK
-//!  SYNC ─▶ $EOF:<40 digits>\r\n <snapshot> <the same 40 digits>, then the connection is closed
+//!  REPLCONF capa eof ─▶ +OK
+//!  PSYNC id offset ─▶ +CONTINUE id, the stream
+//!                  └▶ +FULLRESYNC id offset, $EOF:<40 digits>\r\n <snapshot> <the same 40 digits>, the stream
+//!  REPLCONF ACK offset ─▶ no reply
 //! ```
 //!
-//! Replicas, which want all writes after the snapshot too, are refused.
+//! `SYNC` gets the snapshot and the stream. After `REPLCONF rdb-only 1`, the connection is closed after the
+//! snapshot.
+
+use std::sync::atomic::Ordering;
 
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::dump_files::{self, Content};
 use crate::error::{CommandError, CommandResult};
+use crate::replicas::{self, Request};
 use crate::resp::{Args, Reply};
 use crate::server::build::random_id;
+use crate::session::ReplyMode;
+use crate::value::integer;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
@@ -36,6 +44,14 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
+    if args.is(1, "ACK") {
+        if let Some(offset) = parse_number(&args[2]) {
+            cx.server().feed.acknowledge(cx.session.client.id, offset);
+        }
+        // The connection of a replica gets no replies.
+        reply.ok();
+        return Ok(());
+    }
     let announced = &mut cx.session.announced;
     for at in (1..args.len()).step_by(2) {
         let value = &args[at + 1];
@@ -52,8 +68,11 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
                     }
                 };
             }
+            b"listening-port" => {
+                announced.port = parse_number(value).and_then(|it| it.try_into().ok()).unwrap_or(0);
+            }
             // They describe the replica.
-            b"listening-port" | b"ip-address" | b"version" => {}
+            b"ip-address" | b"version" => {}
             name => {
                 let name = String::from_utf8_lossy(&name[..name.len().min(128)]).into_owned();
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
@@ -64,18 +83,27 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// `SYNC`, and `PSYNC id offset`, which always begins with a whole snapshot.
+fn parse_number(text: &[u8]) -> Option<u64> {
+    integer::parse_i64(text)?.try_into().ok()
+}
+
+/// `SYNC` and `PSYNC id offset`
 fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let announced = cx.session.announced;
-    if !announced.only_snapshot || !announced.finds_end {
-        return Err(CommandError::text(
-            "ERR this server has no replicas. For a snapshot, announce `REPLCONF rdb-only 1` and `REPLCONF capa eof`, as \
-             `redis-cli --rdb` of Redis 6.2 does",
-        ));
-    }
     if cx.server().cluster.is_some() {
         return Err(CommandError::text(
             "ERR a node of a cluster has only a part of the data: use `aryavarth backup`",
+        ));
+    }
+    if cx.session.transfer.is_some() {
+        return Err(CommandError::text("ERR this connection is a replica already"));
+    }
+    if !announced.only_snapshot {
+        return follow(cx, args);
+    }
+    if !announced.finds_end {
+        return Err(CommandError::text(
+            "ERR for a snapshot alone, announce `REPLCONF capa eof`, as `redis-cli --rdb` of Redis 6.2 does",
         ));
     }
     let content = if announced.only_functions { Content::Functions } else { Content::Everything };
@@ -88,5 +116,26 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
     cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
     // The snapshot is the last reply.
     cx.session.closing = true;
+    Ok(())
+}
+
+/// Makes the connection that of a replica.
+fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
+    let server = cx.server();
+    if !server.writes_dump_file.load(Ordering::Relaxed) {
+        return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
+    }
+    let request = match args.get(1).zip(args.get(2)) {
+        None => Request::Everything,
+        // The replica names the first byte that it lacks, counted from 1.
+        Some((id, next)) => Request::After {
+            id: id[..id.len().min(64)].to_vec(),
+            offset: parse_number(next).and_then(|next| next.checked_sub(1)),
+        },
+    };
+    let transfer = replicas::serve(server, &cx.session.client, cx.session.announced, request);
+    cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
+    // A reply would be a part of the stream.
+    cx.session.replies = ReplyMode::Off;
     Ok(())
 }

@@ -9,6 +9,7 @@
 
 use std::ops::Range;
 
+use crate::data::changes::Change;
 use crate::data::collections::{Event, Found, MALFORMED};
 use crate::data::context::Context;
 use crate::data::elements::{Elements, Root};
@@ -35,22 +36,24 @@ pub(super) fn push(
     items: &[&[u8]],
     event: Event,
 ) -> Result<usize, CommandError> {
-    let Stored { mut value, expires_at } = match found {
-        Found::Missing => Stored::default(),
-        Found::Small(list) => list,
-        Found::Large(root) => {
-            let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-            cx.check_elements(items.len() + 1, bytes + key.len())?;
-            let mut list = cx.elements::<List>(root.id);
-            list.push(end, items)?;
-            let length = list.len()? as usize;
-            cx.note_change(key, root.id, event);
-            return Ok(length);
-        }
-    };
-    value.push(end, items.iter().copied());
-    cx.store(key, &value, expires_at, event)?;
-    Ok(value.count())
+    Change::partial(cx, key, |it| it.push(end, items)).write(cx, |cx| {
+        let Stored { mut value, expires_at } = match found {
+            Found::Missing => Stored::default(),
+            Found::Small(list) => list,
+            Found::Large(root) => {
+                let bytes = items.iter().map(|item| item.len()).sum::<usize>();
+                cx.check_elements(items.len() + 1, bytes + key.len())?;
+                let mut list = cx.elements::<List>(root.id);
+                list.push(end, items)?;
+                let length = list.len()? as usize;
+                cx.note_change(key, root.id, event);
+                return Ok(length);
+            }
+        };
+        value.push(end, items.iter().copied());
+        cx.store(key, &value, expires_at, event)?;
+        Ok(value.count())
+    })
 }
 
 /// Removes up to `count` items from an end of a list that exists. Returns them, the outermost
@@ -68,7 +71,7 @@ pub(super) fn pop(
     if count == 0 {
         return Ok(Vec::new());
     }
-    match found {
+    Change::partial(cx, key, |it| it.pop(end, count)).write(cx, |cx| match found {
         Found::Missing => Ok(Vec::new()),
         Found::Small(Stored { mut value, expires_at }) => {
             let items = value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect();
@@ -90,7 +93,7 @@ pub(super) fn pop(
             }
             Ok(items.into_iter().map(|item| item.value).collect())
         }
-    }
+    })
 }
 
 /// Up to `count` items at an end of a list, the outermost first.

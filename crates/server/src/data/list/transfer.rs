@@ -9,6 +9,7 @@
 
 use super::items::{self, FoundList};
 use super::{popped, pushed};
+use crate::data::changes::Change;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -76,7 +77,8 @@ impl Transfer {
         }
         let pushes: Vec<&[u8]> = items.iter().map(Vec::as_slice).collect();
         if source == target {
-            self.rotate(cx, source, (found, length), &pushes)?;
+            Change::partial(cx, source, |it| it.rotate((self.from, self.to), &pushes))
+                .write(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
         } else {
             self.exchange(cx, (source, found), target, &pushes)?;
         }

@@ -104,6 +104,13 @@ impl NamedElements<Hash> {
         }
     }
 
+    /// The names of the fields that [`remove_expired`](NamedElements::remove_expired) removes.
+    pub fn expired(&self, now: UnixMillis) -> Vec<Vec<u8>> {
+        let NamedElements::Selected(fields) = self else { return Vec::new() };
+        let expired = fields.value.fields().filter(|it| it.deadline.is_some_and(|at| at <= now));
+        expired.map(|field| field.name.to_vec()).collect()
+    }
+
     pub fn remove_expired(&mut self, now: UnixMillis) {
         if let NamedElements::Selected(fields) = self {
             fields.value.remove_expired(now);
@@ -112,6 +119,20 @@ impl NamedElements<Hash> {
 }
 
 impl NamedElements<SortedSet> {
+    /// Those of `members` that exist, with their scores.
+    pub fn scores<'m>(&self, members: &[&'m [u8]]) -> Vec<(&'m [u8], f64)> {
+        match self {
+            NamedElements::One(element) => {
+                let score = element.content().map(|score| unpack_score(*score));
+                members.iter().copied().zip(score).collect()
+            }
+            NamedElements::Selected(Selection { value, .. }) => {
+                let places = members.iter().zip(value.find(members));
+                places.filter_map(|(name, place)| Some((*name, value.score_at(place?)))).collect()
+            }
+        }
+    }
+
     /// As [`SortedSet::add`].
     pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: Condition) -> Changes {
         let member = match self {

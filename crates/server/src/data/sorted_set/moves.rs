@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use super::{Direction, End, Scored, SortedSetAt, Span, save};
+use crate::data::changes::Change;
 use crate::data::selection::{Needed, Selection};
 use crate::error::{CommandError, CommandResult};
 use crate::value::sorted_set::{Condition, Presence, SortedSet};
@@ -106,9 +107,14 @@ impl SortedSetAt<'_, '_, '_> {
         let lengths = [(self.key, from.written_length()), (target, to.written_length())];
         self.cx.check_all(lengths.into_iter())?;
         self.cx.write_together(|cx| {
-            save(cx, self.key, &from, event)?;
+            Change::partial(cx, self.key, |it| it.remove_scores(names(moved)))
+                .write(cx, |cx| save(cx, self.key, &from, event))?;
             // The target may have all members with the same scores already.
-            if changes.total() > 0 { save(cx, target, &to, "zadd") } else { Ok(()) }
+            if changes.total() == 0 {
+                return Ok(());
+            }
+            Change::partial(cx, target, |it| it.set_scores(members))
+                .write(cx, |cx| save(cx, target, &to, "zadd"))
         })
     }
 }

@@ -9,6 +9,7 @@ use super::Page;
 use super::process::percentile;
 use crate::cluster::Standings;
 use crate::command::server::followers::Following;
+use crate::feed::{self, Phase};
 use crate::replica::{self, LinkState};
 use crate::server::Server;
 use crate::server::replicated::Followed;
@@ -93,6 +94,9 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
             following = Following { offset: followed.offset, followers: Vec::new() };
         }
     }
+    if server.feed.is_on() {
+        return replicas(page, &server.feed.status());
+    }
     page.line("connected_slaves", following.followers.len());
     for (number, follower) in following.followers.iter().enumerate() {
         let state = match follower.sight {
@@ -107,7 +111,7 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
         );
     }
     page.line("master_failover_state", "no-failover");
-    page.line("master_replid", &server.run_id);
+    page.line("master_replid", server.feed.status().id);
     page.line("master_replid2", "0".repeat(40));
     page.line("master_repl_offset", following.offset);
     page.line("second_repl_offset", -1);
@@ -132,6 +136,33 @@ fn leader(page: &mut Page, followed: &Followed) {
     // Writes are passed on to the leader.
     page.line("slave_read_only", 0);
     page.line("replica_announced", 1);
+}
+
+/// The replicas that follow a single server.
+fn replicas(page: &mut Page, feed: &feed::Status) {
+    page.line("connected_slaves", feed.replicas.len());
+    for (number, replica) in feed.replicas.iter().enumerate() {
+        let state = match replica.phase {
+            Phase::Online => "online",
+            Phase::Admitted => "wait_bgsave",
+            _ => "send_bulk",
+        };
+        let (ip, port, offset) = (replica.client.origin.address(), replica.port, replica.offset());
+        let lag = replica.silence().unwrap_or_default().as_secs();
+        page.line(
+            &format!("slave{number}"),
+            format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
+        );
+    }
+    page.line("master_failover_state", "no-failover");
+    page.line("master_replid", &feed.id);
+    page.line("master_replid2", "0".repeat(40));
+    page.line("master_repl_offset", feed.offset);
+    page.line("second_repl_offset", -1);
+    page.line("repl_backlog_active", 1);
+    page.line("repl_backlog_size", feed.backlog_size);
+    page.line("repl_backlog_first_byte_offset", feed.offset - feed.kept + 1);
+    page.line("repl_backlog_histlen", feed.kept);
 }
 
 /// The Redis that the server follows.

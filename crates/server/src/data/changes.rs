@@ -1,0 +1,222 @@
+//! Describes each change as commands of Redis 7.0, for the [feed](crate::feed).
+//!
+//! ```text
+//!  Change::partial(cx, key, |it| it.push(end, items))     the commands; nothing while the feed is off
+//!      .write(cx, |cx| …)                                 the writes for which they stand
+//!
+//!  any other write ─▶ its whole value: SET, RESTORE or DEL
+//! ```
+//!
+//! The commands are deterministic: they name the members that were chosen, and deadlines as moments. Every
+//! write of a command passes [`note_record`] or [`note_elements`], beside its keyspace events. So a new command
+//! reaches replicas without a description, which only makes it shorter.
+//!
+//! A key that has expired here may still exist on a replica. So a partial change that creates a key begins with
+//! `DEL`. One that removes its key is only `DEL`.
+
+mod commands;
+mod stream;
+
+use aryavarth::Effect;
+use aryavarth_resp::cmd;
+use aryavarth_topology::{Database, is_root};
+
+pub(super) use self::commands::Description;
+use super::context::{Context, Value};
+use super::elements::Root;
+use crate::error::CommandError;
+use crate::feed::records;
+use crate::value::types::{self, ValueType};
+use crate::write_path::Commands;
+
+/// What the commands of a change need of a replica's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reach {
+    /// They change a part of one key's value.
+    Part,
+    /// They replace one key's value.
+    Whole,
+    /// They move or copy a value to another key.
+    Keys,
+}
+
+/// The commands for the next writes. Without commands, the writes are described by their whole values.
+#[must_use]
+pub(crate) struct Change(Option<(Reach, Commands)>);
+
+/// The change that a command is writing.
+#[derive(Debug)]
+pub(crate) struct OpenChange {
+    reach: Reach,
+    /// Number of notes of the open batch before the first write.
+    first_note: Option<usize>,
+    /// Whether `DEL` has replaced the commands.
+    is_removal: bool,
+}
+
+/// Whether changes are described.
+#[inline]
+pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
+    cx.server().feed.is_on()
+}
+
+impl Change {
+    pub(super) const UNDESCRIBED: Change = Change(None);
+
+    /// A change of a part of the value at `key`.
+    #[inline]
+    pub(super) fn partial(
+        cx: &Context<'_, '_>,
+        key: &[u8],
+        describe: impl FnOnce(&mut Description<'_>),
+    ) -> Change {
+        Change::of(cx, Reach::Part, key, describe)
+    }
+
+    /// `key` gets a value, which is stored by elements.
+    #[inline]
+    pub(super) fn whole(cx: &Context<'_, '_>, key: &[u8], packed: Effect<'_>) -> Change {
+        Change::of(cx, Reach::Whole, key, |it| it.replace(packed))
+    }
+
+    /// `value` moves from one key to another.
+    pub fn rename(cx: &Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> Change {
+        Change::of_keys(cx, from, value, |it| it.rename(to))
+    }
+
+    /// `value` moves to the same key of another database.
+    pub fn move_to(cx: &Context<'_, '_>, key: &[u8], to: Database, value: &Value) -> Change {
+        Change::of_keys(cx, key, value, |it| it.move_to(to))
+    }
+
+    /// `value` is copied to a key of any database.
+    pub fn copy(cx: &Context<'_, '_>, from: &[u8], to: (Database, &[u8]), value: &Value) -> Change {
+        Change::of_keys(cx, from, value, |it| it.copy(to))
+    }
+
+    fn of_keys(
+        cx: &Context<'_, '_>,
+        from: &[u8],
+        value: &Value,
+        describe: impl FnOnce(&mut Description<'_>),
+    ) -> Change {
+        // On a replica, a small hash may have expired fields, whose `HDEL` would name the old key.
+        match value.tag == ValueType::Hash.tag() {
+            true => Change::UNDESCRIBED,
+            false => Change::of(cx, Reach::Keys, from, describe),
+        }
+    }
+
+    #[inline]
+    fn of(
+        cx: &Context<'_, '_>,
+        reach: Reach,
+        key: &[u8],
+        describe: impl FnOnce(&mut Description<'_>),
+    ) -> Change {
+        // A change within another one is a part of it.
+        if !are_wanted(cx) || cx.turn.change.is_some() {
+            return Change::UNDESCRIBED;
+        }
+        let mut description = Description::new(&cx.server().store, key);
+        describe(&mut description);
+        Change(description.finish().map(|commands| (reach, commands)))
+    }
+
+    /// Runs `work`. If it writes, the commands stand for all its writes.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    #[inline]
+    pub fn write<'c, 's, R>(
+        self,
+        cx: &mut Context<'c, 's>,
+        work: impl FnOnce(&mut Context<'c, 's>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        if let Some((reach, _)) = self.0 {
+            cx.turn.change = Some(OpenChange { reach, first_note: None, is_removal: false });
+        }
+        let outcome = work(cx);
+        if let Some((_, commands)) = self.0 {
+            let is_whole = outcome.is_ok() && cx.turn.refused_write.is_none();
+            end(cx, is_whole.then_some(commands));
+        }
+        outcome
+    }
+}
+
+/// Ends the open change. It has no commands if it has failed.
+fn end(cx: &mut Context<'_, '_>, commands: Option<Commands>) {
+    let Some(OpenChange { first_note: Some(first), is_removal, .. }) = cx.turn.change.take() else {
+        return;
+    };
+    let keyspace = cx.keyspace().number();
+    let state = cx.queue();
+    match commands {
+        Some(_) if is_removal => {}
+        Some(commands) => state.describe(keyspace, Some(commands)),
+        // Its writes were not taken back.
+        None if state.notes().len() > first => state.describe(keyspace, None),
+        None => {}
+    }
+}
+
+/// Notes that the open change writes. `None` if there is none.
+fn begin_write(cx: &mut Context<'_, '_>) -> Option<Reach> {
+    let notes = cx.queue().notes().len();
+    let change = cx.turn.change.as_mut()?;
+    change.first_note.get_or_insert(notes);
+    Some(change.reach)
+}
+
+/// Called before the record of `key` is added to the open batch, if changes are [wanted](are_wanted).
+pub(super) fn note_record(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
+    let removal = || Some(Commands::of(&cmd("DEL").arg(key)));
+    let commands = match (begin_write(cx), effect) {
+        (None, effect) => whole(cx, key, effect),
+        (Some(Reach::Keys), Effect::Remove) | (Some(Reach::Whole), Effect::Set { .. }) => return,
+        (Some(_), Effect::Remove) => {
+            cx.turn.change.iter_mut().for_each(|change| change.is_removal = true);
+            removal()
+        }
+        (Some(_), Effect::Set { .. }) => match cx.find(key, |_| ()) {
+            Ok(Some(())) => return,
+            Ok(None) => removal(),
+            Err(_) => None,
+        },
+    };
+    let keyspace = cx.keyspace().number();
+    cx.queue().describe(keyspace, commands);
+}
+
+/// Called after elements of the large collection at `key` have changed, if changes are [wanted](are_wanted).
+pub(super) fn note_elements(cx: &mut Context<'_, '_>, key: &[u8]) {
+    if begin_write(cx).is_none() {
+        let root = cx.find(key, Value::of).ok().flatten();
+        let commands = root.and_then(|root| gathered(cx, key, &root));
+        let keyspace = cx.keyspace().number();
+        cx.queue().describe(keyspace, commands);
+    }
+    cx.queue().cover_elements();
+}
+
+/// The command for a whole value. `None` if the value cannot be read.
+fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Commands> {
+    match effect {
+        Effect::Set { value, tag, expires_at } if is_root(tag) => {
+            let expires_at = types::key_deadline(tag, value, expires_at);
+            gathered(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
+        }
+        effect => records::whole(&cx.server().store, key, effect).as_ref().map(Commands::of),
+    }
+}
+
+/// As [`whole`], for the large collection with this root.
+fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
+    let value_type = ValueType::of(root.tag)?;
+    let root = Root::read(value_type, &root.bytes, root.expires_at)?;
+    let packed = cx.packed_by_root(value_type, root).ok()?;
+    let mut description = Description::new(&cx.server().store, key);
+    description.replace(packed.effect());
+    description.finish()
+}

@@ -1,0 +1,374 @@
+//! The feed: the committed changes of a single server as commands of Redis 7.0, for replicas that follow it.
+//!
+//! ```text
+//!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
+//!                                                  └ a record without a note: its whole value
+//! ```
+//!
+//! The feed is off until the first replica asks for it. The module `replicas` has the threads.
+//!
+//! # Invariants
+//! - Batches are added while their queue is locked, so in the order of their commits.
+//! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
+//!   another id, and each replica needs a snapshot again.
+
+mod backlog;
+mod progress;
+pub(crate) mod records;
+mod translate;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth::{KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth_resp::Command;
+use parking_lot::{Condvar, Mutex};
+
+use self::backlog::Backlog;
+pub(crate) use self::progress::{Phase, Progress, Wait};
+use crate::clients::ClientId;
+use crate::clock;
+use crate::config::{Config, redis_option};
+use crate::databases::Databases;
+use crate::write_path::{Note, Observed, Observer};
+
+/// Maximum number of replicas. Each has a thread.
+const MAX_REPLICAS: usize = 32;
+/// Maximum number of bytes that a replica may lag, besides those of `repl-backlog-size`.
+const MAX_LAG: u64 = 256 << 20;
+
+pub(crate) struct Feed {
+    store: KvStore,
+    databases: Arc<Databases>,
+    observed: Arc<Observed>,
+    history: Mutex<History>,
+    /// Notified when the backlog grows, and when a replica changes its phase.
+    grown: Condvar,
+    /// Notified when a `WAIT` may be over.
+    acknowledged: Condvar,
+    /// `min-replicas-to-write`.
+    required: AtomicUsize,
+    /// Number of replicas that lag at most `min-replicas-max-lag`.
+    timely: AtomicUsize,
+}
+
+/// The options of Redis for replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Settings {
+    pub backlog_size: u64,
+    /// How long the feed stays on without a replica. Zero for ever.
+    pub backlog_time: Duration,
+    pub ping_period: Duration,
+    pub timeout: Duration,
+    /// Zero switches `min-replicas-to-write` off.
+    pub max_lag: Duration,
+}
+
+struct History {
+    /// 40 hexadecimal digits.
+    id: String,
+    backlog: Backlog,
+    /// The offset after the last change. Only `PING` and the like follow it.
+    changed_until: u64,
+    /// The keyspace of the database that the last `SELECT` has named.
+    selected: Option<KeyspaceNumber>,
+    /// Set while one command stands for all batches, see [`Feed::described_as`].
+    skips_batches: bool,
+    replicas: Vec<Progress>,
+    /// The clients that have begun to wait since [`Feed::await_news`].
+    waits: Vec<Wait>,
+    /// Whether a `WAIT` may be over.
+    has_news: bool,
+    /// When there was a replica last, by the monotonic clock.
+    last_followed: Duration,
+    settings: Settings,
+    /// Number of bytes beyond the backlog's size at which a replica is dropped.
+    max_lag: u64,
+}
+
+/// The state of the feed, for `INFO` and `ROLE`.
+pub(crate) struct Status {
+    pub id: String,
+    pub offset: u64,
+    /// Number of bytes before `offset` that are kept.
+    pub kept: u64,
+    pub backlog_size: u64,
+    pub replicas: Vec<Progress>,
+}
+
+impl Feed {
+    /// `id` must be random.
+    pub fn new(
+        store: KvStore,
+        databases: Arc<Databases>,
+        observed: &Arc<Observed>,
+        id: String,
+    ) -> Arc<Feed> {
+        let history = History {
+            id,
+            backlog: Backlog::default(),
+            changed_until: 0,
+            selected: None,
+            skips_batches: false,
+            replicas: Vec::new(),
+            waits: Vec::new(),
+            has_news: false,
+            last_followed: Duration::ZERO,
+            settings: Settings::default(),
+            max_lag: MAX_LAG,
+        };
+        let feed = Arc::new(Feed {
+            store,
+            databases,
+            observed: Arc::clone(observed),
+            history: Mutex::new(history),
+            grown: Condvar::new(),
+            acknowledged: Condvar::new(),
+            required: AtomicUsize::new(0),
+            timely: AtomicUsize::new(0),
+        });
+        observed.set_feed(Arc::downgrade(&(Arc::clone(&feed) as Arc<dyn Observer>)));
+        feed
+    }
+
+    /// Applies the settings of a single server.
+    pub fn configure(&self, config: &Config) {
+        let number = |name| {
+            let text = redis_option(name).map(|option| config.redis.get(option));
+            text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0)
+        };
+        let seconds = |name| Duration::from_secs(number(name));
+        let mut history = self.history.lock();
+        history.settings = Settings {
+            backlog_size: number("repl-backlog-size"),
+            backlog_time: seconds("repl-backlog-ttl"),
+            ping_period: seconds("repl-ping-replica-period"),
+            timeout: seconds("repl-timeout"),
+            max_lag: seconds("min-replicas-max-lag"),
+        };
+        let is_required = !history.settings.max_lag.is_zero();
+        let required = if is_required { number("min-replicas-to-write") } else { 0 };
+        self.required.store(required as usize, Ordering::Relaxed);
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.history.lock().settings
+    }
+
+    /// Whether changes must be described.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.observed.wants_descriptions()
+    }
+
+    /// Whether writes are refused because of `min-replicas-to-write`.
+    #[inline]
+    pub fn lacks_replicas(&self) -> bool {
+        self.required.load(Ordering::Relaxed) > self.timely.load(Ordering::Relaxed)
+    }
+
+    pub fn status(&self) -> Status {
+        let history = self.history.lock();
+        let connected = history.replicas.iter().filter(|it| it.phase.is_connected());
+        Status {
+            id: history.id.clone(),
+            offset: history.backlog.end(),
+            kept: history.backlog.len(),
+            backlog_size: history.settings.backlog_size,
+            replicas: connected.cloned().collect(),
+        }
+    }
+
+    /// Adds a command that changes nothing, such as `PING`.
+    pub fn signal(&self, command: &Command) {
+        let mut history = self.history.lock();
+        if self.is_on() {
+            history.backlog.append(&command.packed());
+            history.trim();
+            self.grown.notify_all();
+        }
+    }
+
+    /// Runs `work`, for whose batches these commands stand. The caller must have exclusive access.
+    ///
+    /// # Errors
+    /// That of `work`. A part of it may be done then, so replicas need a snapshot.
+    pub fn described_as<E>(
+        &self,
+        commands: &[Command],
+        work: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.history.lock().skips_batches = true;
+        let outcome = work();
+        let mut history = self.history.lock();
+        history.skips_batches = false;
+        if self.is_on() {
+            match outcome {
+                Ok(()) => {
+                    commands.iter().for_each(|command| history.backlog.append(&command.packed()));
+                    (history.changed_until, history.selected) = (history.backlog.end(), None);
+                    history.trim();
+                }
+                Err(_) => history.restart("a command on whole databases has failed"),
+            }
+            self.grown.notify_all();
+        }
+        outcome
+    }
+
+    /// Drops all replicas. They need a snapshot.
+    pub fn restart(&self, why: &'static str) {
+        if self.is_on() {
+            self.history.lock().restart(why);
+            self.grown.notify_all();
+        }
+    }
+}
+
+impl Observer for Feed {
+    fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
+        let mut history = self.history.lock();
+        if history.skips_batches || !self.is_on() {
+            return;
+        }
+        let History { backlog, selected, changed_until, .. } = &mut *history;
+        let before = backlog.end();
+        let added = translate::changes(&self.store, batch, notes)
+            .and_then(|changes| translate::append(&changes, &self.databases, selected, backlog));
+        match added {
+            Some(()) if backlog.end() == before => return,
+            Some(()) => *changed_until = backlog.end(),
+            None => history.restart("a change is too long for the stream, or has no description"),
+        }
+        history.trim();
+        self.grown.notify_all();
+    }
+}
+
+/// The side of a replica's connection and thread.
+impl Feed {
+    /// Admits a replica. Returns `false` if there are too many.
+    pub fn admit(&self, replica: Progress) -> bool {
+        let mut history = self.history.lock();
+        let has_room = history.replicas.len() < MAX_REPLICAS;
+        if has_room {
+            history.replicas.push(replica);
+        }
+        has_room
+    }
+
+    /// Continues after `offset`, if the backlog has all that follows. Returns whether it does.
+    pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> bool {
+        let mut history = self.history.lock();
+        let is_kept = self.is_on() && history.id.as_bytes() == id && history.backlog.has(offset);
+        if is_kept && let Some(replica) = history.replica(client) {
+            (replica.phase, replica.sent) = (Phase::Online, offset);
+        }
+        is_kept
+    }
+
+    /// Switches the feed on, and keeps all that follows for a replica. Returns the id and the offset of
+    /// its snapshot. The caller must have exclusive access.
+    pub fn begin(&self, client: ClientId) -> (String, u64) {
+        let mut history = self.history.lock();
+        self.observed.want_descriptions(true);
+        history.selected = None;
+        let offset = history.backlog.end();
+        if let Some(replica) = history.replica(client) {
+            (replica.phase, replica.sent) = (Phase::Snapshot, offset);
+        }
+        (history.id.clone(), offset)
+    }
+
+    /// Called before the last bytes of a snapshot are sent. `phase` is the next one.
+    pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
+        if let Some(replica) = self.history.lock().replica(client)
+            && replica.phase == Phase::Snapshot
+        {
+            replica.phase = phase;
+        }
+    }
+
+    /// The next bytes for a replica: none if there are none within `patience`.
+    ///
+    /// # Errors
+    /// Why the replica was dropped.
+    pub fn read(&self, client: ClientId, patience: Duration) -> Result<Vec<u8>, &'static str> {
+        let mut history = self.history.lock();
+        let must_wait = |history: &mut History| {
+            let end = history.backlog.end();
+            history.replica(client).is_some_and(|replica| match replica.phase {
+                Phase::Online => replica.sent == end,
+                phase => phase.is_connected(),
+            })
+        };
+        self.grown.wait_while_for(&mut history, must_wait, patience);
+        let History { replicas, backlog, .. } = &mut *history;
+        let replica = replicas.iter_mut().find(|it| it.client.id == client).ok_or("it has left")?;
+        let bytes = match replica.phase {
+            Phase::Dropped(why) => return Err(why),
+            Phase::Online => backlog.piece_at(replica.sent).to_vec(),
+            _ => Vec::new(),
+        };
+        replica.sent += bytes.len() as u64;
+        history.trim();
+        Ok(bytes)
+    }
+
+    /// `REPLCONF ACK offset`. Other clients than replicas are ignored.
+    pub fn acknowledge(&self, client: ClientId, offset: u64) {
+        let mut history = self.history.lock();
+        let Some(replica) = history.replica(client) else { return };
+        if replica.phase == Phase::Loading {
+            replica.phase = Phase::Online;
+            self.grown.notify_all();
+        }
+        if replica.phase == Phase::Online {
+            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
+        }
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        history.has_news = true;
+        self.acknowledged.notify_all();
+    }
+
+    pub fn remove(&self, client: ClientId) {
+        let mut history = self.history.lock();
+        history.replicas.retain(|replica| replica.client.id != client);
+        history.last_followed = clock::monotonic();
+        history.trim();
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+    }
+}
+
+impl History {
+    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
+        self.replicas.iter_mut().find(|replica| replica.client.id == client)
+    }
+
+    /// Drops the replicas that lag too much, and frees what no replica needs.
+    fn trim(&mut self) {
+        let end = self.backlog.end();
+        let mut needed = end.saturating_sub(self.settings.backlog_size);
+        let oldest = needed.saturating_sub(self.max_lag);
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            match replica.sent < oldest {
+                true => replica.phase = Phase::Dropped("it lags too much"),
+                false => needed = needed.min(replica.sent),
+            }
+        }
+        self.backlog.free_before(needed);
+    }
+
+    /// Begins another history, which no replica can continue.
+    fn restart(&mut self, why: &'static str) {
+        let (run, count) = self.id.split_at(self.id.len() - 16);
+        let count = u64::from_str_radix(count, 16).unwrap_or(0).wrapping_add(1);
+        self.id = format!("{run}{count:016x}");
+        self.backlog.clear();
+        self.selected = None;
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            replica.phase = Phase::Dropped(why);
+        }
+    }
+}

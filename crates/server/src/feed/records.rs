@@ -1,0 +1,84 @@
+//! Whole values as commands of Redis 7.0.
+//!
+//! That release has no fields that expire. So a replica gets the fields without their deadlines, and `HDEL`
+//! when they have expired.
+
+use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
+use aryavarth_resp::{Command, cmd};
+
+use crate::value::rdb::{self, Object};
+use crate::value::types;
+use crate::write_path::State;
+
+/// A value for a replica.
+pub(crate) enum Payload {
+    /// As `DUMP` replies.
+    Dumped(Vec<u8>),
+    /// All fields of the hash have expired.
+    Empty,
+}
+
+/// A packed value without what has expired by `now`. `None` if it is malformed or a root.
+pub(crate) fn payload(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
+    if tag == ValueTag::PLAIN {
+        return Some(Payload::Dumped(rdb::encode_string(bytes)));
+    }
+    let mut object = types::unpack(tag, bytes)?;
+    if let Object::Hash(fields) = &mut object {
+        fields.retain_mut(|field| field.expires_at.take().is_none_or(|at| at > now.0));
+        if fields.is_empty() {
+            return Some(Payload::Empty);
+        }
+    }
+    Some(Payload::Dumped(rdb::encode(&object)))
+}
+
+/// A deadline of the store in milliseconds since 1970.
+pub(crate) fn time_of_day(store: &KvStore, deadline: UnixMillis) -> u64 {
+    store.clock().time_of_day(deadline).0.clamp(1, i64::MAX.unsigned_abs())
+}
+
+/// The command that has the effect of a record, whatever the key had before. `None` if the value is
+/// malformed or a root.
+pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<Command> {
+    let Effect::Set { value, tag, expires_at } = effect else { return Some(cmd("DEL").arg(key)) };
+    let deadline = types::key_deadline(tag, value, expires_at).map(|at| time_of_day(store, at));
+    if tag == ValueTag::PLAIN {
+        let set = cmd("SET").arg(key).arg(value);
+        return Some(deadline.into_iter().fold(set, |set, at| set.arg("PXAT").number(at)));
+    }
+    Some(match payload(tag, value, store.now())? {
+        Payload::Empty => cmd("DEL").arg(key),
+        Payload::Dumped(payload) => {
+            let restore = cmd("RESTORE").arg(key).number(deadline.unwrap_or(0)).arg(payload);
+            restore.arg("REPLACE").arg("ABSTTL")
+        }
+    })
+}
+
+/// The command that has the effect of the record with the libraries of functions.
+pub(super) fn functions(effect: Effect<'_>) -> Command {
+    match effect {
+        Effect::Set { value, .. } => cmd("FUNCTION").arg("RESTORE").arg(value).arg("FLUSH"),
+        Effect::Remove => cmd("FUNCTION").arg("FLUSH"),
+    }
+}
+
+/// Calls `take` with the record of `key` after all writes of a queue. `None` if there is no such key at `now`.
+///
+/// # Errors
+/// If the record cannot be read.
+pub(crate) fn newest<R>(
+    state: &mut State,
+    (keyspace, key): (&Keyspace, &[u8]),
+    now: UnixMillis,
+    mut take: impl FnMut(ValueTag, &[u8]) -> R,
+) -> aryavarth::Result<Option<R>> {
+    match state.find(keyspace.number(), key).map(|uncommitted| uncommitted.effect) {
+        Some(Effect::Set { value, tag, expires_at }) if expires_at.is_none_or(|at| at > now) => {
+            Ok(Some(take(tag, value)))
+        }
+        Some(_) => Ok(None),
+        None => keyspace.reader().read(key, |entry| take(entry.tag, entry.value)),
+    }
+}

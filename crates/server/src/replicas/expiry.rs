@@ -1,0 +1,55 @@
+//! `DEL` for keys that have expired, and `HDEL` for such fields of small hashes.
+//!
+//! Nothing is written when a key expires, and a Redis replica hides such a key but never removes it. These
+//! commands free its memory. No later change depends on them: one that creates a key begins with `DEL`.
+
+use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_resp::{Command, cmd};
+
+use crate::feed::records;
+use crate::server::Server;
+use crate::value::rdb::Object;
+use crate::value::types::{self, ValueType};
+use crate::write_path::{Access, Commands, QueueId};
+
+/// Maximum number of keys that are checked while the queue is locked.
+const AT_ONCE: usize = 256;
+
+/// Describes the expiry of some keys. Returns whether there may be more.
+pub(super) fn describe_some(server: &Server) -> bool {
+    if !server.notifier.has_expired_keys() {
+        return false;
+    }
+    let mut state = server.write_queues.of(QueueId::FIRST).lock();
+    // A script may still change a key that it has seen before its deadline.
+    if state.access() != Access::Everyone {
+        return false;
+    }
+    let (keys, now) = (server.notifier.take_expired_keys(AT_ONCE), server.store.now());
+    for (number, key) in &keys {
+        let Some(database) = server.databases.of_keyspace(*number) else { continue };
+        let place = (server.databases.keyspace(database), &key[..]);
+        let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
+        // The key may have been written again.
+        let removal = match records::newest(&mut state, place, now, of_fields) {
+            Ok(None) => cmd("DEL").arg(key),
+            Ok(Some(Some(removal))) => removal,
+            Ok(Some(None)) | Err(_) => continue,
+        };
+        state.describe_unwritten(*number, Commands::of(&removal));
+    }
+    keys.len() == AT_ONCE
+}
+
+/// The command that removes the expired fields of a small hash, if there are any.
+fn removal_of_fields(
+    key: &[u8],
+    (tag, value): (ValueTag, &[u8]),
+    now: UnixMillis,
+) -> Option<Command> {
+    let object = (tag == ValueType::Hash.tag()).then(|| types::unpack(tag, value))??;
+    let Object::Hash(mut fields) = object else { return None };
+    fields.retain(|field| field.expires_at.is_some_and(|at| at <= now.0));
+    let names = fields.iter().map(|field| &field.name);
+    (!fields.is_empty()).then(|| names.fold(cmd("HDEL").arg(key), Command::arg))
+}

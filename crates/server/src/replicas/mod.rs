@@ -1,0 +1,139 @@
+//! The replicas that follow this server by `PSYNC` or `SYNC`, such as a Redis. The module `replica` is the
+//! other direction.
+//!
+//! ```text
+//!  a thread for each replica:  snapshot ─┬─▶ pieces ─▶ the worker of its connection ─▶ replica
+//!                              feed ─────┘                        REPLCONF ACK ◀───────────┘
+//!  one thread for all (upkeep): PING, expired keys, WAIT, timeouts
+//! ```
+//!
+//! # Invariants
+//! - A snapshot and its offset are taken while no write is in flight. So the stream has exactly the changes that
+//!   the snapshot lacks.
+//! - No writer waits for a replica.
+
+mod expiry;
+mod snapshot;
+mod upkeep;
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::snapshot::Moment;
+use crate::clients::Client;
+use crate::dump_files::{Pieces, start_transfer};
+use crate::feed::{Phase, Progress};
+use crate::net::Transfer;
+use crate::server::Server;
+use crate::server::build::random_id;
+use crate::session::Announced;
+
+/// Interval at which the threads notice that a replica has left, or that the server stops.
+const TICK: Duration = Duration::from_millis(100);
+
+/// What a replica asks for.
+pub(crate) enum Request {
+    /// `SYNC`
+    Everything,
+    /// `PSYNC`: what follows an offset of the feed with this id, or else everything.
+    After { id: Vec<u8>, offset: Option<u64> },
+}
+
+/// Begins to serve a replica.
+///
+/// # Errors
+/// If there are too many replicas or threads.
+pub(crate) fn serve(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    announced: Announced,
+    request: Request,
+) -> io::Result<Transfer> {
+    upkeep::start(server)?;
+    if !server.feed.admit(Progress::new(Arc::clone(client), announced.port)) {
+        return Err(io::Error::other("too many replicas follow this server"));
+    }
+    let started = start_transfer(server, client, move |server, client, mut to| {
+        let outcome = send(server, client, (announced, request), &mut to);
+        server.feed.remove(client.id);
+        if let Err(error) = outcome {
+            tracing::warn!(replica = client.origin.peer(), %error, "replica disconnected");
+            server.kill(client);
+        }
+    });
+    started.inspect_err(|_| server.feed.remove(client.id))
+}
+
+/// Sends a snapshot if the replica needs one, and the stream until the server stops.
+fn send(
+    server: &Arc<Server>,
+    client: &Client,
+    (announced, request): (Announced, Request),
+    to: &mut Pieces<'_>,
+) -> io::Result<()> {
+    let replica = client.origin.peer();
+    match &request {
+        Request::After { id, offset: Some(offset) }
+            if server.feed.resume(client.id, id, *offset) =>
+        {
+            to.write_all(&[b"+CONTINUE ", &id[..], b"\r\n"].concat())?;
+            tracing::info!(replica, offset, "replica continues");
+        }
+        _ => {
+            let (moment, (id, offset)) = begin(server, client)?;
+            if matches!(request, Request::After { .. }) {
+                write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
+                to.flush()?;
+            }
+            let keys = send_snapshot(server, client, announced, &moment, to)?;
+            tracing::info!(replica, keys, offset, "replica has got a snapshot");
+        }
+    }
+    to.flush()?;
+    loop {
+        let is_last = server.is_closing();
+        let piece = server.feed.read(client.id, TICK).map_err(io::Error::other)?;
+        if !piece.is_empty() {
+            to.send(piece)?;
+        } else if is_last {
+            return Ok(());
+        } else if server.clients.get(client.id).is_none() {
+            return Err(io::Error::other("it has closed the connection"));
+        }
+    }
+}
+
+/// Takes a snapshot, with the id and the offset of the feed at that moment.
+fn begin(server: &Server, client: &Client) -> io::Result<(Moment, (String, u64))> {
+    let begun = server.exclusively(server.write_queues.queue_ids(), || {
+        let position = server.feed.begin(client.id);
+        server.notifier.switch();
+        Ok((Moment::take(server)?, position))
+    });
+    begun.map_err(|error| io::Error::other(error.to_string()))
+}
+
+/// Returns the number of keys.
+fn send_snapshot(
+    server: &Server,
+    client: &Client,
+    announced: Announced,
+    moment: &Moment,
+    to: &mut Pieces<'_>,
+) -> io::Result<u64> {
+    if !announced.finds_end {
+        let length = moment.measure(server, to)?;
+        write!(to, "${length}\r\n")?;
+        let keys = moment.write(server, &mut *to)?;
+        server.feed.end_snapshot(client.id, Phase::Online);
+        return Ok(keys);
+    }
+    let mark = random_id().map_err(io::Error::other)?;
+    write!(to, "$EOF:{mark}\r\n")?;
+    let keys = moment.write(server, &mut *to)?;
+    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
+    server.feed.end_snapshot(client.id, Phase::Loading);
+    to.write_all(mark.as_bytes())?;
+    Ok(keys)
+}

@@ -1,0 +1,217 @@
+//! Replicas follow the server. These tests play them; those of `generated` use a second server.
+
+mod generated;
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use redis::{Connection, FromRedisValue};
+
+use super::service::{Service, TIMEOUT, eventually, is_closed};
+
+fn client(service: &Service) -> Connection {
+    let url = format!("redis://127.0.0.1:{}/", service.port);
+    let client = redis::Client::open(url).unwrap().get_connection().unwrap();
+    client.set_read_timeout(Some(3 * TIMEOUT)).unwrap();
+    client
+}
+
+fn try_run<T: FromRedisValue>(client: &mut Connection, line: &str) -> redis::RedisResult<T> {
+    redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).query(client)
+}
+
+fn run<T: FromRedisValue>(client: &mut Connection, line: &str) -> T {
+    try_run(client, line).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+fn info(client: &mut Connection, name: &str) -> String {
+    let page: String = run(client, "INFO");
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap().to_owned()
+}
+
+/// The connection of a replica.
+struct Replica {
+    input: BufReader<TcpStream>,
+    id: String,
+    offset: usize,
+}
+
+impl Replica {
+    /// Sends `PSYNC`, and returns the first line of the reply.
+    fn connect(service: &Service, position: &str) -> (Replica, String) {
+        let input = BufReader::new(service.connect());
+        let mut replica = Replica { input, id: String::new(), offset: 0 };
+        replica.send(&format!("PSYNC {position}"));
+        let answer = replica.line();
+        (replica, answer)
+    }
+
+    /// Begins with a snapshot, and skips it.
+    fn begin(service: &Service) -> Replica {
+        let (mut replica, answer) = Replica::connect(service, "? -1");
+        let (id, offset) = answer.strip_prefix("+FULLRESYNC ").unwrap().split_once(' ').unwrap();
+        let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
+        let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+        replica.input.read_exact(&mut snapshot).unwrap();
+        assert!(snapshot.starts_with(b"REDIS0010"));
+        assert_eq!(snapshot[snapshot.len() - 9], 0xff, "the end, before the checksum");
+        Replica { id: id.to_owned(), offset: offset.parse().unwrap(), ..replica }
+    }
+
+    fn send(&mut self, line: &str) {
+        self.input.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+    }
+
+    fn acknowledge(&mut self) {
+        self.send(&format!("REPLCONF ACK {}", self.offset));
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.offset += self.input.read_line(&mut line).unwrap();
+        assert!(!line.is_empty(), "the connection is closed");
+        line.trim_end().to_owned()
+    }
+
+    /// The next command but `PING`, with spaces between its words. They must be lines.
+    fn command(&mut self) -> String {
+        let count = self.line().strip_prefix('*').unwrap().parse().unwrap();
+        let words: Vec<String> = (0..count).map(|_| (self.line(), self.line()).1).collect();
+        if words == ["PING"] { self.command() } else { words.join(" ") }
+    }
+
+    /// Checks the next commands, which are separated by commas.
+    #[track_caller]
+    fn expect(&mut self, commands: &str) {
+        let found: Vec<String> = commands.split(", ").map(|_| self.command()).collect();
+        assert_eq!(found.join(", "), commands);
+    }
+}
+
+#[test]
+fn changes_arrive_as_canonical_commands() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    let () = run(&mut user, "SADD set a b");
+    let mut replica = Replica::begin(&service);
+    let popped: String = run(&mut user, "SPOP set");
+    replica.expect(&format!("SELECT 0, SREM set {popped}"));
+    for (command, changes) in [
+        ("SET n 1 EXAT 4000000000", "SET n 1 PXAT 4000000000000"),
+        ("INCRBYFLOAT n 0.5", "SET n 1.5 PXAT 4000000000000"),
+        ("APPEND n 1", "SETRANGE n 3 1"),
+        ("EXPIREAT n 4000000001", "PEXPIREAT n 4000000001000"),
+        ("EXPIRE n -1", "DEL n"),
+        ("HINCRBY h f 2", "MULTI, DEL h, HSET h f 2, EXEC"),
+        ("HINCRBY h f 2", "HSET h f 4"),
+        ("XADD x 5-* f v", "MULTI, DEL x, XADD x 5-0 f v, EXEC"),
+        ("XGROUP CREATE x g $", "XGROUP CREATE x g 5-0 ENTRIESREAD -1"),
+        ("EVAL redis.call('SET','a',1);redis.call('DEL','h') 0", "MULTI, SET a 1, DEL h, EXEC"),
+        ("MOVE a 2", "SELECT 2, MULTI, DEL a, SELECT 0, MOVE a 2, EXEC"),
+        ("SWAPDB 0 2", "SWAPDB 0 2"),
+        ("DEL a", "SELECT 0, DEL a"),
+        ("FLUSHDB", "SELECT 0, FLUSHDB"),
+        ("FLUSHALL", "FLUSHALL"),
+    ] {
+        let _: redis::Value = run(&mut user, command);
+        replica.expect(changes);
+    }
+}
+
+#[test]
+fn what_expires_or_is_evicted_is_deleted() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    let () = run(&mut user, "HSET small a 1 b 2");
+    let () = run(&mut user, &format!("HSET large a 1 b {}", "v".repeat(9000)));
+    let () = run(&mut user, "SET key 1");
+    let mut replica = Replica::begin(&service);
+    for (command, removal) in [
+        ("PEXPIRE key 20", "DEL key"),
+        ("HPEXPIRE small 20 FIELDS 1 a", "HDEL small a"),
+        ("HPEXPIRE large 20 FIELDS 1 a", "HDEL large a"),
+    ] {
+        let _: redis::Value = run(&mut user, command);
+        // `RESTORE` is no text.
+        let (mut seen, wanted) = (Vec::new(), removal.split(' ').collect::<Vec<_>>());
+        while !seen.iter().rev().step_by(2).take(wanted.len()).eq(wanted.iter().rev()) {
+            let mut line = Vec::new();
+            assert!(replica.input.read_until(b'\n', &mut line).unwrap() > 0);
+            seen.push(String::from_utf8_lossy(&line).trim_end().to_owned());
+        }
+    }
+    let () = run(&mut user, "DEL small");
+    service.set("maxmemory-policy", "allkeys-random").unwrap();
+    service.set("maxmemory", "1").unwrap();
+    while replica.command() != "DEL large" {}
+}
+
+#[test]
+fn a_replica_continues_while_the_backlog_has_its_offset() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    let mut replica = Replica::begin(&service);
+    let () = run(&mut user, "SET a 1");
+    replica.expect("SELECT 0, SET a 1");
+    let (id, next) = (replica.id.clone(), replica.offset + 1);
+    drop(replica);
+    eventually("the replica has left", || info(&mut user, "connected_slaves") == "0");
+    let () = run(&mut user, "SET b 2");
+    let (mut replica, answer) = Replica::connect(&service, &format!("{id} {next}"));
+    assert_eq!(answer, format!("+CONTINUE {id}"));
+    replica.expect("SET b 2");
+    drop(replica);
+    eventually("the replica has left", || info(&mut user, "connected_slaves") == "0");
+
+    let other = "0".repeat(40);
+    let () = run(&mut user, &format!("SET c {}", "v".repeat(2 << 20)));
+    for position in [format!("{id} {next}"), format!("{id} 99999999"), format!("{other} 2000000")] {
+        let (_, answer) = Replica::connect(&service, &position);
+        assert!(answer.starts_with("+FULLRESYNC "), "{position}: {answer}");
+    }
+}
+
+#[test]
+fn acknowledgements_count_for_wait_and_for_writes() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    service.set("min-replicas-max-lag", "1000").unwrap();
+    service.set("min-replicas-to-write", "1").unwrap();
+    for write in ["SET a 1", "EVAL redis.call('SET','a',1) 0"] {
+        let refused = try_run::<()>(&mut user, write).unwrap_err().to_string();
+        assert!(refused.contains("NOREPLICAS"), "{refused}");
+    }
+    let mut replica = Replica::begin(&service);
+    replica.acknowledge();
+    eventually("writes are accepted", || try_run::<()>(&mut user, "SET a 1").is_ok());
+    assert_eq!(run::<u8>(&mut user, "WAIT 1 20"), 0);
+    replica.expect("SELECT 0, SET a 1");
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| {
+            let () = run(&mut user, "SET b 2");
+            run::<u8>(&mut user, "WAIT 1 0")
+        });
+        while replica.command() != "SET b 2" {}
+        replica.expect("REPLCONF GETACK *");
+        replica.acknowledge();
+        assert_eq!(waiting.join().unwrap(), 1);
+    });
+    let line = format!("ip=127.0.0.1,port=0,state=online,offset={},", replica.offset);
+    assert!(info(&mut user, "slave0").starts_with(&line));
+    let (role, _, replicas): (String, u64, Vec<Vec<String>>) = run(&mut user, "ROLE");
+    assert_eq!((&role[..], &replicas[0][2]), ("master", &replica.offset.to_string()));
+}
+
+#[test]
+fn a_replica_that_reads_nothing_is_disconnected() {
+    let service = Service::start(&[("maxmemory-clients", "16mb"), ("durability", "os")]);
+    let mut user = client(&service);
+    let mut replica = Replica::begin(&service);
+    let write = format!("SET a {}", "v".repeat(1 << 19));
+    // Half of the clients' memory, the backlog, and the buffers of the sockets.
+    (0..80).for_each(|_| run(&mut user, &write));
+    eventually("it is dropped", || info(&mut user, "connected_slaves") == "0");
+    assert!(info(&mut user, "repl_backlog_histlen").parse::<u64>().unwrap() < 2 << 20);
+    assert!(is_closed(&mut replica.input));
+}
