@@ -375,6 +375,22 @@ impl ClusterNode {
         Ok(listed.nodes.len())
     }
 
+    /// Founds a cluster of this node alone, as [`Start::Found`] does. Blocks.
+    ///
+    /// # Errors
+    /// [`NodeError::Refused`] if the node has a cluster, or has been asked to join one.
+    pub fn init_alone(&self, shards: Sharding, factor: ReplicationFactor) -> Result<(), NodeError> {
+        let options = &self.context.options;
+        // With a contact, neither a second call nor `meet` begins anything.
+        if IdentityFile::read(&options.home)?.is_some()
+            || self.contacts.add(options.peer.to_string()) != Asked::First
+        {
+            let why = "this node belongs to a cluster, or has asked to join one";
+            return Err(NodeError::Refused(why.to_owned()));
+        }
+        self.handle.block_on(self.found(self.begin_founding(shards, factor)?, &[]))
+    }
+
     /// Whether the node has no cluster, and [`init`](ClusterNode::init) may found one.
     pub fn awaits_init(&self) -> bool {
         self.member.get().is_none() && self.listed.get().is_some()

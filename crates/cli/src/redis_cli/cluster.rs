@@ -1,4 +1,4 @@
-//! `--cluster call`, `check` and `info`. Other subcommands name the program that does their work here.
+//! `--cluster call`, `check`, `create` and `info`. Other subcommands name the program that does their work here.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use aryavarth_resp::{Command, Value, cmd};
 
 use super::connection::Connection;
+use super::create::{create, no_node};
 use super::failure;
 use super::forms::Form;
 use super::options::{Options, Protocol};
@@ -18,6 +19,7 @@ const SLOTS: usize = 16_384;
 
 const HELP: &str = "\
 Cluster Manager Commands:
+  create         host1:port1 ... hostN:portN
   check          <host:port> or <host> <port> - separated by either colon or space
   info           <host:port> or <host> <port> - separated by either colon or space
   call           host:port command arg arg .. arg
@@ -25,9 +27,7 @@ Cluster Manager Commands:
                  --cluster-only-replicas
   help           
 
-Nodes of Aryavarth form a cluster by themselves:
-  aryavarth serve --cluster --init   founds one, `--join HOST:PORT` adds a node
-  aryavarth cluster --help           lists what can be done with it
+Nodes of Aryavarth place slots and replicas by themselves: see `aryavarth cluster --help`.
 ";
 
 /// A node, as `CLUSTER NODES` lists it.
@@ -79,9 +79,21 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
     if name == "help" {
         return output.bytes(HELP.as_bytes());
     }
+    if name == "create" {
+        // Other words are options and their values, such as `--cluster-replicas 1`.
+        let addresses = words.iter().filter(|word| word.contains(':')).map(|word| {
+            let address = Address::parse(word);
+            let address =
+                address.map_err(|_| failure(format!("Invalid address format: {word}")))?;
+            Ok(Endpoint { address, ..options.endpoint.clone() })
+        });
+        let endpoints = addresses.collect::<Result<Vec<Endpoint>>>()?;
+        create(&endpoints, output)?;
+        return check(&endpoints[0], &nodes(&endpoints[0])?, output);
+    }
     if !matches!(name, "call" | "check" | "info") {
         return Err(failure(format!(
-            "--cluster {name} is not supported: nodes of Aryavarth form a cluster by themselves, see `aryavarth \
+            "--cluster {name} is not supported: nodes of Aryavarth place slots by themselves, see `aryavarth \
              cluster --help`"
         )));
     }
@@ -128,8 +140,7 @@ fn nodes(endpoint: &Endpoint) -> Result<Vec<Node>> {
         _ => Vec::new(),
     };
     if nodes.is_empty() {
-        let address = &endpoint.address;
-        return Err(failure(format!("[ERR] Node {address} is not configured as a cluster node.")));
+        return Err(no_node(endpoint));
     }
     Ok(nodes)
 }

@@ -13,6 +13,7 @@
 mod cluster;
 mod commands;
 mod connection;
+mod create;
 mod files;
 mod forms;
 mod help;

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -9,10 +10,14 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
 use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, RedisArguments, RedisCall, Sources, redis_option};
+use aryavarth_server::config::{Config, RedisArguments, RedisCall, Sources, Switch, redis_option};
+use aryavarth_topology::Address;
 
 /// The names of the program.
 const NAMES: [&str; 2] = ["redis-server", "valkey-server"];
+
+/// Distance of the port for other nodes from that for clients, as in Redis Cluster.
+const PEERS_ABOVE: u16 = 10_000;
 
 /// Set for the process that `daemonize yes` starts.
 const IN_BACKGROUND: &str = "REDIS_SERVER_IN_BACKGROUND";
@@ -61,6 +66,36 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Gives a node of a cluster the addresses that Redis finds by itself.
+fn choose_cluster_addresses(config: &mut Config) {
+    if config.cluster == Switch::No {
+        return;
+    }
+    let port = if config.port == 0 { config.tls_port } else { config.port };
+    let bound = config.bind.iter().map(|bind| bind.address).find(|ip| !ip.is_unspecified());
+    let is_protected =
+        config.protected_mode == Switch::Yes && config.requirepass.reveal().is_none();
+    let own = bound.or_else(|| outgoing_address().filter(|_| !is_protected));
+    let own =
+        config.peer_address.map(|peer| peer.ip()).or(own).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let peer_port = match option(config, "cluster-port").parse() {
+        Ok(0) | Err(_) => port.checked_add(PEERS_ABOVE),
+        Ok(chosen) => Some(chosen),
+    };
+    config.peer_address = config.peer_address.or(peer_port.map(|port| SocketAddr::new(own, port)));
+    if config.announce_address.is_none() && bound.is_none() {
+        config.announce_address = Address::new(&own.to_string(), port).ok();
+    }
+}
+
+/// The address of this machine on its default route. No packet is sent.
+fn outgoing_address() -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    // An address for documentation (RFC 5737).
+    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 fn print(text: &str) -> Result<()> {
     writeln!(io::stdout(), "{text}").map_err(|_| Failure::ReaderGone)
 }
@@ -85,6 +120,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         let _ = rustix::process::setsid();
     }
     enter_directory(&mut config)?;
+    choose_cluster_addresses(&mut config);
     let pid_file = match option(&config, "pidfile") {
         "" if is_in_background => Some(PathBuf::from("/var/run/redis.pid")),
         "" => None,

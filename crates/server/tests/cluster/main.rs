@@ -32,6 +32,7 @@ mod partitions;
 mod ports;
 mod proxies;
 mod random_faults;
+mod redis_names;
 mod replicated;
 mod rolled_back_disks;
 mod rolling_restarts;

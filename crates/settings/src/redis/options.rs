@@ -71,6 +71,7 @@ pub static GROUPS: &[Group] = &[
         options: &[
             fixed("daemonize", Switch, "no"),
             fixed("pidfile", Text, ""),
+            fixed("cluster-port", Whole(0, 65_535), "0"),
             fixed("supervised", Word(&["upstart", "systemd", "auto", "no"]), "no"),
         ],
     },
@@ -199,7 +200,6 @@ pub static GROUPS: &[Group] = &[
             live("cluster-link-sendbuf-limit", Size(0, LONG), "0"),
             live("cluster-migration-barrier", Whole(0, INT), "1"),
             live("cluster-node-timeout", Whole(0, LONG), "15000"),
-            fixed("cluster-port", Whole(0, 65_535), "0"),
             live(
                 "cluster-preferred-endpoint-type",
                 Word(&["ip", "hostname", "unknown-endpoint"]),

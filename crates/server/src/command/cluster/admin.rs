@@ -136,13 +136,18 @@ fn shard(cx: &Context<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     })
 }
 
-/// `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`: replies with the number of listed nodes.
+/// `CLUSTER INIT ALONE`, `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`: replies with the number of listed nodes.
 pub(in crate::command) fn init(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
+    if args.len() == 3 && args.is(2, "ALONE") {
+        let found =
+            |node: &Arc<ClusterNode>| node.init_alone(Sharding::DEFAULT, ReplicationFactor::Three);
+        return have_done(cx, reply, found);
+    }
     if args.len() > 6 || !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }

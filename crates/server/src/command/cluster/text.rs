@@ -61,6 +61,8 @@ pub(in crate::command) fn help(
             "    Return information about the cluster.",
             "INIT [SHARDS <count>] [REPLICATION-FACTOR <1|3|5>]",
             "    Found a cluster of the nodes that the setting `join` lists, if none of them has one.",
+            "INIT ALONE",
+            "    Found a cluster of this node alone, as --init does: for `redis-cli --cluster create`.",
             "KEYSLOT <key>",
             "    Return the hash slot for <key>.",
             "LINKS",

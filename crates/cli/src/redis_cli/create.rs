@@ -1,0 +1,92 @@
+//! `--cluster create`: the first node founds a cluster, and the others join it.
+
+use std::time::Duration;
+
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::status::ClusterStatus;
+
+use super::connection::Connection;
+use super::failure;
+use super::options::Protocol;
+use crate::failure::Result;
+use crate::output::Output;
+use crate::remote::Endpoint;
+
+/// Delay between two checks whether the nodes have their replicas.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Number of checks before the command fails: two minutes.
+const CHECKS: usize = 600;
+/// Checks in a row without a change of the topology or of a leader, so that no split follows.
+const STABLE_CHECKS: usize = 5;
+
+/// Creates a cluster of `nodes`, and waits until they have their replicas.
+pub(super) fn create(nodes: &[Endpoint], output: &mut Output) -> Result<()> {
+    let Some((first, others)) = nodes.split_first() else {
+        return Err(failure("[ERR] Wrong number of arguments for specified --cluster sub command"));
+    };
+    nodes.iter().try_for_each(refuse_member)?;
+    output.line(">>> Nodes of Aryavarth place slots and replicas by themselves")?;
+    let peer = match ask(first, cmd("CONFIG").arg("GET").arg("peer-address"))? {
+        Value::Array(pair) => pair.get(1).map(text).unwrap_or_default(),
+        _ => String::new(),
+    };
+    let (host, port) = peer.rsplit_once(':').ok_or_else(|| no_node(first))?;
+    ask(first, cmd("CLUSTER").arg("INIT").arg("ALONE"))?;
+    output.line(">>> Sending CLUSTER MEET messages to join the cluster")?;
+    for node in others {
+        ask(node, cmd("CLUSTER").arg("MEET").arg(host.trim_matches(['[', ']'])).arg(port))?;
+    }
+    output.line("Waiting for the cluster to join")?;
+    await_replicas(first, nodes.len())
+}
+
+fn refuse_member(node: &Endpoint) -> Result<()> {
+    match text(&ask(node, cmd("CLUSTER").arg("INFO"))?).contains("cluster_slots_assigned:0\r") {
+        true => Ok(()),
+        false => Err(failure(format!(
+            "[ERR] Node {} is not empty: it belongs to a cluster already.",
+            node.address
+        ))),
+    }
+}
+
+fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
+    let (mut before, mut stable) = (None, 0);
+    for _ in 0..CHECKS {
+        let status = text(&ask(first, cmd("CLUSTER").arg("STATUS"))?);
+        let now = serde_json::from_str(&status).ok().and_then(|status: ClusterStatus| {
+            let active = status.nodes.iter().filter(|node| node.state == "active").count();
+            let leaders: Vec<_> = status.shards.iter().map(|shard| shard.leader).collect();
+            (active >= count && status.is_settled()).then_some((status.epoch, leaders))
+        });
+        stable = if now.is_some() && now == before { stable + 1 } else { 0 };
+        if stable == STABLE_CHECKS {
+            return Ok(());
+        }
+        before = now;
+        std::thread::sleep(INTERVAL);
+    }
+    Err(failure("[ERR] Not all nodes have joined: see their logs, and `aryavarth cluster status`"))
+}
+
+fn ask(node: &Endpoint, command: Command) -> Result<Value> {
+    match Connection::open_at(node, Protocol::Resp2)?.ask(command)? {
+        Value::Error(error) if error.to_string().contains("cluster support disabled") => {
+            Err(no_node(node))
+        }
+        Value::Error(error) => Err(failure(format!("[ERR] Node {}: {error}", node.address))),
+        reply => Ok(reply),
+    }
+}
+
+fn text(reply: &Value) -> String {
+    match reply {
+        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// The error for a server without cluster support.
+pub(super) fn no_node(server: &Endpoint) -> crate::failure::Failure {
+    failure(format!("[ERR] Node {} is not configured as a cluster node.", server.address))
+}
