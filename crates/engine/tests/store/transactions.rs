@@ -90,7 +90,7 @@ fn transactions_over_several_keyspaces_keep_the_sum() {
     const KEYS: u64 = 6;
     with_stores(|store| {
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
-        let keyspace = |key: u64| if key % 2 == 0 { &**store } else { &ordered };
+        let keyspace = |key: u64| if key.is_multiple_of(2) { &**store } else { &ordered };
         for key in 0..KEYS {
             keyspace(key).set([key as u8], 100_u64.to_le_bytes()).unwrap();
         }

@@ -239,7 +239,7 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
         assert!(leaves, "who has others lead knows it by then");
         for shard in &groups {
             let asked = other.running().node.handle().block_on(transfer::transfer_leadership(
-                &member,
+                member,
                 *shard,
                 place.id(),
             ));

@@ -31,6 +31,8 @@ impl Draws {
         key: &[u8],
         count: usize,
     ) -> Result<(C, Draws), CommandError> {
+        // The reply has `count` elements, however small the collection is.
+        cx.expect_elements(count as u64)?;
         let all = Draws { count, positions: None };
         let id = match cx.find_decoded::<C>(key)? {
             Found::Missing => return Ok((C::default(), Draws { count: 0, ..all })),

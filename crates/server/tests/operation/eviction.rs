@@ -113,7 +113,7 @@ fn no_more_is_evicted_than_necessary() {
 fn copies_of_compaction_do_not_count_towards_the_limit() {
     let service = Service::start(&[]);
     let store = &service.server().store;
-    for keys in [KEYS / 2, 1] {
+    for keys in [KEYS / 2, KEYS / 40] {
         fill(&service, "key", keys);
     }
     let (size, mut peak) = (store.live_bytes(), 0);

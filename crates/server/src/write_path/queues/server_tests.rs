@@ -171,7 +171,7 @@ fn disturb(server: &Server, is_over: &AtomicBool) -> [bool; 2] {
 }
 
 #[test]
-fn a_long_read_that_is_always_disturbed_closes_only_the_queue_of_its_keys() {
+fn a_long_read_that_is_always_disturbed_closes_no_queue() {
     let (sky, is_over) = (Sky::default(), Arc::new(AtomicBool::new(false)));
     let server = server(&sky);
     let ground = Ground::start(sky, server.store.clone(), server.write_queues.clone());
@@ -184,7 +184,7 @@ fn a_long_read_that_is_always_disturbed_closes_only_the_queue_of_its_keys() {
     });
     (0..20).for_each(|_| _ = connection.send(b"LRANGE 1 0 -1\r\n"));
     is_over.store(true, Ordering::Release);
-    assert_eq!(disturbing.join().unwrap(), [false, true]);
+    assert_eq!(disturbing.join().unwrap(), [false, false]);
     let (output, _) = connection.finish();
     ground.end();
     let replies = String::from_utf8(output).unwrap();
