@@ -9,7 +9,7 @@
 //! ```
 //!
 //! To add a command, add an entry to the `COMMANDS` of its file and a function below. The function gets
-//! a [`Context`](crate::data::context::Context), the arguments and the reply. It writes the reply or
+//! a `Context`, the arguments and the reply. It writes the reply or
 //! returns an error.
 
 mod bitmap;

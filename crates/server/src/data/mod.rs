@@ -12,7 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `string`, `list`, `hash`, `set`, `sorted_set` | the handles; `open_stream` for streams, `open_string` for parts of strings |
-//! | `context` | [`Context`](context::Context): one call of a command; keys of any type |
+//! | `context` | `Context`: one call of a command; keys of any type |
 //! | `write` | writes keys, and notifies clients |
 //! | `changes` | describes each change as commands of Redis, for replicas |
 //! | `opening` | the second check of keys |

@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! - Bytes arrive in order and at most once. Nothing is sent again: if a link fails, its tunnels end.
-//! - Each direction of a tunnel has at most [`WINDOW`] unread bytes. So a slow client delays no other.
+//! - Each direction of a tunnel has at most `WINDOW` unread bytes. So a slow client delays no other.
 
 mod frames;
 #[cfg(test)]

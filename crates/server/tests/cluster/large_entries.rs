@@ -13,6 +13,20 @@ fn elections(cluster: &Cluster) -> usize {
     (0..3).map(|node| cluster.has_said(node, "elected leader of shard")).sum()
 }
 
+/// Keeps all leaders where they are, so that no planned transfer counts as an election.
+fn pin_leaders(cluster: &Cluster) {
+    let status = cluster.status(0).unwrap();
+    for shard in status["shards"].as_array().unwrap() {
+        let (number, leader) = (shard["shard"].to_string(), shard["leader"].to_string());
+        let begun = Instant::now();
+        while cluster.operate(0, &["transfer", &number, &leader]).0 != Some(0) {
+            assert!(begun.elapsed() < TIMEOUT, "shard {number} is not pinned");
+        }
+    }
+    // A transfer that had begun before is finished and taken back by then.
+    std::thread::sleep(Duration::from_secs(1));
+}
+
 /// A connection to the leader of a key.
 fn leader_of(cluster: &Cluster, key: &str) -> Connection {
     let mut connections = (0..3).map(|node| Connection::open(cluster.address(node)).unwrap());
@@ -39,6 +53,7 @@ fn longest_wait(mut client: Connection, key: &str, is_done: &AtomicBool) -> Dura
 fn large_commands_cause_no_elections() {
     let cluster = Cluster::start(3, 4);
     cluster.await_spread();
+    pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");
     let members: Vec<String> = (0..MEMBERS).map(|number| format!("m:{number}")).collect();
     let before = elections(&cluster);
