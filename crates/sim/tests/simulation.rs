@@ -211,7 +211,10 @@ fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {
     let done = Command::new(env!("CARGO_BIN_EXE_aryavarth-sim")).args(arguments).output().unwrap();
     let text = String::from_utf8(done.stdout).unwrap();
     assert_eq!(done.status.code(), Some(1), "{text}");
-    assert!(text.contains("a panic was planted") && text.contains("store/mod.rs:"), "{text}");
+    assert!(
+        text.contains("a panic was planted") && text.contains("store/maintenance.rs:"),
+        "{text}"
+    );
     assert!(text.contains("again: cargo run -p aryavarth-sim --release -- --seed "), "{text}");
     assert!(text.contains(" --bug CheckpointPanics\n") && !text.contains(" 0 failed"), "{text}");
 }

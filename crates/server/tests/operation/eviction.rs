@@ -113,9 +113,9 @@ fn no_more_is_evicted_than_necessary() {
 fn copies_of_compaction_do_not_count_towards_the_limit() {
     let service = Service::start(&[]);
     let store = &service.server().store;
-    for keys in [KEYS / 2, KEYS / 40] {
-        fill(&service, "key", keys);
-    }
+    fill(&service, "key", KEYS / 2);
+    let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
+    ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
     let (size, mut peak) = (store.live_bytes(), 0);
     std::thread::scope(|scope| {
         let compaction = scope.spawn(|| store.compact().unwrap());
