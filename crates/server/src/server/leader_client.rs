@@ -88,7 +88,7 @@ async fn forward_within(
             }
             match answer {
                 Answer::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
-                    Some(reply) => return reply.to_vec(),
+                    Some(reply) => return with_reason(reply, &replies, forwarded.skipped),
                     // The leader was stopped in the middle of a transaction.
                     None if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
                     None => {}
@@ -226,6 +226,20 @@ fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
     (!rest.is_empty()).then_some(rest)
 }
 
+/// The reply for the client. If the leader has refused a queued command, the client has not seen that
+/// error, so the reply to `EXEC` names it.
+fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
+    let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
+    match lines.find_map(|line| line.strip_prefix(b"-")) {
+        Some(error)
+            if reply.starts_with(b"-EXECABORT Transaction discarded because of previous") =>
+        {
+            [b"-EXECABORT Transaction discarded because of: ", error].concat()
+        }
+        _ => reply.to_vec(),
+    }
+}
+
 /// What follows the first line; `None` if that has no end.
 pub(crate) fn after_line(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
@@ -322,6 +336,15 @@ mod tests {
         assert_eq!(last_reply(b"+OK\r\n", 2), None);
         assert_eq!(last_reply(b"-NOPERM\r\n", 3), Some(&b"-NOPERM\r\n"[..]));
         assert_eq!(last_reply(b"-NOPERM\r\n+QUEUED\r\n", 3), None);
+    }
+
+    #[test]
+    fn a_discarded_transaction_names_the_error_of_its_command() {
+        let aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n";
+        let replies = [&b"+OK\r\n-OOM no memory\r\n"[..], aborted].concat();
+        let expected = b"-EXECABORT Transaction discarded because of: OOM no memory\r\n";
+        assert_eq!(with_reason(aborted, &replies, 2), expected);
+        assert_eq!(with_reason(b"*0\r\n", b"+OK\r\n*0\r\n", 1), b"*0\r\n");
     }
 
     #[test]
