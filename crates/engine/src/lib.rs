@@ -84,6 +84,8 @@ pub use log::{Effect, Operation};
 pub use options::{Create, Durability, Maintenance, Options, StoreAccess};
 pub use store::backup::{BackupReport, restore};
 pub use store::batch::{BatchKeyspace, WriteBatch};
+#[cfg(feature = "lz4")]
+pub use store::compressed::Compressed;
 pub use store::conditional::{Expected, SetOptions, SetOutcome};
 pub use store::export::Export;
 pub use store::iterate::{Iter, Keys};

@@ -75,7 +75,7 @@ pub trait Draft {
 
 impl<'a> Operation<'a> {
     /// The record of this operation for `shard`.
-    pub fn record_of(&self, shard: ShardId, sequence: Sequence, batch: Batch) -> Record<'a> {
+    pub(crate) fn record_of(&self, shard: ShardId, sequence: Sequence, batch: Batch) -> Record<'a> {
         let (kind, value, tag, expires_at) = match self.effect {
             Effect::Set { value, tag, expires_at } => (Kind::Set, value, tag, expires_at),
             Effect::Remove => (Kind::Remove, &[][..], ValueTag::PLAIN, None),

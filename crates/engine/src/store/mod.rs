@@ -7,6 +7,8 @@ pub mod backup;
 pub mod batch;
 mod close;
 pub mod comparison;
+#[cfg(feature = "lz4")]
+pub mod compressed;
 pub mod conditional;
 pub mod contents;
 pub mod core;

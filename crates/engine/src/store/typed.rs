@@ -37,6 +37,26 @@ pub trait StoredValue: Sized {
     fn from_value(value: &[u8]) -> Option<Self>;
 }
 
+impl StoredValue for Vec<u8> {
+    fn to_value(&self) -> Vec<u8> {
+        self.clone()
+    }
+
+    fn from_value(value: &[u8]) -> Option<Vec<u8>> {
+        Some(value.to_vec())
+    }
+}
+
+impl StoredValue for String {
+    fn to_value(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+
+    fn from_value(value: &[u8]) -> Option<String> {
+        str::from_utf8(value).ok().map(str::to_owned)
+    }
+}
+
 /// A keyspace with keys of type `K` and values of type `V`. It is only a view: the store does not know
 /// the types, and always has to be used with the same ones.
 ///
