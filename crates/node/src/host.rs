@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use aryavarth_replication::Messages;
 use aryavarth_topology::{NodeId, ShardId};
 use bytes::Bytes;
 
@@ -22,6 +23,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Answers client requests that the node `from` forwards.
     fn answer(&self, from: NodeId, requests: Bytes) -> Later<Bytes>;
+
+    /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
 
     /// Sends a request to the leader of a shard. The request may be executed twice.
     fn ask_leader(&self, shard: ShardId, request: Vec<u8>) -> Later<Vec<u8>>;

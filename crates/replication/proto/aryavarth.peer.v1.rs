@@ -246,6 +246,11 @@ pub struct ForwardReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub body: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PipeMessage {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub body: ::prost::bytes::Bytes,
+}
 /// Generated client implementations.
 pub mod peer_client {
     #![allow(
@@ -451,6 +456,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("aryavarth.peer.v1.Peer", "Introduce"));
             self.inner.unary(req, path, codec).await
         }
+        /// Messages of another layer in both directions, each direction in order.
+        pub async fn pipe(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::PipeMessage>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PipeMessage>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::network::codec::Checked::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/aryavarth.peer.v1.Peer/Pipe",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("aryavarth.peer.v1.Peer", "Pipe"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -498,6 +528,17 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ForwardRequest>,
         ) -> std::result::Result<tonic::Response<super::ForwardReply>, tonic::Status>;
+        /// Server streaming response type for the Pipe method.
+        type PipeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::PipeMessage, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Messages of another layer in both directions, each direction in order.
+        async fn pipe(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::PipeMessage>>,
+        ) -> std::result::Result<tonic::Response<Self::PipeStream>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -791,6 +832,50 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/aryavarth.peer.v1.Peer/Pipe" => {
+                    #[allow(non_camel_case_types)]
+                    struct PipeSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::PipeMessage>
+                    for PipeSvc<T> {
+                        type Response = super::PipeMessage;
+                        type ResponseStream = T::PipeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::PipeMessage>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::pipe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PipeSvc(inner);
+                        let codec = crate::network::codec::Checked::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -58,6 +58,7 @@ pub use entry_log::{EntryId, EntryIndex, EntryLog, ShardId, Term};
 pub use error::{Error, Leader, Result};
 pub use network::join_request::{JoinRequest, send_join_request};
 pub use network::listener::PeerHandler;
+pub use network::pipe::Messages;
 pub use network::probe::ProbeListener;
 pub use node::{Node, NodeConfig};
 pub use raft::apply_gate::RecordsLock;

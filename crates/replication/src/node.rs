@@ -20,6 +20,7 @@ use crate::log::entry_cache::EntryCaches;
 use crate::log::syncer::Syncer;
 use crate::network::listener::{Listener, PeerHandler, ServedGroups};
 use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
+use crate::network::pipe::Messages;
 use crate::network::probe::probe;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::{Group, NodeContext};
@@ -317,6 +318,27 @@ impl Node {
                 timed_out(address)
             })?;
             Ok(reply.map_err(|status| failure(address, &status))??)
+        })
+    }
+
+    /// Opens a pipe to another node's [`PeerHandler`], which receives `outgoing`. Returns the messages
+    /// of that node.
+    ///
+    /// # Errors
+    /// As [`forward`](Node::forward); also if the handler refuses.
+    pub fn open_pipe<'a>(
+        &'a self,
+        node: NodeId,
+        address: &'a str,
+        outgoing: Messages,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Messages>> {
+        Box::pin(async move {
+            let peer = self.context.peers.get(node, address)?;
+            let signer = self.context.peers.signer(node);
+            let opened = tokio::time::timeout(within, peer.bulk.open_pipe(outgoing, &signer)).await;
+            let opened = opened.map_err(|_| timed_out(address))?;
+            Ok(opened.map_err(|status| failure(address, &status))??)
         })
     }
 

@@ -334,7 +334,7 @@ impl Evidence<'_> {
     }
 }
 
-const WANT_OF_NODES: &str = "add a node (`serve --cluster --join`), or reduce the number of copies (`aryavarth \
+const WANT_OF_NODES: &str = "add a node (`serve --join`), or reduce the number of copies (`aryavarth \
                              cluster replication-factor`)";
 
 /// Nodes whose loss would stop shards.

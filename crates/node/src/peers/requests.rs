@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use aryavarth_replication::{EntryId, Error, Group, Incarnation, PeerHandler};
+use aryavarth_replication::{EntryId, Error, Group, Incarnation, Messages, PeerHandler};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -75,6 +75,10 @@ impl PeerHandler for PeerRequestHandler {
         })
     }
 
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+        self.member()?.context.host.accept_pipe(incoming)
+    }
+
     fn answer_join_request(&self, incarnation: Incarnation, body: Bytes) -> Later<Bytes> {
         let Some(member) = self.member() else { return refuse("the node is starting") };
         Box::pin(async move {
@@ -132,10 +136,23 @@ impl Member {
         body: Bytes,
         within: Duration,
     ) -> Result<Bytes, NodeError> {
+        Ok(self.node.forward(node, &self.peer_address(node)?, body, within).await?)
+    }
+
+    /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
+    pub async fn open_pipe(
+        &self,
+        node: NodeId,
+        outgoing: Messages,
+        within: Duration,
+    ) -> Result<Messages, NodeError> {
+        Ok(self.node.open_pipe(node, &self.peer_address(node)?, outgoing, within).await?)
+    }
+
+    fn peer_address(&self, node: NodeId) -> Result<String, NodeError> {
         let topology = self.topology().ok_or(NodeError::NoCluster)?;
         let unknown = aryavarth_topology::Error::UnknownNode { node };
-        let address = topology.node(node).ok_or(unknown)?.peer.to_string();
-        Ok(self.node.forward(node, &address, body, within).await?)
+        Ok(topology.node(node).ok_or(unknown)?.peer.to_string())
     }
 
     /// Sends a request to the leader of the meta group, and follows leader changes.

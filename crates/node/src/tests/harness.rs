@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aryavarth::{KvStore, WriteBatch};
+use aryavarth_replication::Messages;
 use aryavarth_replication::{Basis, Secret, Timing};
 use aryavarth_settings::OnDamage;
 use aryavarth_topology::{
@@ -42,6 +43,10 @@ impl Host for FakeHost {
 
     fn answer(&self, _from: NodeId, requests: Bytes) -> Later<Bytes> {
         Box::pin(std::future::ready(requests))
+    }
+
+    fn accept_pipe(&self, _: Messages) -> Option<Messages> {
+        None
     }
 
     fn ask_leader(&self, _shard: ShardId, _request: Vec<u8>) -> Later<Vec<u8>> {

@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -19,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
+use crate::network::pipe::{self, Messages};
 use crate::network::wire;
 use crate::proto::{self, answer, peer_server, request};
 use crate::raft::apply_gate::Gate;
@@ -39,6 +41,9 @@ const DECODED_INLINE: usize = 256 << 10;
 pub trait PeerHandler: Send + Sync + 'static {
     /// Answers `body` from node `from`.
     fn answer(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Bytes>;
+
+    /// Accepts a pipe from another node, and returns the messages for it; `None` refuses it.
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
 
     /// Answers `body` from a process that is not a node yet.
     fn answer_join_request(
@@ -238,6 +243,15 @@ impl Listener {
         Ok(peer_handler.answer(from, body).await)
     }
 
+    /// Returns the messages for the other node. They end when this node stops.
+    pub fn accept_pipe(&self, incoming: Messages) -> Result<Messages, Status> {
+        let outgoing = self.peer_handler.as_ref().and_then(|it| it.accept_pipe(incoming));
+        let outgoing = outgoing.ok_or_else(|| Status::unavailable("this node accepts no pipe"))?;
+        let mut stopping = self.stopping.clone();
+        let stopped = async move { _ = stopping.wait_for(|stopping| *stopping).await };
+        Ok(Box::pin(outgoing.take_until(stopped)))
+    }
+
     pub async fn answer_join_request(
         &self,
         stranger: Incarnation,
@@ -383,6 +397,17 @@ impl peer_server::Peer for Listener {
         let from = self.caller(&request)?;
         let body = self.answer_forwarded(from.node, request.into_inner().body).await?;
         Ok(self.signed(from, proto::ForwardReply { body }))
+    }
+
+    type PipeStream = BoxStream<'static, Result<proto::PipeMessage, Status>>;
+
+    async fn pipe(
+        &self,
+        request: Request<Streaming<proto::PipeMessage>>,
+    ) -> Result<Response<Self::PipeStream>, Status> {
+        let caller = self.caller(&request)?;
+        let outgoing = self.accept_pipe(pipe::decoded(request.into_inner()))?;
+        Ok(self.signed(caller, Box::pin(pipe::encoded(outgoing).map(Ok))))
     }
 
     async fn introduce(

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
@@ -28,6 +28,7 @@ use tonic::{ConnectError, Request, Response, Status};
 
 use crate::error::{Error, Result};
 use crate::network::link::{Dial, Link, LinkTimeouts};
+use crate::network::pipe::{self, Messages};
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::raft::timing::Timing;
@@ -167,7 +168,7 @@ impl Bulk {
     }
 
     /// Sends bytes and waits for the answer, of which `signer` says whether it is the peer's.
-    pub async fn forward(&self, body: Bytes, signer: &Signer) -> ForwardResult {
+    pub async fn forward(&self, body: Bytes, signer: &Signer) -> Verified<Bytes> {
         match self {
             Bulk::Real(renewed) => {
                 let reply = renewed.client().forward(proto::ForwardRequest { body }).await;
@@ -178,11 +179,27 @@ impl Bulk {
             Bulk::Simulated(bulk) => Ok(Ok(bulk.forward(body).await.map_err(Box::new)?)),
         }
     }
+
+    /// Opens a pipe on a new connection, and returns the peer's messages.
+    pub async fn open_pipe(&self, outgoing: Messages, signer: &Signer) -> Verified<Messages> {
+        match self {
+            Bulk::Real(renewed) => {
+                let stopped = || Box::new(Status::unavailable("this node has stopped"));
+                let mut client = (renewed.dial)().ok_or_else(stopped)?;
+                let opened = client.pipe(pipe::encoded(outgoing)).await.map_err(Box::new)?;
+                // The connection lasts as long as its client.
+                let keep_open = move |_: &Bytes| _ = &client;
+                let verified = signer.verify(opened.metadata());
+                Ok(verified.map(|_| pipe::decoded(opened.into_inner()).inspect(keep_open).boxed()))
+            }
+            #[cfg(feature = "simulation")]
+            Bulk::Simulated(bulk) => Ok(Ok(bulk.open_pipe(outgoing).await.map_err(Box::new)?)),
+        }
+    }
 }
 
-/// The answer to forwarded bytes, unless it is not the peer's, or there is none.
-pub(crate) type ForwardResult =
-    std::result::Result<std::result::Result<Bytes, Refusal>, Box<Status>>;
+/// An answer, unless it is not the peer's, or there is none.
+pub(crate) type Verified<T> = std::result::Result<std::result::Result<T, Refusal>, Box<Status>>;
 
 type HelloResult = std::result::Result<Response<proto::HelloReply>, Box<Status>>;
 

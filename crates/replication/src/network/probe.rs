@@ -118,6 +118,15 @@ impl peer_server::Peer for NoNodeYet {
         no_node()
     }
 
+    type PipeStream = BoxStream<'static, Result<proto::PipeMessage, Status>>;
+
+    async fn pipe(
+        &self,
+        _: Request<Streaming<proto::PipeMessage>>,
+    ) -> Result<Response<Self::PipeStream>, Status> {
+        no_node()
+    }
+
     async fn introduce(
         &self,
         request: Request<proto::ForwardRequest>,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -29,11 +29,13 @@ use crate::entry_log::ShardId;
 use crate::error::{self, Error};
 use crate::network::link::{Failure, QueuedRequest, Reply, body};
 use crate::network::listener::Listener;
+use crate::network::pipe::Messages;
 use crate::proto::peer_server::Peer;
 use crate::proto::{self, answer, request, snapshot_part};
+use crate::runtime;
 use crate::security::identity::{Incarnation, NO_NODE, NodeId};
 
-/// Parts of a snapshot between the network and the receiver.
+/// Parts of a snapshot, or messages of a pipe, between the network and the receiver.
 const PARTS: usize = 4;
 /// Timeout of a join request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,6 +63,7 @@ pub enum Kind {
     SnapshotReply,
     Forward,
     ForwardReply,
+    Piped,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -179,6 +182,27 @@ impl SimNetwork {
             network.0.model.arrived(&message);
             arrive();
         });
+    }
+
+    /// Sends one direction of a pipe from the current host, and returns the messages as they arrive.
+    /// After a lost message, the pipe is silent.
+    fn carry(&self, route: SimMessage, mut sent: Messages) -> Messages {
+        let (network, (arriving, mut arrived)) = (self.clone(), mpsc::channel(PARTS));
+        runtime::spawn(async move {
+            while let Some(body) = sent.next().await {
+                if !network.travel(SimMessage { checksum: crc32c::crc32c(&body), ..route }).await {
+                    return arriving.closed().await;
+                }
+                if arriving.send(body).await.is_err() {
+                    return;
+                }
+            }
+            // The end is a message, too.
+            if !network.travel(route).await {
+                arriving.closed().await;
+            }
+        });
+        Box::pin(stream::poll_fn(move |context| arrived.poll_recv(context)))
     }
 
     /// Waits until a message arrives. Returns false if it is lost.
@@ -398,6 +422,17 @@ impl SimBulk {
         let answer =
             |listener: Listener| async move { listener.answer_forwarded(from, body).await };
         self.converse(&said, answer, Bytes::as_ref).await
+    }
+
+    pub async fn open_pipe(&self, outgoing: Messages) -> Result<Messages, Status> {
+        let network = self.sim_endpoint.network.clone();
+        let (forth, back) =
+            (self.message(Kind::Piped, None, &[]), self.back(Kind::Piped, None, &[]));
+        let arriving = network.carry(forth, outgoing);
+        let accept = |listener: Listener| async move {
+            Ok(network.carry(back, listener.accept_pipe(arriving)?))
+        };
+        self.converse(&[], accept, |_| &[]).await
     }
 
     async fn send_join_request(&self, stranger: Incarnation, body: Bytes) -> Result<Bytes, Status> {

@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use aryavarth_replication::Messages;
 use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId};
 use bytes::Bytes;
 
@@ -31,12 +32,12 @@ impl Host for ServerHost {
         let server = self.0.upgrade();
         Box::pin(async move {
             let Some(server) = server else { return Bytes::new() };
-            if !replicated::is_call(&requests) {
-                return answer_peer_requests(&server, from, &requests).await;
-            }
-            let Some(replicated) = &server.replicated else { return Bytes::new() };
-            replicated.from_followers.answer(&server, from, &requests).await.unwrap_or_default()
+            answer_peer_requests(&server, from, &requests).await
         })
+    }
+
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+        replicated::accept_link(&*self.0.upgrade()?, incoming)
     }
 
     fn ask_leader(&self, shard: ShardId, request: Vec<u8>) -> Later<Vec<u8>> {

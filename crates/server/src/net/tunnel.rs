@@ -116,14 +116,15 @@ impl Link {
         Some(Tunnel { link: Arc::clone(self), id, is_finished: false })
     }
 
-    /// Waits for the next message for the other node.
-    pub async fn next_message(&self) -> Vec<u8> {
-        loop {
+    /// Waits for the next message for the other node. `None` if the link is closed.
+    pub async fn next_message(&self) -> Option<Vec<u8>> {
+        while !self.is_closed() {
             if let Some(message) = self.state.lock().outgoing.pop_front() {
-                return message;
+                return Some(message);
             }
             self.has_frames.notified().await;
         }
+        None
     }
 
     /// Handles a message of the other node. `None` if it is malformed, or the link is closed.
@@ -155,6 +156,7 @@ impl Link {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.outgoing.clear();
+        self.has_frames.notify_one();
         state.tunnels.values_mut().for_each(|tunnel| tunnel.other_end = OtherEnd::Closed);
         state.tunnels.values().filter_map(|tunnel| tunnel.owner).collect()
     }

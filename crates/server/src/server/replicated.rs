@@ -7,14 +7,14 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `calls` | the calls between two nodes that carry a link |
+//! | `pipe` | how a link uses a pipe between two nodes |
 //! | `to_leader` | a follower's link |
 //! | `from_followers` | the leader's links |
 //!
 //! `dispatch/replicated.rs` decides which commands need the leader.
 
-mod calls;
 mod from_followers;
+mod pipe;
 mod to_leader;
 
 use std::sync::Arc;
@@ -25,8 +25,7 @@ use aryavarth_replication::Role;
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;
 
-pub(crate) use self::calls::is_call;
-use self::from_followers::FromFollowers;
+pub(crate) use self::from_followers::accept_link;
 use self::to_leader::ToLeader;
 use crate::clock;
 use crate::cluster::{Authority, Clustered, LocalShards, Views};
@@ -43,7 +42,6 @@ const ISOLATED_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Replicated {
     pub leadership: Arc<Leadership>,
     pub to_leader: ToLeader,
-    pub from_followers: FromFollowers,
 }
 
 /// Which node leads, as far as this one knows.
@@ -68,7 +66,6 @@ impl Replicated {
         Replicated {
             leadership: Arc::new(Leadership { shards, views, last_lease: Mutex::default() }),
             to_leader: ToLeader::default(),
-            from_followers: FromFollowers::default(),
         }
     }
 

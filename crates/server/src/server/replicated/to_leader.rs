@@ -1,15 +1,14 @@
-//! The link of a follower to the leader. The first client that needs it opens it. It ends when a
-//! call fails, or another node leads.
+//! The link of a follower to the leader. The first client that needs it opens it. It ends when its
+//! pipe fails, or another node leads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_topology::NodeId;
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::calls::{Call, Kind, LINK_TIMEOUT, LinkId, accepted};
+use super::pipe::{self, LINK_TIMEOUT};
 use super::{Leadership, wake};
 use crate::cluster::{Member, tasks};
 use crate::net::WorkerHandle;
@@ -86,45 +85,15 @@ impl Carrier {
         tokio::time::sleep(LAST_REPLIES).await;
     }
 
-    /// Returns when a call has failed.
+    /// Returns when the link has failed.
     async fn carry(&self, surroundings: &Surroundings) {
-        let Some(id) = self.open(surroundings).await else {
-            return tokio::time::sleep(RETRY_DELAY).await;
-        };
+        let outgoing = pipe::outgoing(Arc::clone(&self.link));
+        let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
+        let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
         self.is_open.store(true, Ordering::Release);
-        tokio::select! {
-            biased;
-            _ = self.receive(surroundings, id) => {}
-            _ = self.send(surroundings, id) => {}
+        while let Some(received) = pipe::receive(&self.link, &mut incoming).await {
+            wake(&surroundings.workers, received.ready);
         }
         tracing::warn!("link to node {} failed: its connections are closed", self.leader);
-    }
-
-    async fn open(&self, surroundings: &Surroundings) -> Option<LinkId> {
-        let call = Call { kind: Kind::Open, link: LinkId::default(), sequence: 0, frames: &[] };
-        let id = self.call(surroundings, call).await?;
-        Some(LinkId(u64::from_le_bytes(id[..].try_into().ok()?)))
-    }
-
-    async fn send(&self, surroundings: &Surroundings, link: LinkId) -> Option<()> {
-        for sequence in 0.. {
-            let frames = &self.link.next_message().await;
-            self.call(surroundings, Call { kind: Kind::Send, link, sequence, frames }).await?;
-        }
-        None
-    }
-
-    async fn receive(&self, surroundings: &Surroundings, link: LinkId) -> Option<()> {
-        for sequence in 0.. {
-            let call = Call { kind: Kind::Receive, link, sequence, frames: &[] };
-            let frames = self.call(surroundings, call).await?;
-            wake(&surroundings.workers, self.link.receive(&frames)?.ready);
-        }
-        None
-    }
-
-    async fn call(&self, surroundings: &Surroundings, call: Call<'_>) -> Option<Bytes> {
-        let answer = surroundings.member.pass_on(self.leader, call.encode(), LINK_TIMEOUT).await;
-        accepted(&answer.ok()?)
     }
 }
