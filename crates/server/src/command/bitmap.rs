@@ -5,14 +5,13 @@ use aryavarth::ValueTag;
 use super::definition::Command;
 use super::distinct_keys::DistinctKeys;
 use super::string::substrings::longest;
-use crate::data::context::{Context, LARGE, Mode, Value};
+use crate::data::context::{Context, Value};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Arguments, Reply};
-use crate::run::offload::{self, Combination};
 use crate::spec::arg;
 use crate::spec::flags::KeyFlags;
 use crate::value::bitfield::{self, Access, Change, Step};
-use crate::value::bits::{self, Bit, Operation, RangeUnit, Search, Span};
+use crate::value::bits::{self, Bit, Operation, RangeUnit, Span};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("setbit", setbit)
@@ -239,16 +238,7 @@ fn bitcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         }
         _ => return Err(CommandError::Syntax),
     };
-    let chunks = offload::with_undivided_string(cx, &args[1], reply, move |value, reply| {
-        let count = value.map_or(0, |value| bits::count(value, span));
-        reply.integer(count.cast_signed());
-    })?;
-    let Some(chunks) = chunks else { return Ok(()) };
-    let counted = span.counted_bits(chunks.length);
-    let mut count = 0_u64;
-    chunks.each(cx, &bits::bytes_with(&counted), |part, at| {
-        count += bits::count_in(part, at, &counted);
-    })?;
+    let count = cx.string(&args[1]).count_bits(span)?;
     reply.integer(count.cast_signed());
     Ok(())
 }
@@ -265,15 +255,7 @@ fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         span.unit = unit(args.get(5))?;
         span.end = args.get(4).map(whole).transpose()?;
     }
-    let chunks = offload::with_undivided_string(cx, &args[1], reply, move |value, reply| {
-        let position = bits::position(value, sought, span);
-        reply.integer(position.map_or(-1, u64::cast_signed));
-    })?;
-    let Some(chunks) = chunks else { return Ok(()) };
-    let mut search = Search::new(chunks.length, sought, span);
-    let bytes = search.bytes();
-    let found = chunks.search(cx, &bytes, |part, at| search.find_in(part, at))?;
-    let position = found.or_else(|| search.behind_parts());
+    let position = cx.string(&args[1]).find_bit(sought, span)?;
     reply.integer(position.map_or(-1, u64::cast_signed));
     Ok(())
 }
@@ -292,18 +274,9 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let places = operation.without_repetitions(&places);
     // An empty result writes nothing if the target does not exist.
     if most > 0 {
-        cx.check(target, most)?;
+        cx.limits().check(target, most)?;
     }
-    if cx.mode == Mode::Single && total >= LARGE {
-        let sources = keys.into_iter().map(<[u8]>::to_vec).collect();
-        let (database, target) = (cx.turn.database, target.to_vec());
-        let combination = Combination { database, operation, target, sources, places };
-        // It waits for its own batch, which comes after all that was seen here.
-        return cx.offload(reply, move |server, reply| {
-            reply.count(combination.perform(server)?);
-            Ok(())
-        });
-    }
+    cx.work().expect_bytes(total)?;
     let result = combine(cx, operation, &keys, &places)?;
     let length = result.len();
     if result.is_empty() {
@@ -311,7 +284,8 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             cx.remove(target);
         }
     } else {
-        cx.put_whole(target, &Value { bytes: result, tag: ValueTag::PLAIN, expires_at: None })?;
+        cx.collections()
+            .put_whole(target, &Value { bytes: result, tag: ValueTag::PLAIN, expires_at: None })?;
     }
     reply.count(length);
     Ok(())

@@ -168,7 +168,7 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     }
     if !transaction.has_errors && commands(&transaction).any(|(spec, _)| spec.may_write()) {
         // Before the watched keys are checked: they change if the log refuses earlier writes.
-        cx.make_room_for(transaction.memory);
+        cx.limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
     let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.now());

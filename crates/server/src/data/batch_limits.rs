@@ -21,7 +21,12 @@ const RECORD_OVERHEAD: u64 = 48;
 /// Maximum size of the record of an element besides its name and its value, in bytes.
 pub(crate) const ELEMENT_OVERHEAD: u64 = RECORD_OVERHEAD + elements::KEY_OVERHEAD as u64;
 
-impl Context<'_, '_> {
+/// Checks the writes of a command against the limits of a batch.
+pub(crate) struct BatchLimits<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl BatchLimits<'_, '_, '_> {
     /// Checks that the store accepts this key with a value of `length` bytes. Otherwise the whole
     /// batch would fail, including the commands of other clients.
     ///
@@ -29,9 +34,9 @@ impl Context<'_, '_> {
     /// Names the limit that is exceeded. Also if `open` refuses the key.
     #[inline]
     pub fn check(&mut self, key: &[u8], length: usize) -> CommandResult {
-        self.open(key, Opening::Write)?;
-        self.expect_bytes(length)?;
-        let hot = self.turn.server.config.hot();
+        self.cx.open(key, Opening::Write)?;
+        self.cx.work().expect_bytes(length)?;
+        let hot = self.cx.turn.server.config.hot();
         let (longest_key, longest_value) = (hot.max_key_length(), hot.max_value_length());
         let is_long = length > longest_value && !self.has_as_long(key, length)?;
         if key.len() < MIN_KEY_LENGTH || key.len() > longest_key || is_long {
@@ -41,8 +46,8 @@ impl Context<'_, '_> {
         if self.has_room(record, record, 0) {
             return Ok(());
         }
-        let (first, keyspace) = (self.first_own, self.turn.keyspace.number());
-        let freed = self.queue().freed_by(first, keyspace, key, length);
+        let (first, keyspace) = (self.cx.first_own, self.cx.turn.keyspace.number());
+        let freed = self.cx.queue().freed_by(first, keyspace, key, length);
         if self.has_room(record, record, freed) { Ok(()) } else { Err(TOO_MUCH) }
     }
 
@@ -50,16 +55,16 @@ impl Context<'_, '_> {
     /// Such a value can still be repaired and get another deadline.
     #[cold]
     fn has_as_long(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
-        if self.turn.server.cluster.is_none() || key.is_empty() {
+        if self.cx.turn.server.cluster.is_none() || key.is_empty() {
             return Ok(false);
         }
-        Ok(self.read(key, |entry| entry.value.len())?.is_some_and(|known| known >= length))
+        Ok(self.cx.read(key, |entry| entry.value.len())?.is_some_and(|known| known >= length))
     }
 
     /// Checks several writes, each by itself and all together.
     ///
     /// # Errors
-    /// As [`check`](Context::check).
+    /// As [`check`](BatchLimits::check).
     pub fn check_all<'k>(
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
@@ -70,48 +75,23 @@ impl Context<'_, '_> {
             last = record(key, length);
             total += last;
         }
-        self.expect_bytes(total as usize)?;
-        self.turn.unwritten = total;
+        self.cx.work().expect_bytes(total as usize)?;
+        self.cx.turn.unwritten = total;
         self.check_room(total, last)
     }
 
-    /// Runs `work`, which writes several keys after all of them were checked. If it fails
-    /// nevertheless, undoes its effects, so that the command writes all keys or none.
-    ///
-    /// # Errors
-    /// Those of `work`.
-    pub(crate) fn write_together<R>(
-        &mut self,
-        work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
-    ) -> Result<R, CommandError> {
-        self.turn.may_make_room = false;
-        self.turn.has_written = true;
-        let earlier = self.depends;
-        let savepoint = self.queue().savepoint();
-        // Earlier effects in the batch are not replaced, because that could not be undone.
-        let own = self.first_own.max(savepoint.operations);
-        let first_own = std::mem::replace(&mut self.first_own, own);
-        let written = work(self);
-        self.first_own = first_own;
-        if written.is_err() {
-            self.queue().roll_back(savepoint);
-            self.depends = earlier;
-        }
-        written
-    }
-
     /// Called before a value of `length` bytes is written to `key`. Returns the number of bytes that
-    /// [`check_all`](Context::check_all) has checked and the command has yet to write.
+    /// [`check_all`](BatchLimits::check_all) has checked and the command has yet to write.
     pub(crate) fn left_to_write(&mut self, key: &[u8], length: usize) -> u64 {
-        let left = self.turn.unwritten.saturating_sub(record(key, length));
-        self.turn.unwritten = left;
+        let left = self.cx.turn.unwritten.saturating_sub(record(key, length));
+        self.cx.turn.unwritten = left;
         left
     }
 
     /// Checks that one batch can remove `from` and write `length` bytes to `to`.
     ///
     /// # Errors
-    /// As [`check`](Context::check).
+    /// As [`check`](BatchLimits::check).
     pub fn check_move(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
         self.check(to, length)?;
         let last = record(to, length);
@@ -121,7 +101,7 @@ impl Context<'_, '_> {
     /// Checks that one batch can remove all of `keys`.
     ///
     /// # Errors
-    /// As [`check`](Context::check).
+    /// As [`check`](BatchLimits::check).
     pub fn check_removals<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> CommandResult {
         let (total, last) =
             keys.fold((0, 0), |(total, _), key| (total + record(key, 0), record(key, 0)));
@@ -132,17 +112,17 @@ impl Context<'_, '_> {
     /// all their names and values.
     ///
     /// # Errors
-    /// As [`check`](Context::check).
+    /// As [`check`](BatchLimits::check).
     pub(crate) fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
-        self.expect_bytes(bytes)?;
+        self.cx.work().expect_bytes(bytes)?;
         if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(TOO_MUCH) }
     }
 
-    /// As [`check_elements`](Context::check_elements), for commands that can write the collection
+    /// As [`check_elements`](BatchLimits::check_elements), for commands that can write the collection
     /// in another way if one batch cannot contain the changes.
     ///
     /// # Errors
-    /// As [`find_room`](Context::find_room).
+    /// As [`find_room`](BatchLimits::find_room).
     pub(crate) fn has_room_for_elements(
         &mut self,
         changes: usize,
@@ -166,16 +146,16 @@ impl Context<'_, '_> {
         if total == 0 {
             return Ok(true);
         }
-        let is_first = std::mem::take(&mut self.turn.may_make_room);
+        let is_first = std::mem::take(&mut self.cx.turn.may_make_room);
         if self.has_room(total, last, 0) {
             return Ok(true);
         }
-        if !is_first || self.mode == Mode::Transaction {
+        if !is_first || self.cx.mode == Mode::Transaction {
             return Ok(false);
         }
-        let batch = self.queue().open_batch();
+        let batch = self.cx.queue().open_batch();
         match self.make_room() {
-            Err(error) if self.depends == Some(batch) => Err(error.into()),
+            Err(error) if self.cx.depends == Some(batch) => Err(error.into()),
             _ => Ok(self.has_room(total, last, 0)),
         }
     }
@@ -183,7 +163,7 @@ impl Context<'_, '_> {
     /// Proposes earlier writes if a transaction or a script of this size may not fit into the same
     /// batch. It must not have read anything yet: the log may refuse these writes.
     pub(crate) fn make_room_for(&mut self, bytes: usize) {
-        let (records, gathered) = self.queue().gathered();
+        let (records, gathered) = self.cx.queue().gathered();
         if gathered + records as u64 * RECORD_OVERHEAD + bytes as u64 > MAX_BEFORE_LAST / 2 {
             // The replies to these writes report a failure.
             let _ = self.make_room();
@@ -192,8 +172,8 @@ impl Context<'_, '_> {
 
     /// Proposes the open batch. The command must not have written anything that is visible.
     pub(crate) fn make_room(&mut self) -> Result<(), BatchError> {
-        let Turn { reader, guard, .. } = &mut *self.turn;
-        let state = guard.lock(self.queue_id);
+        let Turn { reader, guard, .. } = &mut *self.cx.turn;
+        let state = guard.lock(self.cx.queue_id);
         // On a full disk this frees space first, which waits for readers.
         reader.interrupted(|| state.make_room())
     }
@@ -202,15 +182,15 @@ impl Context<'_, '_> {
     /// which loses `freed` bytes. In a transaction, any record may be followed by another.
     #[inline]
     pub(crate) fn has_room(&mut self, total: u64, last: u64, freed: u64) -> bool {
-        let (records, bytes) = self.queue().gathered();
+        let (records, bytes) = self.cx.queue().gathered();
         let all = bytes + records as u64 * RECORD_OVERHEAD + total - freed;
-        let before_last = match self.mode {
+        let before_last = match self.cx.mode {
             Mode::Single => all - last,
             Mode::Transaction => all,
         };
         // Only values from before the store joined a cluster are so long.
         let is_old = last > MAX_CLUSTERED_VALUE + (1 << 20);
-        match self.turn.server.cluster {
+        match self.cx.turn.server.cluster {
             Some(_) => all <= MAX_CLUSTERED || (is_old && before_last <= MAX_CLUSTERED),
             None => all <= MAX_WRITTEN && before_last <= MAX_BEFORE_LAST,
         }

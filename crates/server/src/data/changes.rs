@@ -215,7 +215,7 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
     let value_type = ValueType::of(root.tag)?;
     let root = Root::read(value_type, &root.bytes, root.expires_at)?;
-    let packed = cx.packed_by_root(value_type, root).ok()?;
+    let packed = cx.collections().packed_by_root(value_type, root).ok()?;
     let mut description = Description::new(&cx.server().store, key);
     description.replace(packed.effect());
     description.finish()

@@ -1,4 +1,4 @@
-//! Reads and writes values of a certain type: the part of [`Context`] for types.
+//! Reads and writes values of a certain type.
 //!
 //! ```text
 //!  small collection   one record, whose tag is the number of the type
@@ -13,11 +13,11 @@ use aryavarth_topology::is_root;
 
 use super::changes::Change;
 use super::context::{Context, FoundRoot, Value};
-use super::elements::Root;
+use super::elements::{Elements, Root};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::Chunks;
-use crate::value::elements::Put;
+use crate::value::elements::{CollectionId, Part, Put};
 use crate::value::types::{self, Collection, Division, Stored, ValueType};
 
 /// A keyspace event, with its class.
@@ -43,7 +43,12 @@ enum Content<R> {
     OtherType,
 }
 
-impl Context<'_, '_> {
+/// Finds and writes whole values, whether they are one record or many.
+pub(crate) struct Collections<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl Collections<'_, '_, '_> {
     /// Calls `take` with the record of `key` if that is a small collection. If it is the root of a
     /// large one, locks the collection and returns the root. `take` may be called twice; the last
     /// result counts.
@@ -52,7 +57,7 @@ impl Context<'_, '_> {
     /// `WRONGTYPE` if the key has a value of another type. Otherwise as [`read`](Context::read),
     /// also for the next functions.
     #[inline]
-    pub(crate) fn find_collection<R>(
+    pub(in crate::data) fn find_collection<R>(
         &mut self,
         key: &[u8],
         value_type: ValueType,
@@ -61,10 +66,10 @@ impl Context<'_, '_> {
         self.find_any_of(key, [value_type], take)
     }
 
-    /// As [`find_collection`](Context::find_collection), for a collection of any of these types.
+    /// As [`find_collection`](Collections::find_collection), for a collection of any of these types.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](Collections::find_collection).
     #[inline]
     pub(in crate::data) fn find_any_of<const N: usize, R>(
         &mut self,
@@ -81,11 +86,11 @@ impl Context<'_, '_> {
                 Content::Root(Root::read(*value_type, entry.value, entry.expires_at))
             })
         };
-        let mut found = self.read(key, &mut take)?;
+        let mut found = self.cx.read(key, &mut take)?;
         if matches!(found, Some(Content::Root(..)))
-            && self.lock_collection(key)? == FoundRoot::Outdated
+            && self.cx.lock_collection(key)? == FoundRoot::Outdated
         {
-            found = self.look_up(key, &mut take)?;
+            found = self.cx.look_up(key, &mut take)?;
         }
         match found {
             None => Ok(Found::Missing),
@@ -96,10 +101,10 @@ impl Context<'_, '_> {
         }
     }
 
-    /// As [`find_collection`](Context::find_collection), and decodes a small collection.
+    /// As [`find_collection`](Collections::find_collection), and decodes a small collection.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](Collections::find_collection).
     pub(in crate::data) fn find_decoded<C: Collection>(
         &mut self,
         key: &[u8],
@@ -118,7 +123,7 @@ impl Context<'_, '_> {
     /// small collection.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](Collections::find_collection).
     pub(in crate::data) fn length<C: Collection>(
         &mut self,
         key: &[u8],
@@ -127,7 +132,7 @@ impl Context<'_, '_> {
         match self.find_collection(key, C::TYPE, |entry| count(entry.value))? {
             Found::Missing => Ok(0),
             Found::Small(count) => Ok(count),
-            Found::Large(Root { id, .. }) => Ok(self.elements::<C>(id).len()? as usize),
+            Found::Large(Root { id, .. }) => Ok(Elements::of::<C>(self.cx, id).len()? as usize),
         }
     }
 
@@ -136,7 +141,7 @@ impl Context<'_, '_> {
     /// # Errors
     /// Also if a later release has written the value.
     pub(crate) fn value_type(&mut self, key: &[u8]) -> Result<Option<ValueType>, CommandError> {
-        let tag = self.read(key, |entry| entry.tag)?;
+        let tag = self.cx.read(key, |entry| entry.tag)?;
         tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
     }
 
@@ -149,7 +154,7 @@ impl Context<'_, '_> {
         &mut self,
         key: &[u8],
     ) -> Result<Option<Value>, CommandError> {
-        match self.value(key)? {
+        match self.cx.value(key)? {
             Some(root) if is_root(root.tag) => self.whole_value_of(key, root),
             value => Ok(value),
         }
@@ -162,15 +167,15 @@ impl Context<'_, '_> {
         key: &[u8],
         root: Value,
     ) -> Result<Option<Value>, CommandError> {
-        match self.lock_collection(key)? {
+        match self.cx.lock_collection(key)? {
             FoundRoot::Current => Ok(Some(root)),
-            FoundRoot::Outdated => self.look_up(key, Value::of),
+            FoundRoot::Outdated => self.cx.look_up(key, Value::of),
         }
     }
 
     /// Packs the large collection with this root into one value. `root` was just read at `key`; if it is
     /// outdated, this reads `key` again.
-    pub(crate) fn whole_value_of(
+    pub(in crate::data) fn whole_value_of(
         &mut self,
         key: &[u8],
         root: Value,
@@ -191,13 +196,14 @@ impl Context<'_, '_> {
     ) -> Result<Value, CommandError> {
         let Root { id, expires_at, .. } = root;
         let parts = types::main_parts(value_type).ok_or(MALFORMED)?;
-        let elements = self.elements_of(id, parts).all()?;
+        let elements = Elements::in_parts(self.cx, id, parts).all()?;
+        self.cx.work().expect_bytes(elements.iter().map(|element| element.value.len()).sum())?;
         if value_type == ValueType::String {
             // Most chunks may be missing, as those of `SETBIT key 4294967295 1`.
             let last = elements.last().cloned().and_then(Chunks::ending_with);
             let length = last.map_or(0, |chunks| chunks.length());
-            self.expect_bytes(length)?;
-            self.charge(length)?;
+            self.cx.work().expect_bytes(length)?;
+            self.cx.charge(length)?;
         }
         let bytes = types::gather(value_type, &mut elements.into_iter()).ok_or(MALFORMED)?;
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
@@ -207,12 +213,12 @@ impl Context<'_, '_> {
     ///
     /// # Errors
     /// As [`read`](Context::read).
-    pub(in crate::data) fn read_whole<R>(
+    pub(crate) fn read_whole<R>(
         &mut self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let found = self.read(key, |entry| match is_root(entry.tag) {
+        let found = self.cx.read(key, |entry| match is_root(entry.tag) {
             true => Err(Value::of(entry)),
             false => Ok(take(entry)),
         })?;
@@ -221,7 +227,7 @@ impl Context<'_, '_> {
             Some(Ok(taken)) => Ok(Some(taken)),
             Some(Err(root)) => {
                 let value = self.whole_value_of(key, root)?;
-                Ok(value.map(|value| take(value.entry(self.keyspace().number(), key))))
+                Ok(value.map(|value| take(value.entry(self.cx.keyspace().number(), key))))
             }
         }
     }
@@ -241,7 +247,7 @@ impl Context<'_, '_> {
         if !value.is_empty() {
             return self.store_even_empty(key, value, expires_at, event);
         }
-        self.remove_noting(key, event);
+        self.cx.remove_noting(key, event);
         Ok(())
     }
 
@@ -259,13 +265,13 @@ impl Context<'_, '_> {
         if !value.is_empty() {
             return self.store(key, value, None, event);
         }
-        if self.look_up(key, |_| ())?.is_some() {
-            self.remove(key);
+        if self.cx.look_up(key, |_| ())?.is_some() {
+            self.cx.remove(key);
         }
         Ok(())
     }
 
-    /// As [`store`](Context::store), but an empty collection remains. Without `event`, publishes the
+    /// As [`store`](Collections::store), but an empty collection remains. Without `event`, publishes the
     /// usual one of the command.
     ///
     /// # Errors
@@ -284,10 +290,34 @@ impl Context<'_, '_> {
         match self.divide(key, C::TYPE, bytes.len(), &mut scatter)? {
             Some(root) => {
                 let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
-                Change::whole(self, key, packed)
-                    .write(self, |cx| cx.put_noting(key, &Value { expires_at, ..root }, event))
+                Change::whole(self.cx, key, packed)
+                    .write(self.cx, |cx| cx.put_noting(key, &Value { expires_at, ..root }, event))
             }
-            None => self.put_noting(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, event),
+            None => {
+                self.cx.put_noting(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, event)
+            }
         }
+    }
+
+    /// Called after a command has changed elements of the collection at `key`. Removes the key if
+    /// the collection is empty now. Publishes `event`.
+    ///
+    /// # Errors
+    /// If the collection cannot be read.
+    pub(in crate::data) fn changed<C: Collection>(
+        &mut self,
+        key: &[u8],
+        id: CollectionId,
+        event: Event,
+    ) -> Result<(), CommandError> {
+        if Elements::of::<C>(self.cx, id).is_empty()? {
+            let state = self.cx.queue();
+            state.stage_element(&id.key(Part::Owner, &[]), None);
+            state.drop_summary(id);
+            self.cx.remove_noting(key, event);
+        } else {
+            self.cx.note_change(key, id, event);
+        }
+        Ok(())
     }
 }

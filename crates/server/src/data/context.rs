@@ -19,12 +19,16 @@ use aryavarth::{
 use aryavarth_topology::Database;
 
 use super::awaited_keys::AwaitedKeys;
+use super::batch_limits::BatchLimits;
+use super::collections::Collections;
 use super::hash::HashAt;
 use super::list::ListAt;
+use super::selection::Selections;
 use super::set::SetAt;
 use super::sorted_set::SortedSetAt;
 use super::string::StringAt;
 use super::turn::{Source, Turn};
+use super::work::Work;
 use crate::acl::Opening;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
@@ -171,6 +175,26 @@ impl<'c, 's> Context<'c, 's> {
     pub(crate) fn sorted_set<'h>(&'h mut self, key: &'h [u8]) -> SortedSetAt<'h, 'c, 's> {
         SortedSetAt { cx: self, key }
     }
+
+    #[inline]
+    pub(crate) fn limits(&mut self) -> BatchLimits<'_, 'c, 's> {
+        BatchLimits { cx: self }
+    }
+
+    #[inline]
+    pub(crate) fn work(&mut self) -> Work<'_, 'c, 's> {
+        Work { cx: self }
+    }
+
+    #[inline]
+    pub(crate) fn collections(&mut self) -> Collections<'_, 'c, 's> {
+        Collections { cx: self }
+    }
+
+    #[inline]
+    pub(super) fn selections(&mut self) -> Selections<'_, 'c, 's> {
+        Selections { cx: self }
+    }
 }
 
 impl<'s> Context<'_, 's> {
@@ -282,18 +306,6 @@ impl<'s> Context<'_, 's> {
         }
     }
 
-    /// Called before the command copies so many bytes, and before it writes.
-    ///
-    /// # Errors
-    /// If they are too many for its worker. It then runs again on another thread.
-    #[inline]
-    pub(crate) fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
-        if bytes < LARGE {
-            return Ok(());
-        }
-        self.expect_elements(bytes as u64)
-    }
-
     /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be
     /// called twice; the last result counts.
     ///
@@ -307,7 +319,7 @@ impl<'s> Context<'_, 's> {
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up(key, take)?;
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
-        if is_counted && self.is_new_lookup() {
+        if is_counted && self.work().is_new_lookup() {
             self.turn.stats.looked_up(answer.is_some());
             if answer.is_none() && self.turn.server.notifier.events().wants(KeyEvents::MISS) {
                 let database = self.turn.database;
@@ -416,7 +428,7 @@ impl<'s> Context<'_, 's> {
 
     /// A copy of the value of `key`, which has any type. Of a large collection, this is only the
     /// root, which can be moved to another key but not copied. See also
-    /// [`whole_value`](Context::whole_value).
+    /// [`whole_value`](crate::data::collections::Collections::whole_value).
     ///
     /// # Errors
     /// As [`read`](Context::read), also for the next functions.

@@ -6,7 +6,8 @@
 //! ```
 
 use super::batch_limits::ELEMENT_OVERHEAD;
-use super::context::Context;
+use super::elements::Elements;
+use super::selection::Selections;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, Part, Scattered};
 use crate::value::types::Collection;
@@ -126,11 +127,11 @@ impl<'e> Difference<'e> {
     }
 }
 
-impl Context<'_, '_> {
+impl Selections<'_, '_, '_> {
     /// Whether one batch can contain the difference.
     ///
     /// # Errors
-    /// As [`has_room_for_elements`](Context::has_room_for_elements).
+    /// As [`has_room_for_elements`](crate::data::batch_limits::BatchLimits::has_room_for_elements).
     pub(in crate::data) fn has_room_for_difference(
         &mut self,
         key: &[u8],
@@ -138,13 +139,14 @@ impl Context<'_, '_> {
     ) -> Result<bool, CommandError> {
         let (changes, bytes) = difference.size();
         // The root and the owner, which contains the key, may also be written.
-        Ok(changes == 0 || self.has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
+        Ok(changes == 0
+            || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
     }
 
     /// Writes the changed elements of the large collection at `key`.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string); nothing is written then.
+    /// As [`set_string`](crate::data::context::Context::set_string); nothing is written then.
     pub(in crate::data) fn write_difference<C: Collection>(
         &mut self,
         key: &[u8],
@@ -155,8 +157,8 @@ impl Context<'_, '_> {
         if changes == 0 {
             return Ok(());
         }
-        self.check_elements(changes + 2, bytes + key.len())?;
-        let mut elements = self.elements::<C>(id);
+        self.cx.limits().check_elements(changes + 2, bytes + key.len())?;
+        let mut elements = Elements::of::<C>(self.cx, id);
         for Change { place: (part, suffix), old, new } in &difference.changes {
             match (old, new) {
                 (_, None) => elements.remove(*part, suffix)?,

@@ -19,8 +19,10 @@ use aryavarth_topology::{Slot, is_root};
 
 use super::batch_limits::ELEMENT_OVERHEAD;
 use super::changes::Change;
+use super::collections::Collections;
 use super::collections::MALFORMED;
-use super::context::{Context, Mode, Value};
+use super::context::{Mode, Value};
+use super::elements::Elements;
 use super::random::random;
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::{self, Chunks};
@@ -36,16 +38,16 @@ const MAX_TOGETHER: u64 = 48 << 20;
 const MAX_PORTION: usize = 8192;
 const MAX_PORTION_BYTES: u64 = 4 << 20;
 
-impl Context<'_, '_> {
+impl Collections<'_, '_, '_> {
     /// Writes a value of any type that another key had, or another program has sent. A large one is
     /// stored by elements.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`set_string`](crate::data::context::Context::set_string).
     pub(crate) fn put_whole(&mut self, key: &[u8], value: &Value) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
         let Some(value_type) = ValueType::of(*tag).filter(|_| !is_root(*tag)) else {
-            return self.put(key, value);
+            return self.cx.put(key, value);
         };
         let scatter = |put: &mut Put<'_>| match *tag {
             ValueTag::PLAIN if !chunks::is_sparse(bytes) => None,
@@ -60,9 +62,9 @@ impl Context<'_, '_> {
             scatter(put).unwrap_or(Division { scattered: Scattered::No, end: None })
         };
         match self.divide(key, value_type, bytes.len(), &mut scatter)? {
-            Some(root) => Change::whole(self, key, value.effect())
-                .write(self, |cx| cx.put(key, &Value { expires_at: *expires_at, ..root })),
-            None => self.put(key, value),
+            Some(root) => Change::whole(self.cx, key, value.effect())
+                .write(self.cx, |cx| cx.put(key, &Value { expires_at: *expires_at, ..root })),
+            None => self.cx.put(key, value),
         }
     }
 
@@ -70,7 +72,7 @@ impl Context<'_, '_> {
     /// next, or `None` if the value must remain one record.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`set_string`](crate::data::context::Context::set_string).
     pub(in crate::data) fn divide(
         &mut self,
         key: &[u8],
@@ -78,12 +80,12 @@ impl Context<'_, '_> {
         length: usize,
         scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
     ) -> Result<Option<Value>, CommandError> {
-        let left = self.left_to_write(key, length);
+        let left = self.cx.limits().left_to_write(key, length);
         if !(SMALL..=MAX_VALUE_LENGTH).contains(&length) {
             return Ok(None);
         }
         let id = CollectionId::new(Slot::of(key), random());
-        self.check(key, id.root().len())?;
+        self.cx.limits().check(key, id.root().len())?;
         let division = match self.may_write_ahead() {
             true => {
                 let mut outcome = Ok(());
@@ -105,10 +107,10 @@ impl Context<'_, '_> {
                         elements.push((id.key(part, suffix), value.to_vec()));
                     }
                 });
-                if bytes > MAX_TOGETHER || !self.has_room(bytes + left, 0, 0) {
+                if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + left, 0, 0) {
                     return Ok(None);
                 }
-                let state = self.queue();
+                let state = self.cx.queue();
                 for (key, value) in &elements {
                     // The collection is new, and so are its elements.
                     state.change_element(key, Some(value), Some(false));
@@ -125,17 +127,17 @@ impl Context<'_, '_> {
 
     /// Whether the elements of a new collection may be in earlier batches than its root.
     fn may_write_ahead(&self) -> bool {
-        self.mode == Mode::Single && !self.turn.has_written
+        self.cx.mode == Mode::Single && !self.cx.turn.has_written
     }
 
     /// Adds an element of a collection whose root is not written yet. Proposes the open batch if that
     /// is large.
     pub(in crate::data) fn write_ahead(&mut self, key: &[u8], value: &[u8]) -> CommandResult {
-        let state = self.queue();
+        let state = self.cx.queue();
         state.change_element(key, Some(value), Some(false));
         let (records, bytes) = state.gathered();
         if self.may_write_ahead() && (records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES) {
-            self.make_room()?;
+            self.cx.limits().make_room()?;
         }
         Ok(())
     }
@@ -145,7 +147,7 @@ impl Context<'_, '_> {
     /// next. `None` if there is no value any more.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`set_string`](crate::data::context::Context::set_string).
     pub(crate) fn copy_of(
         &mut self,
         from: &[u8],
@@ -163,14 +165,16 @@ impl Context<'_, '_> {
             CollectionId::of_root(&root.bytes).ok_or(MALFORMED)?,
             CollectionId::new(Slot::of(to), random()),
         );
-        self.check(to, root.bytes.len())?;
+        self.cx.limits().check(to, root.bytes.len())?;
         if !self.may_write_ahead() {
-            let (elements, bytes) = self.all_elements(source).size()?;
-            if bytes > MAX_TOGETHER || !self.has_room_for_elements(elements + 2, bytes as usize)? {
+            let (elements, bytes) = Elements::in_all_parts(self.cx, source).size()?;
+            if bytes > MAX_TOGETHER
+                || !self.cx.limits().has_room_for_elements(elements + 2, bytes as usize)?
+            {
                 return self.whole_value(from);
             }
         }
-        self.all_elements(source).copy_to(copy)?;
+        Elements::in_all_parts(self.cx, source).copy_to(copy)?;
         Ok(Some(Value { bytes: copy.root_like(&root.bytes), ..*root }))
     }
 }

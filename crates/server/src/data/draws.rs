@@ -2,6 +2,7 @@
 
 use super::collections::Found;
 use super::context::Context;
+use super::elements::Elements;
 use super::random::generator;
 use super::selection::Needed;
 use crate::error::{CommandError, CommandResult};
@@ -25,23 +26,23 @@ impl Draws {
     /// them; it is empty if the key does not exist.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(super) fn of<C: Named>(
         cx: &mut Context<'_, '_>,
         key: &[u8],
         count: usize,
     ) -> Result<(C, Draws), CommandError> {
         // The reply has `count` elements, however small the collection is.
-        cx.expect_elements(count as u64)?;
+        cx.work().expect_elements(count as u64)?;
         let all = Draws { count, positions: None };
-        let id = match cx.find_decoded::<C>(key)? {
+        let id = match cx.collections().find_decoded::<C>(key)? {
             Found::Missing => return Ok((C::default(), Draws { count: 0, ..all })),
             Found::Small(stored) => return Ok((stored.value, all)),
             Found::Large(root) => root.id,
         };
-        let length = cx.elements::<C>(id).len()? as usize;
+        let length = Elements::of::<C>(cx, id).len()? as usize;
         if count >= length {
-            return Ok((cx.gather(id, Needed::All)?, all));
+            return Ok((cx.selections().gather(id, Needed::All)?, all));
         }
         // The ranks are only drawn to know which elements repeat. The selection has other elements,
         // which were drawn with the same chance.
@@ -52,7 +53,10 @@ impl Draws {
         different.dedup();
         let positions = ranks.iter().map(|rank| different.partition_point(|other| other < rank));
         let positions = Some(positions.collect());
-        Ok((cx.gather(id, Needed::Random(different.len()))?, Draws { count, positions }))
+        Ok((
+            cx.selections().gather(id, Needed::Random(different.len()))?,
+            Draws { count, positions },
+        ))
     }
 
     /// Replies with the elements. `length` is that of the selection. `show` writes the element at a

@@ -34,7 +34,7 @@ use aryavarth::UnixMillis;
 
 use self::stored::StoredElements;
 use self::walk::Walk;
-use super::collections::{Event, MALFORMED};
+use super::collections::MALFORMED;
 use super::context::Context;
 use crate::error::CommandError;
 use crate::value::elements::{CollectionId, Element, MainParts, Part, root};
@@ -72,54 +72,31 @@ pub struct Elements<'e, 'c, 's> {
     parts: MainParts,
 }
 
-impl<'c, 's> Context<'c, 's> {
-    /// The elements of a large collection of type `C`, after
-    /// [`find_collection`](Context::find_collection) has found it.
-    pub(in crate::data) fn elements<C: Collection>(
-        &mut self,
+impl<'e, 'c, 's> Elements<'e, 'c, 's> {
+    /// The elements of a large collection of type `C`, whose root the command has found.
+    pub(in crate::data) fn of<C: Collection>(
+        cx: &'e mut Context<'c, 's>,
         id: CollectionId,
-    ) -> Elements<'_, 'c, 's> {
-        self.elements_of(id, MainParts { main: C::MAIN, last: C::LAST })
+    ) -> Self {
+        Elements::in_parts(cx, id, MainParts { main: C::MAIN, last: C::LAST })
     }
 
-    /// As [`elements`](Context::elements), for a collection with these main parts.
-    pub(in crate::data) fn elements_of(
-        &mut self,
+    /// The elements of a collection with these main parts.
+    pub(in crate::data) fn in_parts(
+        cx: &'e mut Context<'c, 's>,
         id: CollectionId,
         parts: MainParts,
-    ) -> Elements<'_, 'c, 's> {
+    ) -> Self {
         debug_assert!(
-            self.sees_uncommitted() || self.turn.records_lock.is_some(),
+            cx.sees_uncommitted() || cx.turn.records_lock.is_some(),
             "nothing changes the collection"
         );
-        Elements { cx: self, id, parts }
+        Elements { cx, id, parts }
     }
 
     /// The elements of all parts.
-    pub(in crate::data) fn all_elements(&mut self, id: CollectionId) -> Elements<'_, 'c, 's> {
-        self.elements_of(id, MainParts { main: Part::Names, last: Part::Deadlines })
-    }
-
-    /// Called after a command has changed elements of the collection at `key`. Removes the key if
-    /// the collection is empty now. Publishes `event`.
-    ///
-    /// # Errors
-    /// If the collection cannot be read.
-    pub(in crate::data) fn changed<C: Collection>(
-        &mut self,
-        key: &[u8],
-        id: CollectionId,
-        event: Event,
-    ) -> Result<(), CommandError> {
-        if self.elements::<C>(id).is_empty()? {
-            let state = self.queue();
-            state.stage_element(&id.key(Part::Owner, &[]), None);
-            state.drop_summary(id);
-            self.remove_noting(key, event);
-        } else {
-            self.note_change(key, id, event);
-        }
-        Ok(())
+    pub(in crate::data) fn in_all_parts(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
+        Elements::in_parts(cx, id, MainParts { main: Part::Names, last: Part::Deadlines })
     }
 }
 
@@ -293,7 +270,7 @@ impl<'s> Elements<'_, '_, 's> {
     /// The elements of the main parts.
     pub fn all(&mut self) -> Result<Vec<Element>, CommandError> {
         let length = self.len()?;
-        self.cx.expect_elements(length)?;
+        self.cx.work().expect_elements(length)?;
         let walk = self.walk_all().expecting(length as usize);
         self.collect(walk)
     }
@@ -322,7 +299,7 @@ impl<'s> Elements<'_, '_, 's> {
     ///
     /// # Errors
     /// If the collection cannot be read; nothing is written then. The caller must have checked that the
-    /// changes fit into a batch, see [`check_elements`](Context::check_elements).
+    /// changes fit into a batch, see [`check_elements`](crate::data::batch_limits::BatchLimits::check_elements).
     pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> Result<(), CommandError> {
         self.change(part, suffix, Some(value), false)
     }
@@ -352,7 +329,7 @@ impl<'s> Elements<'_, '_, 's> {
         existed: bool,
     ) -> Result<(), CommandError> {
         let summary = self.summary()?;
-        self.cx.stay_on_thread();
+        self.cx.work().stay_on_thread();
         let (id, key) = (self.id, self.id.key(part, suffix));
         let difference = match part == self.parts.main {
             true => i64::from(value.is_some()) - i64::from(existed),

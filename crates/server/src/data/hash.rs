@@ -7,6 +7,7 @@ use super::changes::{self, Change};
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
+use super::elements::Elements;
 use super::selection::{NamedElements, Needed, Selection};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
@@ -27,7 +28,7 @@ impl HashAt<'_, '_, '_> {
     /// Number of fields; 0 if the hash does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let now = self.cx.now();
-        self.cx.length::<Hash>(self.key, |packed| Fields::of(packed, now).count_all())
+        self.cx.collections().length::<Hash>(self.key, |packed| Fields::of(packed, now).count_all())
     }
 
     /// Calls `take` with the value of a field. It may be called twice; the last result counts.
@@ -36,7 +37,7 @@ impl HashAt<'_, '_, '_> {
         field: &[u8],
         take: impl FnMut(Option<&[u8]>) -> R,
     ) -> Result<R, CommandError> {
-        self.cx.named_element::<Hash, R>(self.key, field, take)
+        self.cx.selections().named_element::<Hash, R>(self.key, field, take)
     }
 
     /// Calls `show` with fields of the hash, among them the needed ones that exist.
@@ -47,10 +48,11 @@ impl HashAt<'_, '_, '_> {
         mut show: impl FnMut(Fields<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let (now, start) = (self.cx.now(), reply.buffer().len());
-        let found = self.cx.packed_selection::<Hash, _>(self.key, needed, |packed| {
-            reply.buffer().truncate(start);
-            show(Fields::of(packed, now), reply);
-        })?;
+        let found =
+            self.cx.selections().packed_selection::<Hash, _>(self.key, needed, |packed| {
+                reply.buffer().truncate(start);
+                show(Fields::of(packed, now), reply);
+            })?;
         if found.is_none() {
             show(Fields::of(&[], now), reply);
         }
@@ -66,7 +68,7 @@ impl HashAt<'_, '_, '_> {
         show: impl Fn(&mut Reply<'_>, &[u8], &[u8]),
     ) -> CommandResult {
         let (now, start) = (self.cx.now(), reply.buffer().len());
-        let found = self.cx.find_collection(self.key, ValueType::Hash, |entry| {
+        let found = self.cx.collections().find_collection(self.key, ValueType::Hash, |entry| {
             let fields = Fields::of(entry.value, now);
             reply.buffer().truncate(start);
             header(reply, fields.count_all());
@@ -76,7 +78,7 @@ impl HashAt<'_, '_, '_> {
             Found::Missing => header(reply, 0),
             Found::Small(()) => {}
             Found::Large(root) => {
-                let mut hash = self.cx.elements::<Hash>(root.id);
+                let mut hash = Elements::of::<Hash>(self.cx, root.id);
                 // The header needs the number of fields that expire, so these are read before it.
                 let (mut last, mut expiring) = (reply.fragment(), 0);
                 hash.each_expiring(|name, value| {
@@ -92,7 +94,7 @@ impl HashAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` for one call of `HSCAN`, see [`packed_page`](Context::packed_page). `None` if the
+    /// Calls `take` for one call of `HSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the
     /// hash does not exist.
     pub fn page(
         &mut self,
@@ -101,7 +103,7 @@ impl HashAt<'_, '_, '_> {
     ) -> Result<Option<()>, CommandError> {
         let now = self.cx.now();
         let take = |packed: &[u8], length| take(Fields::of(packed, now), length);
-        self.cx.packed_page::<Hash, _>(self.key, hashes, take)
+        self.cx.selections().packed_page::<Hash, _>(self.key, hashes, take)
     }
 
     /// Draws `count` fields, which may repeat.
@@ -122,7 +124,7 @@ impl HashAt<'_, '_, '_> {
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
         change: impl FnOnce(&mut NamedElements<Hash>) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
-        let mut fields = self.cx.select_named::<Hash>(self.key, names.clone())?;
+        let mut fields = self.cx.selections().select_named::<Hash>(self.key, names.clone())?;
         let now = self.cx.now();
         let mut absent =
             if changes::are_wanted(self.cx) { fields.expired(now) } else { Vec::new() };
@@ -141,15 +143,17 @@ impl HashAt<'_, '_, '_> {
                 it.set_fields(present.iter().map(|(name, value)| (*name, &value[..])));
                 it.remove_fields(absent);
             });
-            change
-                .write(self.cx, |cx| cx.save_named(self.key, &fields, (KeyEvents::HASH, event)))?;
+            change.write(self.cx, |cx| {
+                cx.selections().save_named(self.key, &fields, (KeyEvents::HASH, event))
+            })?;
         }
         Ok(result)
     }
 
     /// The fields with these names, and their deadlines. Write changes with [`save`](HashAt::save).
     pub fn load(&mut self, names: &[&[u8]]) -> Result<Selection<Hash>, CommandError> {
-        let mut fields: Selection<Hash> = self.cx.select(self.key, Needed::Named(names))?;
+        let mut fields: Selection<Hash> =
+            self.cx.selections().select(self.key, Needed::Named(names))?;
         fields.value.remove_expired(self.cx.now());
         Ok(fields)
     }
@@ -162,11 +166,11 @@ impl HashAt<'_, '_, '_> {
             it.set_fields(fields.value.fields().map(|field| (field.name, field.value)));
             it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
         });
-        change.write(self.cx, |cx| cx.save(self.key, fields, (KeyEvents::HASH, event)))
+        change.write(self.cx, |cx| cx.selections().save(self.key, fields, (KeyEvents::HASH, event)))
     }
 
     /// Replaces the value of the key, which must be a hash if it exists.
     pub fn replace(&mut self, hash: &Hash, event: &'static str) -> CommandResult {
-        self.cx.store(self.key, hash, None, (KeyEvents::HASH, event))
+        self.cx.collections().store(self.key, hash, None, (KeyEvents::HASH, event))
     }
 }

@@ -15,6 +15,7 @@ use self::items::Inserted;
 use super::changes::Change;
 use super::collections::{Event, Found};
 use super::context::Context;
+use super::elements::Elements;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
@@ -55,13 +56,13 @@ fn popped(end: End) -> Event {
 impl ListAt<'_, '_, '_> {
     /// Number of items; 0 if the list does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        self.cx.length::<List>(self.key, |packed| Items::of(packed).len())
+        self.cx.collections().length::<List>(self.key, |packed| Items::of(packed).len())
     }
 
     /// Replies with the items in a range. Negative numbers count from the end.
     pub fn show_range(&mut self, start: i64, stop: i64, reply: &mut Reply<'_>) -> CommandResult {
         let before = reply.buffer().len();
-        let found = self.cx.find_collection(self.key, ValueType::List, |entry| {
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
             let items = Items::of(entry.value);
             let items = items.range(list::resolve(start, stop, items.len()));
             reply.buffer().truncate(before);
@@ -72,7 +73,7 @@ impl ListAt<'_, '_, '_> {
             Found::Missing => reply.array(0),
             Found::Small(()) => {}
             Found::Large(root) => {
-                let mut list = self.cx.elements::<List>(root.id);
+                let mut list = Elements::of::<List>(self.cx, root.id);
                 let places = list::resolve(start, stop, list.len()? as usize);
                 reply.array(places.len());
                 list.each_at(Part::Items, places, End::Left, |item| {
@@ -87,7 +88,7 @@ impl ListAt<'_, '_, '_> {
     /// Replies with the item at `index`, or null.
     pub fn show_item(&mut self, index: i64, reply: &mut Reply<'_>) -> CommandResult {
         let before = reply.buffer().len();
-        let found = self.cx.find_collection(self.key, ValueType::List, |entry| {
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
             let items = Items::of(entry.value);
             let place = list::index(index, items.len());
             reply.buffer().truncate(before);
@@ -97,7 +98,7 @@ impl ListAt<'_, '_, '_> {
             Found::Missing => reply.null(),
             Found::Small(()) => {}
             Found::Large(root) => {
-                let item = self.cx.elements::<List>(root.id).item(index)?;
+                let item = Elements::of::<List>(self.cx, root.id).item(index)?;
                 reply.bulk_or_null(item.as_ref().map(|item| item.value.as_slice()));
             }
         }
@@ -110,25 +111,27 @@ impl ListAt<'_, '_, '_> {
         wanted: &[u8],
         search: &Search,
     ) -> Result<Vec<usize>, CommandError> {
-        let found = self.cx.find_collection(self.key, ValueType::List, |entry| {
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
             search.find(&Items::of(entry.value), wanted)
         })?;
         match found {
             Found::Missing => Ok(Vec::new()),
             Found::Small(found) => Ok(found),
-            Found::Large(root) => search.find_large(&mut self.cx.elements::<List>(root.id), wanted),
+            Found::Large(root) => {
+                search.find_large(&mut Elements::of::<List>(self.cx, root.id), wanted)
+            }
         }
     }
 
     /// Adds items at an end, one after the other. Returns the new length.
     pub fn push(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
-        let found = self.cx.find_decoded::<List>(self.key)?;
+        let found = self.cx.collections().find_decoded::<List>(self.key)?;
         items::push(self.cx, self.key, found, end, items, pushed(end))
     }
 
     /// As [`push`](ListAt::push), but returns 0 if the list does not exist.
     pub fn push_if_present(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
-        match self.cx.find_decoded::<List>(self.key)? {
+        match self.cx.collections().find_decoded::<List>(self.key)? {
             Found::Missing => Ok(0),
             found => items::push(self.cx, self.key, found, end, items, pushed(end)),
         }
@@ -137,7 +140,7 @@ impl ListAt<'_, '_, '_> {
     /// Removes up to `count` items from an end. Returns them, the outermost first. `None` if the list does
     /// not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
-        match self.cx.find_decoded::<List>(self.key)? {
+        match self.cx.collections().find_decoded::<List>(self.key)? {
             Found::Missing => Ok(None),
             found => items::pop(self.cx, self.key, found, (end, count), popped(end)).map(Some),
         }
@@ -150,17 +153,17 @@ impl ListAt<'_, '_, '_> {
     pub fn replace_item(&mut self, index: i64, item: &[u8]) -> CommandResult {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lset"));
         Change::partial(cx, key, |it| it.set_item(index, item)).write(cx, |cx| {
-            match cx.find_decoded::<List>(key)? {
+            match cx.collections().find_decoded::<List>(key)? {
                 Found::Missing => Err(CommandError::NoSuchKey),
                 Found::Small(Stored { mut value, expires_at }) => {
                     let place = list::index(index, value.count()).ok_or(OUT_OF_RANGE)?;
                     value.splice(place..place + 1, [item]);
-                    cx.store(key, &value, expires_at, event)
+                    cx.collections().store(key, &value, expires_at, event)
                 }
                 Found::Large(root) => {
-                    let old = cx.elements::<List>(root.id).item(index)?.ok_or(OUT_OF_RANGE)?;
-                    cx.check_elements(2, key.len() + item.len())?;
-                    cx.elements::<List>(root.id).replace(Part::Items, old.suffix(), item)?;
+                    let old = Elements::of::<List>(cx, root.id).item(index)?.ok_or(OUT_OF_RANGE)?;
+                    cx.limits().check_elements(2, key.len() + item.len())?;
+                    Elements::of::<List>(cx, root.id).replace(Part::Items, old.suffix(), item)?;
                     cx.note_change(key, root.id, event);
                     Ok(())
                 }
@@ -171,33 +174,32 @@ impl ListAt<'_, '_, '_> {
     /// Removes up to `most` items that equal `item`, beginning at an end. Returns how many there were.
     pub fn remove(&mut self, item: &[u8], end: End, most: usize) -> Result<usize, CommandError> {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lrem"));
-        Change::partial(cx, key, |it| it.remove_items(item, end, most)).write(cx, |cx| match cx
-            .find_decoded::<List>(
-            key,
-        )? {
-            Found::Missing => Ok(0),
-            Found::Small(Stored { mut value, expires_at }) => {
-                let removed = value.remove_equal(item, end, most);
-                if removed > 0 {
-                    cx.store(key, &value, expires_at, event)?;
+        Change::partial(cx, key, |it| it.remove_items(item, end, most)).write(cx, |cx| {
+            match cx.collections().find_decoded::<List>(key)? {
+                Found::Missing => Ok(0),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let removed = value.remove_equal(item, end, most);
+                    if removed > 0 {
+                        cx.collections().store(key, &value, expires_at, event)?;
+                    }
+                    Ok(removed)
                 }
-                Ok(removed)
-            }
-            Found::Large(root) => {
-                let found = cx.elements::<List>(root.id).equal(item, end, most)?;
-                if found.is_empty() {
-                    // Nothing changes, which needs no room in the batch.
-                    return Ok(0);
+                Found::Large(root) => {
+                    let found = Elements::of::<List>(cx, root.id).equal(item, end, most)?;
+                    if found.is_empty() {
+                        // Nothing changes, which needs no room in the batch.
+                        return Ok(0);
+                    }
+                    if cx.limits().has_room_for_elements(found.len() + 2, key.len())? {
+                        Elements::of::<List>(cx, root.id).remove_items(&found)?;
+                        cx.collections().changed::<List>(key, root.id, event)?;
+                    } else {
+                        items::rewrite(cx, key, root, event, |list| {
+                            list.remove_equal(item, end, most);
+                        })?;
+                    }
+                    Ok(found.len())
                 }
-                if cx.has_room_for_elements(found.len() + 2, key.len())? {
-                    cx.elements::<List>(root.id).remove_items(&found)?;
-                    cx.changed::<List>(key, root.id, event)?;
-                } else {
-                    items::rewrite(cx, key, root, event, |list| {
-                        list.remove_equal(item, end, most);
-                    })?;
-                }
-                Ok(found.len())
             }
         })
     }
@@ -206,13 +208,13 @@ impl ListAt<'_, '_, '_> {
     pub fn trim(&mut self, start: i64, stop: i64) -> CommandResult {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "ltrim"));
         Change::partial(cx, key, |it| it.trim(start, stop)).write(cx, |cx| {
-            match cx.find_decoded::<List>(key)? {
+            match cx.collections().find_decoded::<List>(key)? {
                 Found::Missing => Ok(()),
                 Found::Small(Stored { mut value, expires_at }) => {
                     let kept = list::resolve(start, stop, value.count());
                     value.trim(End::Right, value.count() - kept.end);
                     value.trim(End::Left, kept.start);
-                    cx.store(key, &value, expires_at, event)
+                    cx.collections().store(key, &value, expires_at, event)
                 }
                 Found::Large(root) => items::trim(cx, key, root, (start, stop), event),
             }
@@ -238,16 +240,16 @@ impl ListAt<'_, '_, '_> {
         item: &[u8],
     ) -> Result<Insertion, CommandError> {
         let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "linsert"));
-        let Stored { mut value, expires_at } = match cx.find_decoded::<List>(key)? {
+        let Stored { mut value, expires_at } = match cx.collections().find_decoded::<List>(key)? {
             Found::Missing => return Ok(Insertion::NoList),
             Found::Small(list) => list,
             Found::Large(root) => {
-                let mut list = cx.elements::<List>(root.id);
+                let mut list = Elements::of::<List>(cx, root.id);
                 let Some(pivot) = list.equal(pivot, End::Left, 1)?.pop() else {
                     return Ok(Insertion::NoPivot);
                 };
-                cx.check_elements(2, key.len() + item.len())?;
-                let mut list = cx.elements::<List>(root.id);
+                cx.limits().check_elements(2, key.len() + item.len())?;
+                let mut list = Elements::of::<List>(cx, root.id);
                 if list.insert(&pivot, side, item)? == Inserted::Yes {
                     let length = list.len()? as usize;
                     cx.note_change(key, root.id, event);
@@ -261,7 +263,7 @@ impl ListAt<'_, '_, '_> {
         };
         let place = if side == End::Left { pivot } else { pivot + 1 };
         value.splice(place..place, [item]);
-        cx.store(key, &value, expires_at, event)?;
+        cx.collections().store(key, &value, expires_at, event)?;
         Ok(Insertion::Done(value.count()))
     }
 
@@ -277,6 +279,6 @@ impl ListAt<'_, '_, '_> {
 
     /// Replaces the value of the key, which may have any type.
     pub fn replace(&mut self, list: &List, event: &'static str) -> CommandResult {
-        self.cx.replace(self.key, list, (KeyEvents::LIST, event))
+        self.cx.collections().replace(self.key, list, (KeyEvents::LIST, event))
     }
 }

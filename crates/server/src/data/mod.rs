@@ -19,7 +19,7 @@
 //! | `turn` | what requests share that were read together |
 //! | `all_keys`, `uncommitted` | scans all keys in short steps; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
-//! | `batch_limits`, `element_reads` | what fits into a batch, and what a worker may read |
+//! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
 //! | `swap` | `SWAPDB` on a replicated server |
 //! | `awaited_keys` | what a command waits for |
 //!
@@ -27,9 +27,9 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `collections` | finds out how a value is stored, and writes whole ones |
-//! | `selection`, `difference` | the elements that a command needs, and those that it has changed |
-//! | `elements`, `ranked`, `known_ranks`, `division` | large collections, element by element |
+//! | `collections`, `division` | `cx.collections()` finds out how a value is stored, and writes whole ones |
+//! | `selection`, `difference` | `cx.selections()`: the elements that a command needs, and those that it has changed |
+//! | `elements`, `ranked`, `known_ranks` | large collections, element by element |
 
 pub(crate) mod all_keys;
 pub(crate) mod awaited_keys;
@@ -40,7 +40,6 @@ pub(crate) mod context;
 mod difference;
 mod division;
 pub(crate) mod draws;
-pub(crate) mod element_reads;
 mod elements;
 pub(crate) mod hash;
 mod known_ranks;
@@ -61,4 +60,5 @@ pub(crate) mod string;
 pub(crate) mod swap;
 pub(crate) mod turn;
 pub(crate) mod uncommitted;
+pub(crate) mod work;
 pub(crate) mod write;

@@ -30,7 +30,7 @@ use super::changes::{self, Change};
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::difference::Difference;
-use super::elements::Root;
+use super::elements::{Elements, Root};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, Element, Part};
@@ -93,14 +93,14 @@ impl Large {
 /// what `take` needs. `take` may be called twice; the last result counts.
 ///
 /// # Errors
-/// As [`find_collection`](Context::find_collection), also for the next functions.
+/// As [`find_collection`](crate::data::collections::Collections::find_collection), also for the next functions.
 pub(crate) fn view<R>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     load: impl FnOnce(&mut OpenStream, &mut Context<'_, '_>) -> CommandResult,
     mut take: impl FnMut(&Stream<'_>) -> R,
 ) -> Result<Option<R>, CommandError> {
-    let found = cx.find_collection(key, ValueType::Stream, |entry| {
+    let found = cx.collections().find_collection(key, ValueType::Stream, |entry| {
         Stream::parse(entry.value).map(|stream| take(&stream))
     })?;
     match found {
@@ -117,7 +117,7 @@ pub(crate) fn view<R>(
 impl OpenStream {
     /// The stream at `key`.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<Option<OpenStream>, CommandError> {
-        let mut found = match cx.find_decoded::<Stream<'static>>(key)? {
+        let mut found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
             Found::Missing => return Ok(None),
             Found::Small(Stored { value, expires_at }) => {
                 OpenStream { value, expires_at, ..OpenStream::default() }
@@ -157,7 +157,7 @@ impl OpenStream {
         if loaded.contains_key(&suffix) {
             return Ok(());
         }
-        match cx.elements::<Stream<'static>>(*id).get(Part::Stream, &suffix)? {
+        match Elements::of::<Stream<'static>>(cx, *id).get(Part::Stream, &suffix)? {
             Some(value) => self.insert_value(suffix, value),
             None => Ok(()),
         }
@@ -198,7 +198,7 @@ impl OpenStream {
         end: End,
     ) -> Result<Option<StreamId>, CommandError> {
         let Some(id) = self.id() else { return Ok(None) };
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         let Some(element) = elements.neighbor(Part::Stream, suffix, end)? else {
             return Ok(None);
         };
@@ -223,7 +223,7 @@ impl OpenStream {
     /// Loads the last block.
     pub fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        if let Some((millis, sequence)) = cx.elements::<Stream<'static>>(id).cached_ends() {
+        if let Some((millis, sequence)) = Elements::of::<Stream<'static>>(cx, id).cached_ends() {
             let last = StreamId { millis, sequence };
             self.load(cx, ElementKey::Block(last))?;
             if self.value.block(last).is_some() {
@@ -238,7 +238,7 @@ impl OpenStream {
     pub fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         let (Some(id), Some(last)) = (self.id(), self.value.last_block()) else { return Ok(()) };
         let ends = Some((last.millis, last.sequence));
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         if elements.cached_ends() == ends { Ok(()) } else { elements.cache_ends(ends) }
     }
 
@@ -303,7 +303,7 @@ impl OpenStream {
         let Some(Large { id, loaded, .. }) = &mut self.large else { return Ok(()) };
         let mut suffix = ElementKey::State.suffix();
         loop {
-            let mut elements = cx.elements::<Stream<'static>>(*id);
+            let mut elements = Elements::of::<Stream<'static>>(cx, *id);
             let Some(element) = elements.neighbor(Part::Stream, &suffix, End::Left)? else {
                 return Ok(());
             };
@@ -382,15 +382,19 @@ impl OpenStream {
         if let Some(large) = &self.large {
             let id = large.id;
             if let Some(new) = large.new_elements(&self.value) {
-                cx.write_difference::<Stream<'static>>(key, id, &large.difference(&new))?;
+                cx.selections().write_difference::<Stream<'static>>(
+                    key,
+                    id,
+                    &large.difference(&new),
+                )?;
                 cx.note_change(key, id, event);
                 return Ok(());
             }
             // The name of a group is too long for the key of an element.
-            let all = cx.elements::<Stream<'static>>(id).between(Part::Stream, &[], None)?;
+            let all = Elements::of::<Stream<'static>>(cx, id).between(Part::Stream, &[], None)?;
             all.into_iter().try_for_each(|element| self.insert(element))?;
         }
-        cx.store_even_empty(key, &self.value, self.expires_at, event)
+        cx.collections().store_even_empty(key, &self.value, self.expires_at, event)
     }
 
     /// Length of a value that needs as much room in a batch as [`save`](OpenStream::save).

@@ -17,7 +17,7 @@ use aryavarth_topology::Slot;
 use super::changes::{self, Change};
 use super::collections::{Event, Found, MALFORMED};
 use super::context::{Context, Value};
-use super::elements::Root;
+use super::elements::{Elements, Root};
 use super::random::random;
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::{self, Chunks};
@@ -54,7 +54,7 @@ enum Content {
 /// string. `take` may be called twice; the last result counts.
 ///
 /// # Errors
-/// As [`find_collection`](Context::find_collection), also for the next functions.
+/// As [`find_collection`](crate::data::collections::Collections::find_collection), also for the next functions.
 #[inline]
 pub(crate) fn view<R>(
     cx: &mut Context<'_, '_>,
@@ -62,7 +62,7 @@ pub(crate) fn view<R>(
     part: impl Fn(usize) -> Range<usize>,
     mut take: impl FnMut(&[u8]) -> R,
 ) -> Result<Option<R>, CommandError> {
-    let found = cx.find_collection(key, ValueType::String, |entry| {
+    let found = cx.collections().find_collection(key, ValueType::String, |entry| {
         take(&entry.value[part(entry.value.len())])
     })?;
     match found {
@@ -71,7 +71,7 @@ pub(crate) fn view<R>(
         Found::Large(root) => {
             let mut string = OpenString::of_root(cx, root)?;
             let part = part(string.length());
-            cx.expect_bytes(part.len())?;
+            cx.work().expect_bytes(part.len())?;
             cx.charge(part.len())?;
             string.load(cx, &part)?;
             Ok(Some(take(&string.read(part))))
@@ -81,7 +81,7 @@ pub(crate) fn view<R>(
 
 /// The length of the string at `key`; 0 if there is none.
 pub(crate) fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
-    match cx.find_collection(key, ValueType::String, |entry| entry.value.len())? {
+    match cx.collections().find_collection(key, ValueType::String, |entry| entry.value.len())? {
         Found::Missing => Ok(0),
         Found::Small(length) => Ok(length),
         Found::Large(root) => Ok(OpenString::of_root(cx, root)?.length()),
@@ -89,7 +89,7 @@ pub(crate) fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, Comm
 }
 
 /// A long string, whose chunks are read one by one.
-pub(crate) struct LongString {
+pub(super) struct LongString {
     root: Root,
     /// Length in bytes.
     pub length: usize,
@@ -112,7 +112,7 @@ impl LongString {
         mut take: impl FnMut(&[u8], usize) -> Option<R>,
     ) -> Result<Option<R>, CommandError> {
         let (from, to) = chunks::suffixes(bytes);
-        let mut elements = cx.elements_of(self.root.id, CHUNKS);
+        let mut elements = Elements::in_parts(cx, self.root.id, CHUNKS);
         let mut walk = elements.walk(Part::Chunks, &from, Some(&to), End::Left);
         while let Some(chunk) = walk.next(&mut elements)? {
             let first = chunks::first(chunk).ok_or(MALFORMED)?;
@@ -132,9 +132,9 @@ impl LongString {
         mut take: impl FnMut(&[u8], usize),
     ) -> CommandResult {
         let (from, to) = chunks::suffixes(bytes);
-        let mut elements = cx.elements_of(self.root.id, CHUNKS);
+        let mut elements = Elements::in_parts(cx, self.root.id, CHUNKS);
         let count = elements.count_between(Part::Chunks, &from, Some(&to))?;
-        cx.expect_elements(count)?;
+        cx.work().expect_elements(count)?;
         self.search(cx, bytes, |chunk, first| {
             take(chunk, first);
             None::<()>
@@ -146,11 +146,12 @@ impl LongString {
 impl OpenString {
     /// The string at `key`; an empty one if the key does not exist.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
-        let (bytes, expires_at) = match cx.find_collection(key, ValueType::String, Value::of)? {
-            Found::Missing => (Vec::new(), None),
-            Found::Small(Value { bytes, expires_at, .. }) => (bytes, expires_at),
-            Found::Large(root) => return OpenString::of_root(cx, root),
-        };
+        let (bytes, expires_at) =
+            match cx.collections().find_collection(key, ValueType::String, Value::of)? {
+                Found::Missing => (Vec::new(), None),
+                Found::Small(Value { bytes, expires_at, .. }) => (bytes, expires_at),
+                Found::Large(root) => return OpenString::of_root(cx, root),
+            };
         let stored_length = bytes.len();
         let written = changes::are_wanted(cx).then(Vec::new);
         Ok(OpenString { content: Content::Whole(bytes), stored_length, expires_at, written })
@@ -159,7 +160,7 @@ impl OpenString {
     /// The long string with this root.
     pub fn of_root(cx: &mut Context<'_, '_>, root: Root) -> Result<OpenString, CommandError> {
         let Root { id, expires_at, .. } = root;
-        let last = cx.elements_of(id, CHUNKS).outermost(Part::Chunks, End::Right)?;
+        let last = Elements::in_parts(cx, id, CHUNKS).outermost(Part::Chunks, End::Right)?;
         let chunks = last.and_then(Chunks::ending_with).ok_or(MALFORMED)?;
         let stored_length = chunks.length();
         let content = Content::Divided { chunks, id: Some(id) };
@@ -181,7 +182,7 @@ impl OpenString {
             return Ok(());
         }
         let (from, to) = chunks::suffixes(bytes);
-        let found = cx.elements_of(*id, CHUNKS).between(Part::Chunks, &from, Some(&to))?;
+        let found = Elements::in_parts(cx, *id, CHUNKS).between(Part::Chunks, &from, Some(&to))?;
         found.into_iter().try_for_each(|chunk| chunks.insert(chunk).ok_or(MALFORMED))
     }
 
@@ -246,12 +247,12 @@ impl OpenString {
         // still change, but not grow.
         let keeps_length = cx.server().cluster.is_some() && length <= self.stored_length;
         // Only the changed chunks need room in the batch, so the length matters only if it is refused.
-        cx.check(key, if length > longest && !keeps_length { length } else { 0 })?;
+        cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
         let sizes = chunks.changed().map(|(_, chunk)| chunk.len());
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
-        cx.expect_bytes(bytes)?;
+        cx.work().expect_bytes(bytes)?;
         // Two more records: the root and the owner.
-        if !cx.has_room_for_elements(count + 2, bytes + 2 * key.len())? {
+        if !cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())? {
             // As one record the string may fit: the last record of a batch has a higher limit.
             self.load(cx, &(0..length))?;
             return cx.set_string(key, &self.read(0..length), self.expires_at);
@@ -274,7 +275,7 @@ impl OpenString {
 
 /// Adds the changed chunks to the open batch.
 fn stage(cx: &mut Context<'_, '_>, id: CollectionId, chunks: &Chunks) {
-    cx.stay_on_thread();
+    cx.work().stay_on_thread();
     let state = cx.queue();
     for (suffix, value) in chunks.changed() {
         state.stage_element(&id.key(Part::Chunks, &suffix), Some(value));
@@ -296,7 +297,7 @@ mod tests {
     /// Replaces a chunk of the string `s` by a malformed one.
     fn break_chunk(client: &mut Client<'_>, first: u64) {
         client.during(&["STRLEN", "s"], |cx, _| {
-            let found = cx.find_collection(b"s", ValueType::String, |_| ()).unwrap();
+            let found = cx.collections().find_collection(b"s", ValueType::String, |_| ()).unwrap();
             let Found::Large(root) = found else { panic!("the string is one record") };
             let key = root.id.key(Part::Chunks, &position_suffix(first));
             cx.queue().stage_element(&key, Some(b""));

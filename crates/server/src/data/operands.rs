@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
-use super::elements::Root;
+use super::elements::{Elements, Root};
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{MAX_NAME, MainParts, Part, name, unpack_score};
 use crate::value::set::Set;
@@ -149,7 +149,7 @@ impl Operand {
         key: &[u8],
         value_types: [ValueType; N],
     ) -> Result<Operand, CommandError> {
-        let found = cx.find_any_of(key, value_types, |entry| {
+        let found = cx.collections().find_any_of(key, value_types, |entry| {
             if entry.tag == ValueType::Set.tag() {
                 return Set::decode(entry.value).map(Members::Plain);
             }
@@ -170,7 +170,7 @@ impl Operand {
                 Operand { members, length }
             }
             Found::Large(root) => {
-                let length = cx.elements_of(root.id, NAMES).len()? as usize;
+                let length = Elements::in_parts(cx, root.id, NAMES).len()? as usize;
                 Operand { members: Members::Large { root, searches: 0 }, length }
             }
         })
@@ -187,12 +187,12 @@ impl Operand {
             Members::Scored(members) => Ok(members.find(member).map(|row| members.content(row))),
             Members::Large { root, searches } if *searches < self.length => {
                 *searches += 1;
-                cx.count_element()?;
+                cx.work().count_element()?;
                 if member.len() > MAX_NAME {
                     return Ok(None);
                 }
                 let key = root.id.named_key(Part::Names, member);
-                let score = cx.elements_of(root.id, NAMES).read(&key, read_score)?;
+                let score = Elements::in_parts(cx, root.id, NAMES).read(&key, read_score)?;
                 score.map(|score| score.ok_or(MALFORMED)).transpose()
             }
             Members::Large { .. } => {
@@ -232,9 +232,9 @@ impl Operand {
             }
             Members::Large { root, .. } => {
                 let count = self.length.min(most);
-                cx.expect_elements(count as u64)?;
-                let mut walk = cx.elements_of(root.id, NAMES).walk_all().expecting(count);
-                while let Some(element) = walk.next(&mut cx.elements_of(root.id, NAMES))? {
+                cx.work().expect_elements(count as u64)?;
+                let mut walk = Elements::in_parts(cx, root.id, NAMES).walk_all().expecting(count);
+                while let Some(element) = walk.next(&mut Elements::in_parts(cx, root.id, NAMES))? {
                     let score = read_score(element.value).ok_or(MALFORMED)?;
                     if visit(cx, name(element.suffix()), score)?.is_break() {
                         break;

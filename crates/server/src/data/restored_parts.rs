@@ -6,6 +6,7 @@ use aryavarth_topology::is_root;
 
 use super::changes;
 use super::context::{Context, Value};
+use super::elements::Elements;
 use crate::acl::Opening;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, ElementRef, MainParts, Part, read_owner};
@@ -21,7 +22,7 @@ pub(crate) fn restore_root(cx: &mut Context<'_, '_>, key: &[u8], root: Value) ->
         .ok_or(CommandError::because(DumpError::Format))?;
     cx.see_uncommitted();
     let parts = MainParts::only(Part::Owner);
-    let owner = cx.elements_of(id, parts).get(Part::Owner, &[])?;
+    let owner = Elements::in_parts(cx, id, parts).get(Part::Owner, &[])?;
     let other = owner.as_deref().and_then(read_owner).and_then(|(keyspace, other)| {
         let database = cx.server().databases.of_keyspace(keyspace)?;
         let is_same = (database, other) == (cx.turn.database, key);
@@ -38,7 +39,7 @@ pub(crate) fn restore_root(cx: &mut Context<'_, '_>, key: &[u8], root: Value) ->
         return cx.put(key, &root);
     }
     cx.in_database(database, |cx| cx.open(other, Opening::Write))?;
-    cx.check_move(other, key, root.bytes.len())?;
+    cx.limits().check_move(other, key, root.bytes.len())?;
     cx.write_together(|cx| {
         cx.in_database(database, |cx| cx.remove(other));
         cx.put(key, &root)
@@ -59,7 +60,7 @@ pub(crate) fn restore_element(
     });
     let id = id.ok_or(DumpError::Format).map_err(CommandError::because)?;
     if key != id.key(Part::Owner, &[]) {
-        cx.check_elements(1, key.len() + value.map_or(0, <[u8]>::len))?;
+        cx.limits().check_elements(1, key.len() + value.map_or(0, <[u8]>::len))?;
         let (is_described, keyspace) = (changes::are_wanted(cx), cx.keyspace().number());
         let state = cx.queue();
         state.stage_element(key, value);

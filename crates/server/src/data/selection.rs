@@ -20,7 +20,7 @@ pub use self::named::NamedElements;
 use super::collections::{Event, Found, MALFORMED};
 use super::context::Context;
 use super::difference::{Difference, ElementList, scatter};
-use super::elements::Root;
+use super::elements::{Elements, Root};
 use super::ranked::Ranked;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, MAX_NAME, name, name_suffix, split_deadline, suffix};
@@ -96,7 +96,12 @@ impl<C: Named> Selection<C> {
     }
 }
 
-impl Context<'_, '_> {
+/// Reads the elements that a command needs, and writes those that it has changed.
+pub(crate) struct Selections<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl Selections<'_, '_, '_> {
     /// The needed elements of a large collection.
     ///
     /// # Errors
@@ -106,7 +111,7 @@ impl Context<'_, '_> {
         id: CollectionId,
         needed: Needed<'_>,
     ) -> Result<C, CommandError> {
-        let mut elements = self.elements::<C>(id);
+        let mut elements = Elements::of::<C>(self.cx, id);
         match needed {
             Needed::All => elements.gather(),
             Needed::Named(names) => {
@@ -123,13 +128,13 @@ impl Context<'_, '_> {
     /// exist.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection), also for the next functions.
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection), also for the next functions.
     pub(in crate::data) fn select<C: Named>(
         &mut self,
         key: &[u8],
         needed: Needed<'_>,
     ) -> Result<Selection<C>, CommandError> {
-        match self.find_decoded::<C>(key)? {
+        match self.cx.collections().find_decoded::<C>(key)? {
             Found::Missing => Ok(Selection::default()),
             Found::Small(Stored { value, expires_at }) => {
                 Ok(Selection { value, expires_at, large: None })
@@ -138,16 +143,16 @@ impl Context<'_, '_> {
         }
     }
 
-    /// As [`select`](Context::select), for commands that change nothing.
+    /// As [`select`](Selections::select), for commands that change nothing.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn read_selection<C: Named>(
         &mut self,
         key: &[u8],
         needed: Needed<'_>,
     ) -> Result<C, CommandError> {
-        match self.find_decoded::<C>(key)? {
+        match self.cx.collections().find_decoded::<C>(key)? {
             Found::Missing => Ok(C::default()),
             Found::Small(stored) => Ok(stored.value),
             Found::Large(root) => self.gather(root.id, needed),
@@ -159,15 +164,15 @@ impl Context<'_, '_> {
     /// result counts.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn named_element<C: Named, R>(
         &mut self,
         key: &[u8],
         name: &[u8],
         mut take: impl FnMut(Option<&[u8]>) -> R,
     ) -> Result<R, CommandError> {
-        let now = self.now();
-        let found = self.find_collection(key, C::TYPE, |entry| {
+        let now = self.cx.now();
+        let found = self.cx.collections().find_collection(key, C::TYPE, |entry| {
             C::find_packed(entry.value, name, now, &mut take)
         })?;
         let root = match found {
@@ -175,7 +180,7 @@ impl Context<'_, '_> {
             Found::Large(root) if name.len() <= MAX_NAME => root,
             Found::Large(_) | Found::Missing => return Ok(take(None)),
         };
-        let mut elements = self.elements::<C>(root.id);
+        let mut elements = Elements::of::<C>(self.cx, root.id);
         let key = root.id.named_key(C::MAIN, name);
         if let Some(taken) = elements.read(&key, |content| take(Some(content)))? {
             return Ok(taken);
@@ -189,14 +194,14 @@ impl Context<'_, '_> {
     /// `key`. `None` if the key does not exist. `take` may be called twice; the last result counts.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn packed_selection<C: Named, R>(
         &mut self,
         key: &[u8],
         needed: Needed<'_>,
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
-        match self.find_collection(key, C::TYPE, |entry| take(entry.value))? {
+        match self.cx.collections().find_collection(key, C::TYPE, |entry| take(entry.value))? {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
             Found::Large(Root { id, .. }) => {
@@ -212,18 +217,22 @@ impl Context<'_, '_> {
     /// whose hashes are in the range that `hashes` returns for this length.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn packed_page<C: Named, R>(
         &mut self,
         key: &[u8],
         hashes: impl Fn(usize) -> RangeInclusive<u64>,
         mut take: impl FnMut(&[u8], Option<usize>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        match self.find_collection(key, C::TYPE, |entry| take(entry.value, None))? {
+        match self
+            .cx
+            .collections()
+            .find_collection(key, C::TYPE, |entry| take(entry.value, None))?
+        {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
             Found::Large(Root { id, .. }) => {
-                let mut elements = self.elements::<C>(id);
+                let mut elements = Elements::of::<C>(self.cx, id);
                 let length = elements.len()? as usize;
                 let found = elements.with_hashes(&hashes(length))?;
                 let found = C::gather(&mut found.into_iter()).ok_or(MALFORMED)?;
@@ -238,23 +247,24 @@ impl Context<'_, '_> {
     /// places in the selection.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn select_places(
         &mut self,
         key: &[u8],
         places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
     ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
-        let Stored { mut value, expires_at } = match self.find_decoded::<SortedSet>(key)? {
-            Found::Missing => Stored::default(),
-            Found::Small(stored) => stored,
-            Found::Large(root) => {
-                let mut elements = self.elements::<SortedSet>(root.id);
-                let places = places(&mut elements)?;
-                let value = elements.members_at(places)?;
-                let places = 0..value.len();
-                return Ok((Selection::of_large(root, value)?, places));
-            }
-        };
+        let Stored { mut value, expires_at } =
+            match self.cx.collections().find_decoded::<SortedSet>(key)? {
+                Found::Missing => Stored::default(),
+                Found::Small(stored) => stored,
+                Found::Large(root) => {
+                    let mut elements = Elements::of::<SortedSet>(self.cx, root.id);
+                    let places = places(&mut elements)?;
+                    let value = elements.members_at(places)?;
+                    let places = 0..value.len();
+                    return Ok((Selection::of_large(root, value)?, places));
+                }
+            };
         let places = places(&mut value)?;
         Ok((Selection { value, expires_at, large: None }, places))
     }
@@ -272,31 +282,31 @@ impl Context<'_, '_> {
     ) -> CommandResult {
         let Selection { value, expires_at, large } = selection;
         let Some(before) = large else {
-            return self.store(key, value, *expires_at, event);
+            return self.cx.collections().store(key, value, *expires_at, event);
         };
         let (root, old) = (before.root, &before.elements);
         let id = root.id;
-        let rewrite = |cx: &mut Self| {
-            let mut whole: C = cx.elements::<C>(id).gather()?;
+        let rewrite = |cx: &mut Context<'_, '_>| {
+            let mut whole: C = Elements::of::<C>(cx, id).gather()?;
             whole.replace(&before.names::<C>(), value);
-            cx.store(key, &whole, *expires_at, event)
+            cx.collections().store(key, &whole, *expires_at, event)
         };
         let Some(new) = scatter(value) else {
             // It must be one record now, for example because a name is too long.
-            return rewrite(self);
+            return rewrite(self.cx);
         };
         let difference = Difference::between(old.iter(), new.iter());
         if new.is_empty() && old.len() > MANY {
             let selected = before.names::<C>().len() as u64;
-            if selected == self.elements::<C>(id).stored_len()? {
+            if selected == Elements::of::<C>(self.cx, id).stored_len()? {
                 // The elements are removed in the background.
-                self.remove_noting(key, event);
+                self.cx.remove_noting(key, event);
                 return Ok(());
             }
         }
         if !self.has_room_for_difference(key, &difference)? {
             // One batch cannot contain so many changes.
-            return rewrite(self);
+            return rewrite(self.cx);
         }
         self.save_difference::<C>(key, root, &difference, event)
     }
@@ -309,14 +319,17 @@ impl Context<'_, '_> {
         difference: &Difference<'_>,
         event: Event,
     ) -> CommandResult {
-        let write = |cx: &mut Self| cx.write_elements::<C>(key, root, difference, event);
+        let write = |cx: &mut Context<'_, '_>| {
+            cx.selections().write_elements::<C>(key, root, difference, event)
+        };
         // If all fields expire, the last deadline is read after the change, which may fail.
         if C::MAIN == C::LAST
-            || self.elements::<C>(root.id).summary()?.count > difference.removed_from(C::MAIN)
+            || Elements::of::<C>(self.cx, root.id).summary()?.count
+                > difference.removed_from(C::MAIN)
         {
-            write(self)
+            write(self.cx)
         } else {
-            self.write_together(write)
+            self.cx.write_together(write)
         }
     }
 
@@ -329,12 +342,12 @@ impl Context<'_, '_> {
         event: Event,
     ) -> CommandResult {
         self.write_difference::<C>(key, root.id, difference)?;
-        let mut elements = self.elements::<C>(root.id);
+        let mut elements = Elements::of::<C>(self.cx, root.id);
         let end = elements.end()?;
         if end != root.end && !elements.is_empty()? {
-            self.replace_root(key, C::TYPE, Root { end, ..root }, event);
+            self.cx.replace_root(key, C::TYPE, Root { end, ..root }, event);
             return Ok(());
         }
-        self.changed::<C>(key, root.id, event)
+        self.cx.collections().changed::<C>(key, root.id, event)
     }
 }

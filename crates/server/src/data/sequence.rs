@@ -6,6 +6,7 @@ use aryavarth::EntryRef;
 
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
+use super::elements::Elements;
 use crate::error::CommandError;
 use crate::value::elements::{MainParts, Part, score_and_member};
 use crate::value::list::{End, Items};
@@ -21,7 +22,7 @@ pub(crate) fn elements(
     cx: &mut Context<'_, '_>,
     key: &[u8],
 ) -> Result<(ValueType, Vec<Vec<u8>>), CommandError> {
-    let found = cx.read_whole(key, |entry| {
+    let found = cx.collections().read_whole(key, |entry| {
         let value_type = ValueType::of(entry.tag).ok_or(MALFORMED)?;
         let elements: Vec<Vec<u8>> = match value_type {
             ValueType::List => Items::of(entry.value).map(<[u8]>::to_vec).collect(),
@@ -54,12 +55,14 @@ pub(crate) fn elements_at(
     if cx.look_up(key, is_ordered)? != Some(true) {
         return Ok(None);
     }
-    let Found::Large(root) = cx.find_any_of(key, ordered, |_| ())? else { return Ok(None) };
+    let Found::Large(root) = cx.collections().find_any_of(key, ordered, |_| ())? else {
+        return Ok(None);
+    };
     let (parts, part) = match root.value_type {
         ValueType::List => (MainParts::only(Part::Items), Part::Items),
         _ => (MainParts::only(Part::Names), Part::Scores),
     };
-    let mut elements = cx.elements_of(root.id, parts);
+    let mut elements = Elements::in_parts(cx, root.id, parts);
     let length = elements.len()? as usize;
     let places = places(length);
     let places = match first {

@@ -6,6 +6,7 @@ use super::changes::Change;
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
+use super::elements::Elements;
 use super::random::generator;
 use super::selection::{Needed, Selection};
 use crate::config::KeyEvents;
@@ -27,17 +28,17 @@ pub(crate) struct SetAt<'h, 'c, 's> {
 impl SetAt<'_, '_, '_> {
     /// Number of members; 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        self.cx.length::<Set>(self.key, |packed| Members::of(packed).len())
+        self.cx.collections().length::<Set>(self.key, |packed| Members::of(packed).len())
     }
 
     pub fn contains(&mut self, member: &[u8]) -> Result<bool, CommandError> {
-        self.cx.named_element::<Set, _>(self.key, member, |member| member.is_some())
+        self.cx.selections().named_element::<Set, _>(self.key, member, |member| member.is_some())
     }
 
     /// Replies with all members.
     pub fn show(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         let start = reply.buffer().len();
-        let found = self.cx.find_collection(self.key, ValueType::Set, |entry| {
+        let found = self.cx.collections().find_collection(self.key, ValueType::Set, |entry| {
             let members = Members::of(entry.value);
             reply.buffer().truncate(start);
             reply.set(members.len());
@@ -47,7 +48,7 @@ impl SetAt<'_, '_, '_> {
             Found::Missing => reply.set(0),
             Found::Small(()) => {}
             Found::Large(root) => {
-                let mut set = self.cx.elements::<Set>(root.id);
+                let mut set = Elements::of::<Set>(self.cx, root.id);
                 let length = set.len()?;
                 reply.set(length as usize);
                 set.each_named(length, |member, _| reply.bulk(member))?;
@@ -64,17 +65,18 @@ impl SetAt<'_, '_, '_> {
         mut show: impl FnMut(Members<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let start = reply.buffer().len();
-        let found = self.cx.packed_selection::<Set, _>(self.key, needed, |packed| {
-            reply.buffer().truncate(start);
-            show(Members::of(packed), reply);
-        })?;
+        let found =
+            self.cx.selections().packed_selection::<Set, _>(self.key, needed, |packed| {
+                reply.buffer().truncate(start);
+                show(Members::of(packed), reply);
+            })?;
         if found.is_none() {
             show(Members::of(&[]), reply);
         }
         Ok(())
     }
 
-    /// Calls `take` for one call of `SSCAN`, see [`packed_page`](Context::packed_page). `None` if the set
+    /// Calls `take` for one call of `SSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the set
     /// does not exist.
     pub fn page(
         &mut self,
@@ -82,7 +84,7 @@ impl SetAt<'_, '_, '_> {
         mut take: impl FnMut(Members<'_>, Option<usize>),
     ) -> Result<Option<()>, CommandError> {
         let take = |packed: &[u8], length| take(Members::of(packed), length);
-        self.cx.packed_page::<Set, _>(self.key, hashes, take)
+        self.cx.selections().packed_page::<Set, _>(self.key, hashes, take)
     }
 
     /// Draws `count` members, which may repeat.
@@ -92,29 +94,33 @@ impl SetAt<'_, '_, '_> {
 
     /// Adds members. Returns the number of new ones.
     pub fn add(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
-        let mut stored = self.cx.select_named::<Set>(self.key, members.iter())?;
+        let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
         if added > 0 {
             Change::partial(self.cx, self.key, |it| it.add_members(members.iter()))
-                .write(self.cx, |cx| cx.save_named(self.key, &stored, (KeyEvents::SET, "sadd")))?;
+                .write(self.cx, |cx| {
+                    cx.selections().save_named(self.key, &stored, (KeyEvents::SET, "sadd"))
+                })?;
         }
         Ok(added)
     }
 
     /// Removes members. Returns how many there were.
     pub fn remove(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
-        let mut stored = self.cx.select_named::<Set>(self.key, members.iter())?;
+        let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
             Change::partial(self.cx, self.key, |it| it.remove_members(members.iter()))
-                .write(self.cx, |cx| cx.save_named(self.key, &stored, (KeyEvents::SET, "srem")))?;
+                .write(self.cx, |cx| {
+                    cx.selections().save_named(self.key, &stored, (KeyEvents::SET, "srem"))
+                })?;
         }
         Ok(removed)
     }
 
     /// Removes up to `count` random members, and returns them.
     pub fn pop(&mut self, count: usize) -> Result<Vec<Vec<u8>>, CommandError> {
-        let mut stored = self.cx.select::<Set>(self.key, Needed::Random(count))?;
+        let mut stored = self.cx.selections().select::<Set>(self.key, Needed::Random(count))?;
         let picked = picks::distinct(count, stored.value.len(), &mut generator());
         if picked.is_empty() {
             return Ok(Vec::new());
@@ -130,11 +136,11 @@ impl SetAt<'_, '_, '_> {
     /// Moves a member to the set at `target`. Returns whether this set had it.
     pub fn move_to(&mut self, target: &[u8], member: &[u8]) -> Result<bool, CommandError> {
         let (cx, source) = (&mut *self.cx, self.key);
-        let mut from = cx.select::<Set>(source, Needed::Named(&[member]))?;
+        let mut from = cx.selections().select::<Set>(source, Needed::Named(&[member]))?;
         if from.is_missing() {
             return Ok(false);
         }
-        let mut to = cx.select::<Set>(target, Needed::Named(&[member]))?;
+        let mut to = cx.selections().select::<Set>(target, Needed::Named(&[member]))?;
         if source == target {
             return Ok(from.value.contains(member));
         }
@@ -143,7 +149,7 @@ impl SetAt<'_, '_, '_> {
         }
         let is_new = to.value.add(member);
         let lengths = [(source, from.written_length()), (target, to.written_length())];
-        cx.check_all(lengths.into_iter())?;
+        cx.limits().check_all(lengths.into_iter())?;
         cx.write_together(|cx| {
             Change::partial(cx, source, |it| it.remove_members([member]))
                 .write(cx, |cx| save(cx, source, &from, "srem"))?;
@@ -158,7 +164,7 @@ impl SetAt<'_, '_, '_> {
 
     /// Replaces the value of the key, which may have any type.
     pub fn replace(&mut self, set: &Set, event: &'static str) -> CommandResult {
-        self.cx.replace(self.key, set, (KeyEvents::SET, event))
+        self.cx.collections().replace(self.key, set, (KeyEvents::SET, event))
     }
 }
 
@@ -168,5 +174,5 @@ fn save(
     stored: &Selection<Set>,
     event: &'static str,
 ) -> CommandResult {
-    cx.save(key, stored, (KeyEvents::SET, event))
+    cx.selections().save(key, stored, (KeyEvents::SET, event))
 }

@@ -14,6 +14,7 @@ use super::changes::Change;
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::draws::Draws;
+use super::elements::Elements;
 use super::ranked::Ranked;
 use super::selection::{Needed, Selection};
 use crate::config::KeyEvents;
@@ -66,19 +67,21 @@ impl End {
 impl SortedSetAt<'_, '_, '_> {
     /// Number of members; 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        self.cx.length::<SortedSet>(self.key, |packed| Entries::of(packed).len())
+        self.cx.collections().length::<SortedSet>(self.key, |packed| Entries::of(packed).len())
     }
 
     pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, CommandError> {
-        let score = self.cx.named_element::<SortedSet, _>(self.key, member, |score| {
-            score.map(|score| score.try_into().map(unpack_score)).transpose()
-        })?;
+        let score =
+            self.cx.selections().named_element::<SortedSet, _>(self.key, member, |score| {
+                score.map(|score| score.try_into().map(unpack_score)).transpose()
+            })?;
         score.map_err(|_| MALFORMED)
     }
 
     /// The scores of several members.
     pub fn scores(&mut self, members: &[&[u8]]) -> Result<Vec<Option<f64>>, CommandError> {
-        let set = self.cx.read_selection::<SortedSet>(self.key, Needed::Named(members))?;
+        let set =
+            self.cx.selections().read_selection::<SortedSet>(self.key, Needed::Named(members))?;
         let places = set.find(members).into_iter();
         Ok(places.map(|place| place.map(|place| set.score_at(place))).collect())
     }
@@ -89,17 +92,18 @@ impl SortedSetAt<'_, '_, '_> {
         member: &[u8],
         direction: Direction,
     ) -> Result<Option<(usize, f64)>, CommandError> {
-        let found = self.cx.find_collection(self.key, ValueType::SortedSet, |entry| {
-            let entries = Entries::of(entry.value);
-            let length = entries.len();
-            let found = entries.enumerate().find(|(_, (other, _))| *other == member);
-            (length, found.map(|(rank, (_, score))| (rank, score)))
-        })?;
+        let found =
+            self.cx.collections().find_collection(self.key, ValueType::SortedSet, |entry| {
+                let entries = Entries::of(entry.value);
+                let length = entries.len();
+                let found = entries.enumerate().find(|(_, (other, _))| *other == member);
+                (length, found.map(|(rank, (_, score))| (rank, score)))
+            })?;
         let (length, found) = match found {
             Found::Missing => return Ok(None),
             Found::Small(found) => found,
             Found::Large(root) => {
-                let mut set = self.cx.elements::<SortedSet>(root.id);
+                let mut set = Elements::of::<SortedSet>(self.cx, root.id);
                 (Ranked::count(&mut set)?, set.place_of(member)?)
             }
         };
@@ -112,19 +116,24 @@ impl SortedSetAt<'_, '_, '_> {
 
     /// Number of members in a span.
     pub fn count(&mut self, span: &Span<'_>) -> Result<usize, CommandError> {
-        let found = self.cx.find_collection(self.key, ValueType::SortedSet, |entry| {
-            let entries = Entries::of(entry.value);
-            match span {
-                Span::Ranks(start, stop) => list::resolve(*start, *stop, entries.len()).len(),
-                Span::Scores(scores) => entries.filter(|(_, score)| scores.contains(score)).count(),
-                Span::Members(names) => entries.filter(|(name, _)| names.contains(name)).count(),
-            }
-        })?;
+        let found =
+            self.cx.collections().find_collection(self.key, ValueType::SortedSet, |entry| {
+                let entries = Entries::of(entry.value);
+                match span {
+                    Span::Ranks(start, stop) => list::resolve(*start, *stop, entries.len()).len(),
+                    Span::Scores(scores) => {
+                        entries.filter(|(_, score)| scores.contains(score)).count()
+                    }
+                    Span::Members(names) => {
+                        entries.filter(|(name, _)| names.contains(name)).count()
+                    }
+                }
+            })?;
         match found {
             Found::Missing => Ok(0),
             Found::Small(count) => Ok(count),
             Found::Large(root) => {
-                Ok(span.places(&mut self.cx.elements::<SortedSet>(root.id))?.len())
+                Ok(span.places(&mut Elements::of::<SortedSet>(self.cx, root.id))?.len())
             }
         }
     }
@@ -137,11 +146,11 @@ impl SortedSetAt<'_, '_, '_> {
         header: impl Fn(usize, &mut Reply<'_>),
         show: impl Fn((&[u8], f64), &mut Reply<'_>),
     ) -> CommandResult {
-        let mut set = match self.cx.find_decoded::<SortedSet>(self.key)? {
+        let mut set = match self.cx.collections().find_decoded::<SortedSet>(self.key)? {
             Found::Missing => SortedSet::default(),
             Found::Small(stored) => stored.value,
             Found::Large(root) => {
-                let mut set = self.cx.elements::<SortedSet>(root.id);
+                let mut set = Elements::of::<SortedSet>(self.cx, root.id);
                 let places = slice.places(&mut set)?;
                 header(places.len(), reply);
                 let first = match slice.direction {
@@ -167,13 +176,14 @@ impl SortedSetAt<'_, '_, '_> {
 
     /// A copy of some members.
     pub fn slice(&mut self, slice: &Slice<'_>) -> Result<SortedSet, CommandError> {
-        let (set, places) = self.cx.select_places(self.key, |set| slice.places(set))?;
+        let (set, places) =
+            self.cx.selections().select_places(self.key, |set| slice.places(set))?;
         Ok(set.value.slice(places).collect())
     }
 
     /// Members of the set, among them up to `count` random ones.
     pub fn random(&mut self, count: usize) -> Result<SortedSet, CommandError> {
-        self.cx.read_selection(self.key, Needed::Random(count))
+        self.cx.selections().read_selection(self.key, Needed::Random(count))
     }
 
     /// Draws `count` members, which may repeat.
@@ -181,7 +191,7 @@ impl SortedSetAt<'_, '_, '_> {
         Draws::of(self.cx, self.key, count)
     }
 
-    /// Calls `take` for one call of `ZSCAN`, see [`packed_page`](Context::packed_page). `None` if the set
+    /// Calls `take` for one call of `ZSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the set
     /// does not exist.
     pub fn page(
         &mut self,
@@ -189,7 +199,7 @@ impl SortedSetAt<'_, '_, '_> {
         mut take: impl FnMut(Entries<'_>, Option<usize>),
     ) -> Result<Option<()>, CommandError> {
         let take = |packed: &[u8], length| take(Entries::of(packed), length);
-        self.cx.packed_page::<SortedSet, _>(self.key, hashes, take)
+        self.cx.selections().packed_page::<SortedSet, _>(self.key, hashes, take)
     }
 }
 
@@ -202,7 +212,7 @@ impl SortedSetAt<'_, '_, '_> {
         condition: Condition,
     ) -> Result<Changes, CommandError> {
         let names = members.iter().map(|(member, _)| *member);
-        let mut stored = self.cx.select_named::<SortedSet>(self.key, names)?;
+        let mut stored = self.cx.selections().select_named::<SortedSet>(self.key, names)?;
         let changes = stored.add(members, condition);
         if changes.total() > 0 {
             let change = Change::partial(self.cx, self.key, |it| {
@@ -210,7 +220,7 @@ impl SortedSetAt<'_, '_, '_> {
                 it.set_scores(stored.scores(&names));
             });
             change.write(self.cx, |cx| {
-                cx.save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zadd"))
+                cx.selections().save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zadd"))
             })?;
         }
         Ok(changes)
@@ -227,25 +237,27 @@ impl SortedSetAt<'_, '_, '_> {
         by: f64,
         condition: Condition,
     ) -> Result<Option<f64>, CommandError> {
-        let mut stored = self.cx.select_named::<SortedSet>(self.key, std::iter::once(member))?;
+        let mut stored =
+            self.cx.selections().select_named::<SortedSet>(self.key, std::iter::once(member))?;
         let done = stored.increment(member, by, condition).map_err(CommandError::because)?;
         let Some((score, changes)) = done else { return Ok(None) };
         if changes.total() > 0 {
             let event = (KeyEvents::SORTED_SET, "zincr");
             Change::partial(self.cx, self.key, |it| it.set_scores([(member, score)]))
-                .write(self.cx, |cx| cx.save_named(self.key, &stored, event))?;
+                .write(self.cx, |cx| cx.selections().save_named(self.key, &stored, event))?;
         }
         Ok(Some(score))
     }
 
     /// Removes members. Returns how many there were.
     pub fn remove(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
-        let mut stored = self.cx.select_named::<SortedSet>(self.key, members.iter())?;
+        let mut stored =
+            self.cx.selections().select_named::<SortedSet>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
             let event = (KeyEvents::SORTED_SET, "zrem");
             Change::partial(self.cx, self.key, |it| it.remove_scores(members.iter()))
-                .write(self.cx, |cx| cx.save_named(self.key, &stored, event))?;
+                .write(self.cx, |cx| cx.selections().save_named(self.key, &stored, event))?;
         }
         Ok(removed)
     }
@@ -256,7 +268,8 @@ impl SortedSetAt<'_, '_, '_> {
         span: &Span<'_>,
         event: &'static str,
     ) -> Result<usize, CommandError> {
-        let (stored, places) = self.cx.select_places(self.key, |set| span.places(set))?;
+        let (stored, places) =
+            self.cx.selections().select_places(self.key, |set| span.places(set))?;
         let removed = places.len();
         if removed > 0 {
             self.remove_places(stored, places, event)?;
@@ -268,7 +281,7 @@ impl SortedSetAt<'_, '_, '_> {
     /// does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
         let mut length = 0;
-        let (stored, places) = self.cx.select_places(self.key, |set| {
+        let (stored, places) = self.cx.selections().select_places(self.key, |set| {
             length = set.count()?;
             Ok(end.places(count, length))
         })?;
@@ -302,7 +315,7 @@ impl SortedSetAt<'_, '_, '_> {
 
     /// Replaces the value of the key, which may have any type.
     pub fn replace(&mut self, set: &SortedSet, event: &'static str) -> CommandResult {
-        self.cx.replace(self.key, set, (KeyEvents::SORTED_SET, event))
+        self.cx.collections().replace(self.key, set, (KeyEvents::SORTED_SET, event))
     }
 }
 
@@ -312,5 +325,5 @@ fn save(
     stored: &Selection<SortedSet>,
     event: &'static str,
 ) -> CommandResult {
-    cx.save(key, stored, (KeyEvents::SORTED_SET, event))
+    cx.selections().save(key, stored, (KeyEvents::SORTED_SET, event))
 }

@@ -4,6 +4,7 @@ use aryavarth::ValueTag;
 use aryavarth_topology::{ELEMENTS, is_root};
 
 use super::context::{Context, Value};
+use super::elements::Elements;
 use crate::error::CommandError;
 use crate::value::elements::CollectionId;
 use crate::value::types::{self, ValueType};
@@ -42,7 +43,7 @@ fn elements_size(
         return Ok(0);
     };
     let Some(parts) = types::main_parts(value_type) else { return Ok(0) };
-    let mut elements = cx.elements_of(id, parts);
+    let mut elements = Elements::in_parts(cx, id, parts);
     let length = elements.stored_len()?;
     let samples = if samples == 0 { length } else { samples.min(length) };
     let (mut walk, mut bytes) = (elements.walk_all(), 0);

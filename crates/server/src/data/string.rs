@@ -7,9 +7,10 @@ use aryavarth_topology::is_root;
 
 use super::collections::Found;
 use super::context::{Context, LARGE, Value};
-use super::open_string::{self, OpenString};
+use super::open_string::{self, LongString, OpenString};
 use crate::error::CommandError;
 use crate::resp::Reply;
+use crate::value::bits::{self, Bit, Search, Span};
 use crate::value::types::ValueType;
 
 /// A text that is no number.
@@ -63,11 +64,11 @@ impl StringAt<'_, '_, '_> {
         &mut self,
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        match self.cx.find_collection(self.key, ValueType::String, &mut take)? {
+        match self.cx.collections().find_collection(self.key, ValueType::String, &mut take)? {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
             Found::Large(root) => {
-                let value = self.cx.packed_by_root(ValueType::String, root)?;
+                let value = self.cx.collections().packed_by_root(ValueType::String, root)?;
                 Ok(Some(take(value.entry(self.cx.keyspace().number(), self.key))))
             }
         }
@@ -85,7 +86,7 @@ impl StringAt<'_, '_, '_> {
         mut parse: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<(R, Option<UnixMillis>)>, CommandError> {
         let take = |entry: EntryRef<'_>| (parse(entry.value), entry.expires_at);
-        Ok(match self.cx.find_collection(self.key, ValueType::String, take)? {
+        Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
             Found::Missing => None,
             Found::Small(found) => Some(found),
             // A string in chunks is too long for a number.
@@ -116,7 +117,11 @@ impl StringAt<'_, '_, '_> {
             let taken = parts.iter().enumerate().map(|(number, part)| take(number, clipped(part)));
             taken.collect::<Vec<R>>()
         };
-        match self.cx.find_collection(self.key, ValueType::String, |entry| read(entry.value))? {
+        match self
+            .cx
+            .collections()
+            .find_collection(self.key, ValueType::String, |entry| read(entry.value))?
+        {
             Found::Missing => Ok(read(&[])),
             Found::Small(taken) => Ok(taken),
             Found::Large(root) => {
@@ -129,6 +134,39 @@ impl StringAt<'_, '_, '_> {
                 Ok(taken)
             }
         }
+    }
+
+    /// Number of set bits in `span`.
+    pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
+        self.cx.work().expect_value(self.key)?;
+        let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
+                Found::Missing => return Ok(0),
+                Found::Small(count) => return Ok(count),
+                Found::Large(root) => LongString::of_root(self.cx, root)?,
+            };
+        let (counted, mut count) = (span.counted_bits(string.length), 0);
+        string.each(self.cx, &bits::bytes_with(&counted), |part, at| {
+            count += bits::count_in(part, at, &counted);
+        })?;
+        Ok(count)
+    }
+
+    /// Position of the first bit in `span` that equals `sought`.
+    pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
+        self.cx.work().expect_value(self.key)?;
+        let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
+                Found::Missing => return Ok(bits::position(None, sought, span)),
+                Found::Small(position) => return Ok(position),
+                Found::Large(root) => LongString::of_root(self.cx, root)?,
+            };
+        let mut search = Search::new(string.length, sought, span);
+        let bytes = search.bytes();
+        let found = string.search(self.cx, &bytes, |part, at| search.find_in(part, at))?;
+        Ok(found.or_else(|| search.behind_parts()))
     }
 
     /// Loads the string, to change a part of it.
@@ -159,7 +197,7 @@ impl StringAt<'_, '_, '_> {
             None => Ok(Shown::Missing),
             Some(Record::Shown(shown)) => Ok(shown),
             Some(Record::Long(length)) => {
-                self.cx.expect_bytes(length)?;
+                self.cx.work().expect_bytes(length)?;
                 self.show_long(reply)
             }
             Some(Record::Chunks) => self.show_long(reply),
@@ -181,7 +219,9 @@ impl StringAt<'_, '_, '_> {
         let value = match found {
             None => None,
             Some(Ok(shown)) => return Ok(shown),
-            Some(Err(root)) if is_root(root.tag) => self.cx.whole_value_of(self.key, root)?,
+            Some(Err(root)) if is_root(root.tag) => {
+                self.cx.collections().whole_value_of(self.key, root)?
+            }
             Some(Err(value)) => Some(value),
         };
         match value {

@@ -9,8 +9,8 @@ use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 
 use super::changes::OpenChange;
-use super::element_reads::ElementReads;
 use super::known_ranks::KnownRanks;
+use super::work::ElementReads;
 use crate::clients::Publication;
 use crate::clients::memory::Charge;
 use crate::clock;

@@ -24,7 +24,7 @@ impl Context<'_, '_> {
     /// Writes a string. A deadline that has passed removes the key.
     ///
     /// # Errors
-    /// As [`check`](Context::check); nothing is written then. A command that writes several keys
+    /// As [`check`](crate::data::batch_limits::BatchLimits::check); nothing is written then. A command that writes several keys
     /// must check all of them first, so that it writes all or none.
     #[inline]
     pub fn set_string(
@@ -75,6 +75,31 @@ impl Context<'_, '_> {
         self.write(key, value.effect(), event.into())
     }
 
+    /// Runs `work`, which writes several keys after all of them were checked. If it fails
+    /// nevertheless, undoes its effects, so that the command writes all keys or none.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    pub(crate) fn write_together<R>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        self.turn.may_make_room = false;
+        self.turn.has_written = true;
+        let earlier = self.depends;
+        let savepoint = self.queue().savepoint();
+        // Earlier effects in the batch are not replaced, because that could not be undone.
+        let own = self.first_own.max(savepoint.operations);
+        let first_own = std::mem::replace(&mut self.first_own, own);
+        let written = work(self);
+        self.first_own = first_own;
+        if written.is_err() {
+            self.queue().roll_back(savepoint);
+            self.depends = earlier;
+        }
+        written
+    }
+
     #[inline]
     fn write(&mut self, key: &[u8], effect: Effect<'_>, event: Option<Event>) -> CommandResult {
         if let Effect::Set { value, tag, expires_at } = effect
@@ -95,7 +120,7 @@ impl Context<'_, '_> {
         event: Option<Event>,
     ) -> CommandResult {
         if let Effect::Set { value, expires_at, .. } = effect {
-            self.check(key, value.len())?;
+            self.limits().check(key, value.len())?;
             if expires_at.is_some_and(|at| at <= self.now()) {
                 self.stage(key, Effect::Remove, event);
                 return Ok(());
@@ -106,7 +131,7 @@ impl Context<'_, '_> {
     }
 
     /// Writes the root of a large collection again, because its [end](Root::end) has changed. The caller
-    /// has [checked](Context::has_room_for_difference) that the batch has room.
+    /// has [checked](crate::data::selection::Selections::has_room_for_difference) that the batch has room.
     pub(crate) fn replace_root(
         &mut self,
         key: &[u8],
@@ -141,7 +166,7 @@ impl Context<'_, '_> {
             self.queue_id,
             "it is in one queue"
         );
-        self.stay_on_thread();
+        self.work().stay_on_thread();
         if self.server().eviction.uses.kept() == Kept::Counts && !self.turn.has_looked_up {
             // `SET` also uses the key that it replaces. For other policies, it is young anyway.
             self.note_use(key);
@@ -196,7 +221,7 @@ impl Context<'_, '_> {
         };
         let is_described = changes::are_wanted(self);
         if is_described {
-            self.stay_on_thread();
+            self.work().stay_on_thread();
             changes::note_elements(self, key);
         }
         let (keyspace, change) = (self.turn.keyspace.number(), change_of(self.spec));

@@ -24,16 +24,16 @@ impl Context<'_, '_> {
         if self.session.receiver.is_some() {
             observers::remember_reads(self, args);
         }
-        self.begin_reads();
+        self.work().begin_reads();
         if self.turn.server.notifier.monitors.are_any() {
             observers::show_script(self, args);
         }
         let start = reply.buffer().len();
-        let mut result = match self.has_many_arguments(args) {
+        let mut result = match self.work().has_many_arguments(args) {
             true => long_reads::start(self, args, reply),
             false => self.call(args, reply),
         };
-        if result.is_err() && self.needs_other_thread() {
+        if result.is_err() && self.work().needs_other_thread() {
             reply.buffer().truncate(start);
             self.turn.copies.end();
             result = long_reads::start(self, args, reply);

@@ -7,8 +7,10 @@
 //! ```
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
+use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
@@ -25,6 +27,10 @@ use crate::write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
     Readiness, State, TouchedQueues, WriteQueue,
 };
+
+/// Number of attempts to lock the records of a shard, and the delay between them.
+const LOCK_ATTEMPTS: u32 = 1000;
+const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The state of a connection that its commands need on another thread.
 pub(crate) struct Detached {
@@ -146,6 +152,24 @@ impl Detached {
         }
         Ok(Some(state.propose_noted(batch, notes)))
     }
+}
+
+/// Stops this node from applying entries of a shard. For threads other than workers, as it waits.
+///
+/// # Errors
+/// If the records cannot be locked in time, as during a snapshot.
+pub(crate) fn lock_records(
+    server: &Server,
+    queue_id: QueueId,
+) -> Result<RecordsLock, CommandError> {
+    for _ in 0..LOCK_ATTEMPTS {
+        let shards = server.cluster.as_ref().map(|cluster| &cluster.shards);
+        if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
+            return Ok(lock);
+        }
+        std::thread::sleep(LOCK_INTERVAL);
+    }
+    Err(LOST)
 }
 
 /// The log of a private queue. It gets the elements of new collections. Other effects are taken from the

@@ -1,5 +1,5 @@
-//! Commands that read many elements of large collections, or have many arguments, run on another
-//! thread, so that other clients need not wait for them.
+//! Commands that read many elements or a long value, or have many arguments, run on another thread,
+//! so that other clients need not wait for them.
 //!
 //! ```text
 //!  worker: reads up to 10,000 elements ── more, and nothing was written ──▶ starts again:
@@ -22,9 +22,8 @@ use std::sync::Arc;
 use aryavarth::{Snapshot, WriteBatch};
 use parking_lot::MutexGuard;
 
-use super::detached::{Detached, Effects};
+use super::detached::{Detached, Effects, lock_records};
 use super::observers;
-use super::offload::lock_records;
 use crate::data::context::{After, Context, Mode};
 use crate::data::uncommitted::await_all;
 use crate::error::{CommandError, CommandResult, LONG_REPLY, LOST};

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //!  call ─┬─ on the worker ─▶ reply ─▶ checked
-//!        ├─ many elements or arguments ─▶ long_reads: on another thread, with `detached` effects
-//!        ├─ a long value ─▶ offload: another thread reads it
+//!        ├─ many elements, bytes or arguments ─▶ long_reads: on another thread, with `detached` effects
 //!        └─ nothing to take yet ─▶ waiting: until one of its keys is written
 //! ```
 //!
@@ -13,5 +12,4 @@ mod call;
 pub(crate) mod detached;
 mod long_reads;
 mod observers;
-pub(crate) mod offload;
 pub(crate) mod waiting;

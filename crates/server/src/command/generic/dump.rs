@@ -1,6 +1,6 @@
 //! `DUMP` and `RESTORE`: values in the form in which Redis exchanges them.
 
-use aryavarth::{UnixMillis, ValueTag};
+use aryavarth::{EntryRef, UnixMillis, ValueTag};
 use aryavarth_topology::block::{self, LargePart};
 
 use crate::clients::memory::Charge;
@@ -10,7 +10,6 @@ use crate::data::context::{Context, Value};
 use crate::data::restored_parts::{restore_element, restore_root};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
-use crate::run::offload;
 use crate::spec::arg;
 use crate::value::rdb::{self, DumpError};
 use crate::value::time_to_live::{self, Base};
@@ -64,19 +63,22 @@ const MAX_UNPACKED_ON_WORKER: usize = 1 << 20;
 
 /// `DUMP key`
 fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    offload::with_value(cx, &args[1], reply, |found, reply| {
-        match found {
-            None => reply.null(),
+    cx.work().expect_value(&args[1])?;
+    let start = reply.buffer().len();
+    let dumped = cx.collections().read_whole(&args[1], |EntryRef { tag, value, .. }| {
+        reply.buffer().truncate(start);
+        match tag {
             // Without a copy of the value.
-            Some((_, value)) if !reply.allows(value.len()) => {}
-            Some((ValueTag::PLAIN, value)) => reply.bulk(&rdb::encode_string(value)),
-            Some((tag, value)) => {
-                let object = types::unpack(tag, value).ok_or(MALFORMED)?;
-                reply.bulk(&rdb::encode(&object));
-            }
+            _ if !reply.allows(value.len()) => {}
+            ValueTag::PLAIN => reply.bulk(&rdb::encode_string(value)),
+            tag => reply.bulk(&rdb::encode(&types::unpack(tag, value).ok_or(MALFORMED)?)),
         }
         Ok(())
-    })
+    })?;
+    if dumped.is_none() {
+        reply.null();
+    }
+    dumped.unwrap_or(Ok(()))
 }
 
 /// What the options of `RESTORE` ask for.
@@ -98,7 +100,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
         return Ok(());
     }
     // A long payload would delay the other clients of this thread.
-    cx.expect_elements((args[3].len() / BYTES_OF_ELEMENT) as u64)?;
+    cx.work().expect_elements((args[3].len() / BYTES_OF_ELEMENT) as u64)?;
     if !options.replace && cx.exists(key)? {
         return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
@@ -116,7 +118,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     match expires_at {
         // Nothing comes of it, so nothing is written unless there is something to take away.
         Some(at) if at <= cx.now() && !cx.exists(key)? => {}
-        _ => cx.put_whole(key, &Value { bytes, tag, expires_at })?,
+        _ => cx.collections().put_whole(key, &Value { bytes, tag, expires_at })?,
     }
     reply.ok();
     Ok(())
@@ -152,7 +154,7 @@ fn decode(
             needed <= most && charge.take(bytes)
         });
         if decoded == Err(DumpError::Memory) && needed > most {
-            cx.expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
+            cx.work().expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
             (most, needed) = (usize::MAX, 0);
             continue;
         }

@@ -69,7 +69,7 @@ fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
                 existing.push(key);
             }
         }
-        cx.check_removals(existing.iter().copied())?;
+        cx.limits().check_removals(existing.iter().copied())?;
         keys = existing;
     }
     let mut removed = 0;
@@ -106,6 +106,6 @@ pub(crate) fn exists(
 
 /// `TYPE key`
 fn kind(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.simple(cx.value_type(&args[1])?.map_or("none", ValueType::name));
+    reply.simple(cx.collections().value_type(&args[1])?.map_or("none", ValueType::name));
     Ok(())
 }

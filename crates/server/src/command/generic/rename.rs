@@ -92,7 +92,7 @@ fn rename_nx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 fn movable(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8]) -> Result<Value, CommandError> {
     let has_other_slot = cx.server().cluster.is_some() && Slot::of(from) != Slot::of(to);
     let value = match cx.value(from)? {
-        Some(value) if has_other_slot => cx.copy_of(from, value, to)?,
+        Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
         value => value,
     };
     value.ok_or(CommandError::NoSuchKey)
@@ -100,7 +100,7 @@ fn movable(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8]) -> Result<Value, Co
 
 fn relocate(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> CommandResult {
     // Checked first, as this may fail. Only the last record of a batch may be very large.
-    cx.check_move(from, to, value.bytes.len())?;
+    cx.limits().check_move(from, to, value.bytes.len())?;
     Change::rename(cx, from, to, value).write(cx, |cx| {
         cx.write_together(|cx| {
             cx.remove(from);
@@ -118,7 +118,7 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let moved = match cx.value(key)? {
         Some(value) if !cx.in_database(database, |cx| cx.exists(key))? => {
             // Checked first, as in `relocate`.
-            cx.in_database(database, |cx| cx.check_move(key, key, value.bytes.len()))?;
+            cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
             Change::move_to(cx, key, database, &value).write(cx, |cx| {
                 cx.write_together(|cx| {
                     cx.remove(key);
@@ -153,13 +153,13 @@ fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     }
     let value = match cx.value(from)? {
         Some(value) if replace || !cx.in_database(database, |cx| cx.exists(to))? => {
-            cx.copy_of(from, value, to)?
+            cx.collections().copy_of(from, value, to)?
         }
         _ => None,
     };
     if let Some(value) = &value {
         Change::copy(cx, from, (database, to), value)
-            .write(cx, |cx| cx.in_database(database, |cx| cx.put_whole(to, value)))?;
+            .write(cx, |cx| cx.in_database(database, |cx| cx.collections().put_whole(to, value)))?;
     }
     reply.integer(i64::from(value.is_some()));
     Ok(())

@@ -287,7 +287,7 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let options = Options::parse(cx, args)?;
     if options.by.is_some() || !options.get.is_empty() {
         cx.see_uncommitted();
-        cx.read_other_keys();
+        cx.work().read_other_keys();
     }
     let elements = select(cx, &args[1], &options)?;
     if let Some(target) = options.target {

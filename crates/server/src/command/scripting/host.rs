@@ -16,7 +16,7 @@ use crate::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
 };
 use crate::resp::{Args, OwnedRequest, Reply};
-use crate::run::offload::lock_records;
+use crate::run::detached::lock_records;
 use crate::scripting::running::Running;
 use crate::session::Sender;
 use crate::spec::flags::Flags;

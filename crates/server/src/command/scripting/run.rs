@@ -116,7 +116,7 @@ pub(crate) fn run(
     // From here on, the queue is locked, so no other write comes between.
     cx.see_uncommitted();
     if cx.mode == Mode::Single && cx.spec.may_write() {
-        cx.make_room_for(args.bytes());
+        cx.limits().make_room_for(args.bytes());
     }
     // Also in a transaction: the script must not replace what earlier commands have written, as
     // that could not be taken back.

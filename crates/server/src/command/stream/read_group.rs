@@ -223,7 +223,8 @@ fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResu
         held.found.value.set_groups(&held.groups);
     }
     if streams.len() > 1 {
-        cx.check_all(streams.iter().map(|held| (held.key, held.found.written_length())))?;
+        cx.limits()
+            .check_all(streams.iter().map(|held| (held.key, held.found.written_length())))?;
         return cx.write_together(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));
     }
     streams.into_iter().try_for_each(|held| held.save(cx))

@@ -5,7 +5,6 @@ use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Arguments, Reply};
-use crate::run::offload;
 use crate::spec::arg;
 use crate::spec::flags::KeyFlags;
 use crate::value::digest::Digest;
@@ -80,8 +79,10 @@ fn delex_flags(args: &dyn Arguments) -> KeyFlags {
 
 /// `DIGEST key`
 fn digest(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    offload::with_string(cx, &args[1], reply, |value, reply| match value {
-        Some(value) => reply.bulk(&Digest::of(value).to_hex()),
+    cx.work().expect_value(&args[1])?;
+    match cx.string(&args[1]).read(|entry| Digest::of(entry.value))? {
+        Some(digest) => reply.bulk(&digest.to_hex()),
         None => reply.null(),
-    })
+    }
+    Ok(())
 }

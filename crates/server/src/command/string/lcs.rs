@@ -1,10 +1,9 @@
 //! `LCS`: the longest common subsequence of two strings.
 
 use crate::command::definition::Command;
-use crate::data::context::{Context, Mode};
+use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
-use crate::run::offload;
 use crate::spec::arg;
 use crate::value::lcs::{self, TooLarge};
 
@@ -60,15 +59,12 @@ fn lcs(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let lengths = (length(cx, &args[1])?, length(cx, &args[2])?);
     let options = parse_lcs(args)?;
     lcs::check(lengths.0, lengths.1, limit).map_err(CommandError::because)?;
+    if lengths.0.saturating_mul(lengths.1) > FEW_PAIRS {
+        cx.work().expect_much()?;
+    }
     let first = cx.string(&args[1]).value()?.map_or_else(Vec::new, |value| value.bytes);
     let second = cx.string(&args[2]).value()?.map_or_else(Vec::new, |value| value.bytes);
-    let answer = move |reply: &mut Reply<'_>| {
-        answer_lcs(&first, &second, options, limit, reply).map_err(CommandError::because)
-    };
-    if cx.mode == Mode::Single && lengths.0.saturating_mul(lengths.1) > FEW_PAIRS {
-        return offload::run(cx, reply, move |_, reply| answer(reply));
-    }
-    answer(reply)
+    answer_lcs(&first, &second, options, limit, reply).map_err(CommandError::because)
 }
 
 fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {

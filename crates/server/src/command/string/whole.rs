@@ -347,7 +347,7 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if cx.overflows(reply, start) {
             break;
         }
-        cx.expect_bytes(reply.buffer().len() - start)?;
+        cx.work().expect_bytes(reply.buffer().len() - start)?;
     }
     Ok(())
 }
@@ -359,7 +359,7 @@ pub(crate) fn pairs(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// Writes all pairs, or none if one of them is refused.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
-    cx.check_all(pairs(args).map(|(key, value)| (key, value.len())))?;
+    cx.limits().check_all(pairs(args).map(|(key, value)| (key, value.len())))?;
     pairs(args).try_for_each(|(key, value)| cx.set_string(key, value, None))
 }
 
@@ -407,7 +407,7 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
             return Ok(());
         }
     }
-    cx.check_all(each().map(|(key, value)| (key, value.len())))?;
+    cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
         let expires_at = lasting(cx, key, options.lifetime, deadline)?;
         cx.set_string(key, value, expires_at)?;

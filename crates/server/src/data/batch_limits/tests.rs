@@ -39,7 +39,7 @@ fn a_command_fails_if_writes_that_it_has_seen_are_refused() {
         refuses.store(true, Ordering::SeqCst);
         let checked = client.during(&["APPEND", "a", "2"], |cx, _| {
             assert!(cx.exists(b"a").unwrap());
-            cx.check_elements(1, FULL)
+            cx.limits().check_elements(1, FULL)
         });
         let is_refused = matches!(checked, Err(CommandError::Batch(BatchError::NotLed)));
         assert!(is_refused, "{checked:?}");
@@ -52,7 +52,8 @@ fn a_command_that_has_not_seen_refused_writes_continues() {
     with_client(|client, refuses| {
         client.run(&["SET", "a", "1"]);
         refuses.store(true, Ordering::SeqCst);
-        let checked = client.during(&["SET", "b", "2"], |cx, _| cx.check_elements(1, FULL));
+        let checked =
+            client.during(&["SET", "b", "2"], |cx, _| cx.limits().check_elements(1, FULL));
         assert!(checked.is_ok(), "{checked:?}");
     });
 }
@@ -62,7 +63,7 @@ fn the_effects_of_a_command_are_not_proposed_before_its_end() {
     with_client(|client, _| {
         let (checked, gathered) = client.during(&["SET", "a", "1"], |cx, _| {
             cx.set_string(b"a", b"1", None).unwrap();
-            (cx.check_elements(1, FULL), cx.queue().gathered().0)
+            (cx.limits().check_elements(1, FULL), cx.queue().gathered().0)
         });
         assert!(checked.is_err());
         assert_eq!(gathered, 1);
@@ -76,7 +77,7 @@ fn a_command_writes_all_of_its_keys_or_none() {
         client.during(&["RENAME", "a", "b"], |cx, _| {
             let written = cx.write_together(|cx| {
                 cx.remove(b"a");
-                cx.check_elements(1, FULL)
+                cx.limits().check_elements(1, FULL)
             });
             assert!(written.is_err());
             assert_eq!((cx.queue().gathered().0, cx.depends), (1, None));
@@ -191,7 +192,8 @@ fn a_field_that_lacks_room_is_written_with_its_hash() {
         assert_eq!(run_within(client, room, &["HSET", "hash", "a", &value]), ":0\r\n");
         assert_eq!(client.run(&["HGET", "hash", "a"]), format!("$9000\r\n{value}\r\n"));
         assert_eq!(client.run(&["HGET", "hash", "b"]), "$1\r\n2\r\n");
-        let found = client.during(&["HLEN", "hash"], |cx, _| cx.find_decoded::<Hash>(b"hash"));
+        let found = client
+            .during(&["HLEN", "hash"], |cx, _| cx.collections().find_decoded::<Hash>(b"hash"));
         assert!(matches!(found, Ok(Found::Small(_))));
     });
 }

@@ -16,7 +16,7 @@ impl Elements<'_, '_, '_> {
         let (owner, end) = (self.id.key(Part::Owner, &[]), self.id.end_of_all());
         let length = self.count((&owner, &end))?;
         // The command cannot move to another thread once it has written.
-        self.cx.expect_elements(length)?;
+        self.cx.work().expect_elements(length)?;
         Ok(Walk::new(self, (Bound::Excluded(owner), Bound::Excluded(end)), End::Left))
     }
 
@@ -41,7 +41,7 @@ impl Elements<'_, '_, '_> {
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }
-            self.cx.write_ahead(&copy.key_of_copy(element.key), element.value)?;
+            self.cx.collections().write_ahead(&copy.key_of_copy(element.key), element.value)?;
         }
         Ok(())
     }

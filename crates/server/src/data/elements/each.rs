@@ -24,7 +24,7 @@ impl Elements<'_, '_, '_> {
     /// # Errors
     /// Also if there are fewer elements. `show` may have been called with some.
     pub fn each_named(&mut self, length: u64, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
-        self.cx.expect_elements(length)?;
+        self.cx.work().expect_elements(length)?;
         let walk = self.walk(self.parts.main, &[], None, End::Left);
         let mut walk = walk.expecting(length as usize);
         for _ in 0..length {
@@ -45,7 +45,7 @@ impl Elements<'_, '_, '_> {
         if length == 0 {
             return Ok(());
         }
-        self.cx.expect_elements(length)?;
+        self.cx.work().expect_elements(length)?;
         let now = self.cx.now();
         let walk = self.walk(Part::Expiring, &[], None, End::Left);
         let mut walk = walk.expecting(length as usize);
@@ -73,7 +73,7 @@ impl Elements<'_, '_, '_> {
         if places.is_empty() {
             return Ok(());
         }
-        self.cx.expect_elements(places.len() as u64)?;
+        self.cx.work().expect_elements(places.len() as u64)?;
         let is_at_start = places.start == 0;
         let is_at_end = places.end == self.len()? as usize;
         let other = match first {

@@ -129,7 +129,7 @@ impl Elements<'_, '_, '_> {
     ) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
         for key in keys {
-            self.cx.count_element()?;
+            self.cx.work().count_element()?;
             if (ElementRef { key: &key, value: &[] }).is_in(Part::Deadlines) {
                 let name = split_deadline(suffix(&key)).map(|(_, name)| name);
                 found.extend(self.with_suffix(&name_suffix(name.unwrap_or_default()))?);

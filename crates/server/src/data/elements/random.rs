@@ -39,7 +39,7 @@ impl Elements<'_, '_, '_> {
         if count >= length {
             return self.all();
         }
-        self.cx.expect_elements(count as u64)?;
+        self.cx.work().expect_elements(count as u64)?;
         let mut random = generator();
         // If more are wanted, most of the last draws would hit elements that were drawn before.
         if count <= length / 2
@@ -57,7 +57,7 @@ impl Elements<'_, '_, '_> {
         let mut found = Vec::with_capacity(drawn.len());
         for (key, value) in drawn {
             if let Some(value) = value {
-                self.cx.count_element()?;
+                self.cx.work().count_element()?;
                 found.push(Element { key, value });
             } else {
                 found.extend(self.with_keys([key])?);

@@ -7,6 +7,7 @@ use super::log_for_tests::{Commit, SteppedLog, propose};
 use crate::command::client_for_tests::{Client, run, with_client, with_log};
 use crate::data::collections::Found;
 use crate::data::context::{After, Visibility};
+use crate::data::elements::Elements;
 use crate::resp::{Protocol, Reply};
 use crate::value::elements::Part;
 use crate::value::list::{End, List};
@@ -15,10 +16,10 @@ use crate::value::sorted_set::SortedSet;
 /// Items of the large list `list`.
 fn items(client: &mut Client<'_>, places: Range<usize>, first: End) -> Vec<String> {
     client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-        let found = cx.find_decoded::<List>(b"list").unwrap();
+        let found = cx.collections().find_decoded::<List>(b"list").unwrap();
         let Found::Large(root) = found else { panic!("the list is small") };
         let mut items = Vec::new();
-        let read = cx.elements::<List>(root.id).each_at(Part::Items, places, first, |item| {
+        let read = Elements::of::<List>(cx, root.id).each_at(Part::Items, places, first, |item| {
             items.push(String::from_utf8(item.value.to_vec()).unwrap());
             Ok(())
         });
@@ -79,9 +80,9 @@ fn uncommitted_changes_are_merged_with_committed_elements() {
 fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
     for first in [End::Left, End::Right] {
         let mut items = client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-            let found = cx.find_decoded::<List>(b"list").unwrap();
+            let found = cx.collections().find_decoded::<List>(b"list").unwrap();
             let Found::Large(root) = found else { panic!("the list is small") };
-            let mut list = cx.elements::<List>(root.id);
+            let mut list = Elements::of::<List>(cx, root.id);
             let (mut items, mut next) = (Vec::new(), list.outermost(Part::Items, first).unwrap());
             while let Some(item) = next {
                 next = list.neighbor(Part::Items, item.suffix(), first).unwrap();
@@ -186,17 +187,17 @@ fn a_missing_element_is_an_error() {
     with_client(|client, _| {
         client.run(&["RPUSH", "list", &"x".repeat(9000), "1", "2"]);
         client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-            let found = cx.find_decoded::<List>(b"list").unwrap();
+            let found = cx.collections().find_decoded::<List>(b"list").unwrap();
             let Found::Large(root) = found else { panic!("the list is small") };
-            let mut list = cx.elements::<List>(root.id);
+            let mut list = Elements::of::<List>(cx, root.id);
             assert!(list.each_at(Part::Items, 0..4, End::Left, |_| Ok(())).is_err());
             assert!(list.each_named(4, |_, _| ()).is_err());
         });
         client.run(&["ZADD", "set", "0", &"x".repeat(9000), "1", "a", "2", "b"]);
         client.during(&["ZPOPMIN", "set", "4"], |cx, _| {
-            let found = cx.find_decoded::<SortedSet>(b"set").unwrap();
+            let found = cx.collections().find_decoded::<SortedSet>(b"set").unwrap();
             let Found::Large(root) = found else { panic!("the set is small") };
-            let mut set = cx.elements::<SortedSet>(root.id);
+            let mut set = Elements::of::<SortedSet>(cx, root.id);
             assert_eq!(set.members_at(0..3).unwrap().len(), 3);
             assert!(set.members_at(0..4).is_err());
         });

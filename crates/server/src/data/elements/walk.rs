@@ -100,7 +100,7 @@ impl Walk {
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<ElementRef<'_>>, CommandError> {
         loop {
-            elements.cx.count_element()?;
+            elements.cx.work().count_element()?;
             if !self.is_ready {
                 let stored = elements.stored();
                 let moved = self.committed.advance(&stored, &mut self.rest, self.end);

@@ -42,8 +42,8 @@ pub(super) fn push(
             Found::Small(list) => list,
             Found::Large(root) => {
                 let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-                cx.check_elements(items.len() + 1, bytes + key.len())?;
-                let mut list = cx.elements::<List>(root.id);
+                cx.limits().check_elements(items.len() + 1, bytes + key.len())?;
+                let mut list = Elements::of::<List>(cx, root.id);
                 list.push(end, items)?;
                 let length = list.len()? as usize;
                 cx.note_change(key, root.id, event);
@@ -51,7 +51,7 @@ pub(super) fn push(
             }
         };
         value.push(end, items.iter().copied());
-        cx.store(key, &value, expires_at, event)?;
+        cx.collections().store(key, &value, expires_at, event)?;
         Ok(value.count())
     })
 }
@@ -76,18 +76,18 @@ pub(super) fn pop(
         Found::Small(Stored { mut value, expires_at }) => {
             let items = value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect();
             value.trim(end, count);
-            cx.store(key, &value, expires_at, event)?;
+            cx.collections().store(key, &value, expires_at, event)?;
             Ok(items)
         }
         Found::Large(root) => {
-            let items = cx.elements::<List>(root.id).outer(end, count)?;
+            let items = Elements::of::<List>(cx, root.id).outer(end, count)?;
             if items.is_empty() {
                 // A list with a root has items. They may be missing while a backup is restored.
                 return Err(MALFORMED);
             }
-            if cx.has_room_for_elements(items.len() + 2, key.len())? {
-                cx.elements::<List>(root.id).remove_outer(end, &items)?;
-                cx.changed::<List>(key, root.id, event)?;
+            if cx.limits().has_room_for_elements(items.len() + 2, key.len())? {
+                Elements::of::<List>(cx, root.id).remove_outer(end, &items)?;
+                cx.collections().changed::<List>(key, root.id, event)?;
             } else {
                 rewrite(cx, key, root, event, |list| list.trim(end, count))?;
             }
@@ -111,7 +111,7 @@ pub(super) fn outermost(
             list.value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect()
         }
         Found::Large(root) => {
-            let items = cx.elements::<List>(root.id).outer(end, count)?;
+            let items = Elements::of::<List>(cx, root.id).outer(end, count)?;
             items.into_iter().map(|item| item.value).collect()
         }
     })
@@ -128,9 +128,9 @@ pub(super) fn rewrite(
     event: Event,
     change: impl FnOnce(&mut List),
 ) -> CommandResult {
-    let mut value: List = cx.elements::<List>(root.id).gather()?;
+    let mut value: List = Elements::of::<List>(cx, root.id).gather()?;
     change(&mut value);
-    cx.store(key, &value, root.expires_at, event)
+    cx.collections().store(key, &value, root.expires_at, event)
 }
 
 /// Trims a large list. Writes either the removals or the remaining items, whichever are fewer.
@@ -141,21 +141,21 @@ pub(super) fn trim(
     (start, stop): (i64, i64),
     event: Event,
 ) -> CommandResult {
-    let length = cx.elements::<List>(root.id).len()? as usize;
+    let length = Elements::of::<List>(cx, root.id).len()? as usize;
     let kept = list::resolve(start, stop, length);
     let (front, back) = (kept.start, length - kept.end);
     if front + back == 0 {
         cx.note_change(key, root.id, event);
         return Ok(());
     }
-    if kept.len() >= length / 2 && cx.has_room_for_elements(front + back + 2, key.len())? {
-        cx.elements::<List>(root.id).trim(front, back)?;
-        return cx.changed::<List>(key, root.id, event);
+    if kept.len() >= length / 2 && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
+        Elements::of::<List>(cx, root.id).trim(front, back)?;
+        return cx.collections().changed::<List>(key, root.id, event);
     }
-    let items = cx.elements::<List>(root.id).items(kept, End::Left)?;
+    let items = Elements::of::<List>(cx, root.id).items(kept, End::Left)?;
     let mut kept = List::default();
     kept.push(End::Right, items.iter().map(|item| item.value.as_slice()));
-    cx.store(key, &kept, root.expires_at, event)
+    cx.collections().store(key, &kept, root.expires_at, event)
 }
 
 fn position_of(item: &Element) -> Result<u64, CommandError> {
@@ -325,9 +325,9 @@ mod tests {
     /// The positions of the first and the last item of the large list `list`.
     fn positions(client: &mut Client<'_>) -> [u64; 2] {
         client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-            let found = cx.find_decoded::<List>(b"list").unwrap();
+            let found = cx.collections().find_decoded::<List>(b"list").unwrap();
             let Found::Large(root) = found else { panic!("the list is small") };
-            let mut list = cx.elements::<List>(root.id);
+            let mut list = Elements::of::<List>(cx, root.id);
             let mut outermost = |end| position_of(&list.outer(end, 1).unwrap()[0]).unwrap();
             [outermost(End::Left), outermost(End::Right)]
         })
@@ -338,9 +338,9 @@ mod tests {
         with_client(|client, _| {
             client.run(&["RPUSH", "list", &"x".repeat(9000), "1"]);
             client.during(&["LTRIM", "list", "0", "-1"], |cx, _| {
-                let found = cx.find_decoded::<List>(b"list").unwrap();
+                let found = cx.collections().find_decoded::<List>(b"list").unwrap();
                 let Found::Large(root) = found else { panic!("the list is small") };
-                let mut list = cx.elements::<List>(root.id);
+                let mut list = Elements::of::<List>(cx, root.id);
                 let items = list.items(0..2, End::Left).unwrap();
                 list.remove_outer(End::Left, &items).unwrap();
             });

@@ -12,6 +12,7 @@ use super::{popped, pushed};
 use crate::data::changes::Change;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
+use crate::data::elements::Elements;
 use crate::error::{CommandError, CommandResult};
 use crate::value::list::{End, List};
 use crate::value::types::Stored;
@@ -61,7 +62,7 @@ impl Transfer {
         source: &[u8],
         target: &[u8],
     ) -> Result<Vec<Vec<u8>>, CommandError> {
-        let found = cx.find_decoded::<List>(source)?;
+        let found = cx.collections().find_decoded::<List>(source)?;
         let length = length(cx, &found)?;
         let count = match self.amount {
             Amount::Exactly(count) if count > length => 0,
@@ -96,10 +97,10 @@ impl Transfer {
         target: &[u8],
         items: &[&[u8]],
     ) -> CommandResult {
-        let other = cx.find_decoded::<List>(target)?;
+        let other = cx.collections().find_decoded::<List>(target)?;
         // Checked together, so that both lists are written or neither.
         let lengths = [(target, size(&other, items)), (source, size(&found, &[]))];
-        cx.check_all(lengths.into_iter())?;
+        cx.limits().check_all(lengths.into_iter())?;
         cx.write_together(|cx| {
             items::push(cx, target, other, self.to, items, pushed(self.to))?;
             items::pop(cx, source, found, (self.from, items.len()), popped(self.from))
@@ -121,7 +122,7 @@ impl Transfer {
             Found::Small(Stored { mut value, expires_at }) => {
                 value.trim(from, items.len());
                 value.push(to, items.iter().copied());
-                cx.store(key, &value, expires_at, pushed(to))?;
+                cx.collections().store(key, &value, expires_at, pushed(to))?;
             }
             Found::Large(root) => {
                 let is_unchanged = match from == to {
@@ -130,8 +131,8 @@ impl Transfer {
                 };
                 if !is_unchanged {
                     let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-                    cx.check_elements(2 * items.len() + 1, key.len() + bytes)?;
-                    cx.elements::<List>(root.id).rotate((from, to), items)?;
+                    cx.limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
+                    Elements::of::<List>(cx, root.id).rotate((from, to), items)?;
                 }
                 cx.note_change(key, root.id, pushed(to));
             }
@@ -146,7 +147,7 @@ fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandE
     match found {
         Found::Missing => Ok(0),
         Found::Small(list) => Ok(list.value.count()),
-        Found::Large(root) => match cx.elements::<List>(root.id).len()? {
+        Found::Large(root) => match Elements::of::<List>(cx, root.id).len()? {
             // Its items may be missing while a backup is restored.
             0 => Err(MALFORMED),
             length => Ok(length as usize),

@@ -6,6 +6,7 @@ use super::pending_range::{PendingRange, is_idle};
 use super::{Large, OpenStream};
 use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
+use crate::data::elements::Elements;
 use crate::data::random::random;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{Element, Part};
@@ -63,7 +64,8 @@ impl OpenStream {
         (from, to): (&[u8], &[u8]),
     ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        let found = cx.elements::<Stream<'static>>(id).between(Part::Stream, from, Some(to))?;
+        let found =
+            Elements::of::<Stream<'static>>(cx, id).between(Part::Stream, from, Some(to))?;
         found.into_iter().try_for_each(|element| self.insert(element))
     }
 
@@ -71,7 +73,7 @@ impl OpenStream {
     pub fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
             elements.count_between(Part::Stream, &from, Some(&to)).map(|count| count as usize)
         };
@@ -139,7 +141,7 @@ impl OpenStream {
             return Ok(());
         }
         let (from, to) = list.entry_keys(from, to);
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
         let mut found = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
@@ -182,7 +184,7 @@ impl OpenStream {
         let Some(id) = self.id() else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
         let PendingRange { count, min_idle, now, .. } = *range;
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         if self.value.group(group).is_some_and(|group| group.is_ordered) {
             let (from, to) = list.delivery_keys();
             let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
@@ -253,7 +255,7 @@ impl OpenStream {
         self.load_group(cx, group)?;
         let Some(Large { id: collection, loaded, .. }) = &self.large else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let mut elements = cx.elements::<Stream<'static>>(*collection);
+        let mut elements = Elements::of::<Stream<'static>>(cx, *collection);
         let mut found = Vec::new();
         for id in ids {
             let suffix = ElementKey::Pending(list, *id).suffix();
@@ -292,7 +294,7 @@ impl OpenStream {
         let Some(id) = self.id() else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
         let behind = ElementKey::Pending(list, StreamId::MAX).behind();
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         let last = elements.neighbor(Part::Stream, &behind, End::Right)?;
         // Without pending entries, this is another element.
         let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
@@ -323,7 +325,7 @@ impl OpenStream {
         let Some(id) = self.id() else { return Ok(0) };
         let Some(list) = self.value.pending_list(group) else { return Ok(0) };
         let (from, to) = list.keys();
-        let mut elements = cx.elements::<Stream<'static>>(id);
+        let mut elements = Elements::of::<Stream<'static>>(cx, id);
         Ok(elements.count_between(Part::Stream, &from, Some(&to))? as usize)
     }
 

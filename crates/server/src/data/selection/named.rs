@@ -11,11 +11,11 @@
 
 use aryavarth::UnixMillis;
 
+use super::Selections;
 use super::{Needed, Selection};
 use crate::data::collections::{Event, Found, MALFORMED};
-use crate::data::context::Context;
 use crate::data::difference::Difference;
-use crate::data::elements::Root;
+use crate::data::elements::{Elements, Root};
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{Element, MAX_NAME, Part, name, pack_score, suffix, unpack_score};
 use crate::value::hash::Hash;
@@ -23,7 +23,7 @@ use crate::value::set::Set;
 use crate::value::sorted_set::{Changes, Condition, NotANumber, SortedSet};
 use crate::value::types::{Named, Stored};
 
-/// The elements whose names a command has passed to [`select_named`](Context::select_named). Its
+/// The elements whose names a command has passed to [`select_named`](Selections::select_named). Its
 /// functions accept no other names.
 pub enum NamedElements<C: Named> {
     /// The only named element of a large collection, if it does not expire.
@@ -172,17 +172,17 @@ impl NamedElements<SortedSet> {
     }
 }
 
-impl Context<'_, '_> {
+impl Selections<'_, '_, '_> {
     /// The elements with these names of the collection at `key`, for a command that changes them.
     ///
     /// # Errors
-    /// As [`find_collection`](Context::find_collection).
+    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn select_named<'n, C: Named>(
         &mut self,
         key: &[u8],
         mut names: impl ExactSizeIterator<Item = &'n [u8]>,
     ) -> Result<NamedElements<C>, CommandError> {
-        let root = match self.find_decoded::<C>(key)? {
+        let root = match self.cx.collections().find_decoded::<C>(key)? {
             Found::Missing => return Ok(NamedElements::Selected(Selection::default())),
             Found::Small(Stored { value, expires_at }) => {
                 let whole = Selection { value, expires_at, large: None };
@@ -198,7 +198,7 @@ impl Context<'_, '_> {
             return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
         };
         let record = root.id.named_key(C::MAIN, only);
-        let mut elements = self.elements::<C>(root.id);
+        let mut elements = Elements::of::<C>(self.cx, root.id);
         let old = elements.read(&record, C::content)?;
         if old.is_none()
             && let Some(field) = elements.expiring_field(suffix(&record))?
@@ -211,10 +211,10 @@ impl Context<'_, '_> {
         Ok(NamedElements::One(element))
     }
 
-    /// Writes the changes of named elements, as [`save`](Context::save) does.
+    /// Writes the changes of named elements, as [`save`](Selections::save) does.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`set_string`](crate::data::context::Context::set_string).
     pub(in crate::data) fn save_named<C: Named>(
         &mut self,
         key: &[u8],

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use super::SortedSetAt;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
+use crate::data::elements::Elements;
 use crate::data::ranked::score_suffixes;
 use crate::data::selection::Needed;
 use crate::error::CommandError;
@@ -31,11 +32,12 @@ impl SortedSetAt<'_, '_, '_> {
     /// The set, for a search. `centers` are the members that may be the center. `None` if the set does not
     /// exist.
     pub fn points(&mut self, centers: &[&[u8]]) -> Result<Option<Points>, CommandError> {
-        Ok(match self.cx.find_decoded::<SortedSet>(self.key)? {
+        Ok(match self.cx.collections().find_decoded::<SortedSet>(self.key)? {
             Found::Missing => None,
             Found::Small(stored) => Some(Points { set: stored.value, large: None }),
             Found::Large(root) => {
-                let set = self.cx.gather::<SortedSet>(root.id, Needed::Named(centers))?;
+                let set =
+                    self.cx.selections().gather::<SortedSet>(root.id, Needed::Named(centers))?;
                 Some(Points { set, large: Some(root.id) })
             }
         })
@@ -59,7 +61,7 @@ impl Points {
         enough: usize,
     ) -> Result<Cow<'_, SortedSet>, CommandError> {
         let Some(id) = self.large else { return Ok(Cow::Borrowed(&self.set)) };
-        let mut elements = cx.elements::<SortedSet>(id);
+        let mut elements = Elements::of::<SortedSet>(cx, id);
         let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
         for scores in area.scores() {
             let Some((from, to)) = score_suffixes(&scores) else { continue };

@@ -26,7 +26,7 @@ impl SortedSetAt<'_, '_, '_> {
         members: Moved<'_>,
     ) -> Result<Vec<Scored>, CommandError> {
         let is_same = self.key == target;
-        let (from, places) = self.cx.select_places(self.key, |set| match members {
+        let (from, places) = self.cx.selections().select_places(self.key, |set| match members {
             // Only the type of the key is checked.
             _ if is_same => Ok(0..0),
             Moved::From(end, count) => Ok(end.places(count, set.count()?)),
@@ -50,7 +50,7 @@ impl SortedSetAt<'_, '_, '_> {
             moved.reverse();
         }
         // Without members, this only checks the type.
-        let to = self.cx.select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
+        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
         self.write_both(from, (target, to), &moved, event)?;
         Ok(moved)
     }
@@ -63,11 +63,11 @@ impl SortedSetAt<'_, '_, '_> {
         members: &[&[u8]],
         presence: Presence,
     ) -> Result<Vec<Scored>, CommandError> {
-        let from = self.cx.select::<SortedSet>(self.key, Needed::Named(members))?;
+        let from = self.cx.selections().select::<SortedSet>(self.key, Needed::Named(members))?;
         if self.key == target || from.is_missing() {
             return Ok(Vec::new());
         }
-        let to = self.cx.select::<SortedSet>(target, Needed::Named(members))?;
+        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(members))?;
         let (mut moved, mut moved_places) = (Vec::new(), HashSet::new());
         let places = from.value.find(members).into_iter().zip(to.value.find(members));
         for (member, (place, place_in_target)) in members.iter().zip(places) {
@@ -105,7 +105,7 @@ impl SortedSetAt<'_, '_, '_> {
             moved.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
         let changes = to.value.add(&members, Condition::default());
         let lengths = [(self.key, from.written_length()), (target, to.written_length())];
-        self.cx.check_all(lengths.into_iter())?;
+        self.cx.limits().check_all(lengths.into_iter())?;
         self.cx.write_together(|cx| {
             Change::partial(cx, self.key, |it| it.remove_scores(names(moved)))
                 .write(cx, |cx| save(cx, self.key, &from, event))?;

@@ -1,6 +1,6 @@
-//! Counts the elements that a command reads, so that one that reads many runs on another thread.
+//! Counts the elements and bytes that a command reads, so that long work runs on another thread.
 
-use super::context::{Context, Mode};
+use super::context::{Context, LARGE, Mode};
 use super::turn::Source;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Args;
@@ -52,11 +52,16 @@ impl ElementReads {
     }
 }
 
-impl Context<'_, '_> {
+/// Counts the work of a command, and decides whether it stays on its worker.
+pub(crate) struct Work<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl Work<'_, '_, '_> {
     /// Called before a command runs on a worker.
     #[inline]
     pub(crate) fn begin_reads(&mut self) {
-        self.turn.element_reads = ElementReads::ON_WORKER;
+        self.cx.turn.element_reads = ElementReads::ON_WORKER;
     }
 
     /// Called before a command reads `count` elements.
@@ -65,15 +70,42 @@ impl Context<'_, '_> {
     /// If it reads too many for its worker. It then runs again on another thread.
     #[inline]
     pub(crate) fn expect_elements(&mut self, count: u64) -> CommandResult {
-        let reads = &self.turn.element_reads;
+        let reads = &self.cx.turn.element_reads;
         if reads.count.saturating_add(count as usize) <= reads.most {
             return Ok(());
         }
         if !self.is_movable() {
             return Ok(());
         }
-        self.turn.element_reads.is_exceeded = true;
+        self.cx.turn.element_reads.is_exceeded = true;
         Err(NEEDS_OTHER_THREAD)
+    }
+
+    /// Called before the command copies so many bytes, and before it writes.
+    ///
+    /// # Errors
+    /// If they are too many for its worker. It then runs again on another thread.
+    #[inline]
+    pub(crate) fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
+        if bytes < LARGE { Ok(()) } else { self.expect_much() }
+    }
+
+    /// Called before the command processes the whole record of `key`.
+    ///
+    /// # Errors
+    /// If the record is too long for its worker, or cannot be read.
+    pub(crate) fn expect_value(&mut self, key: &[u8]) -> CommandResult {
+        let length = self.cx.find(key, |entry| entry.value.len())?;
+        self.expect_bytes(length.unwrap_or(0))
+    }
+
+    /// Called before work that is too long for a worker.
+    ///
+    /// # Errors
+    /// On a worker, if the command can run again on another thread.
+    #[cold]
+    pub(crate) fn expect_much(&mut self) -> CommandResult {
+        self.expect_elements(u64::MAX)
     }
 
     /// Whether the command can run on another thread. Some stay on their worker: those in a
@@ -81,9 +113,9 @@ impl Context<'_, '_> {
     /// read; and those that may wait for their keys, which is only possible while they hold the
     /// queue.
     fn is_movable(&self) -> bool {
-        self.mode == Mode::Single
-            && self.turn.source != Source::Follower
-            && !self.spec.waits_for_keys()
+        self.cx.mode == Mode::Single
+            && self.cx.turn.source != Source::Follower
+            && !self.cx.spec.waits_for_keys()
     }
 
     /// Whether the command has too many arguments for its worker. Scripts have a thread of their own,
@@ -92,21 +124,21 @@ impl Context<'_, '_> {
     pub(crate) fn has_many_arguments(&self, args: Args<'_>) -> bool {
         args.len() > MAX_ARGUMENTS_ON_WORKER
             && self.is_movable()
-            && (self.spec.is_about_server
-                || !self.spec.key_specs.is_empty()
-                    && !self.spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
+            && (self.cx.spec.is_about_server
+                || !self.cx.spec.key_specs.is_empty()
+                    && !self.cx.spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
     }
 
     /// Called for each element that a command reads.
     ///
     /// # Errors
-    /// As [`expect_elements`](Context::expect_elements).
+    /// As [`expect_elements`](Work::expect_elements).
     #[inline]
     pub(crate) fn count_element(&mut self) -> CommandResult {
         self.expect_elements(1)?;
-        self.turn.element_reads.count += 1;
-        if self.turn.element_reads.count.is_multiple_of(REPIN_INTERVAL) {
-            self.turn.reader.interrupted(|| ());
+        self.cx.turn.element_reads.count += 1;
+        if self.cx.turn.element_reads.count.is_multiple_of(REPIN_INTERVAL) {
+            self.cx.turn.reader.interrupted(|| ());
         }
         Ok(())
     }
@@ -115,7 +147,7 @@ impl Context<'_, '_> {
     /// `false` if an earlier run of the command has counted it.
     #[inline]
     pub(crate) fn is_new_lookup(&mut self) -> bool {
-        let reads = &mut self.turn.element_reads;
+        let reads = &mut self.cx.turn.element_reads;
         reads.lookups += 1;
         reads.lookups > reads.counted_lookups
     }
@@ -123,20 +155,20 @@ impl Context<'_, '_> {
     /// Called before a command writes. From then on, it cannot start again on another thread.
     #[inline]
     pub(crate) fn stay_on_thread(&mut self) {
-        self.turn.element_reads.most = usize::MAX;
-        self.turn.has_written = true;
+        self.cx.turn.element_reads.most = usize::MAX;
+        self.cx.turn.has_written = true;
     }
 
     /// Called by a command that reads keys besides those of its specification. On another thread,
     /// it cannot watch them, so it blocks all other writers.
     pub(crate) fn read_other_keys(&mut self) {
-        self.turn.element_reads.has_other_keys = true;
+        self.cx.turn.element_reads.has_other_keys = true;
     }
 
     /// Whether the command has failed because it reads too many elements for its worker.
     #[inline]
     pub(crate) fn needs_other_thread(&self) -> bool {
-        let reads = &self.turn.element_reads;
+        let reads = &self.cx.turn.element_reads;
         reads.is_exceeded && reads.most == MAX_ON_WORKER
     }
 }
