@@ -192,6 +192,18 @@ impl fmt::Debug for Client {
     }
 }
 
+/// Number of bits of an id that count the clients of one node.
+const CLIENT_ID_BITS: u32 = 40;
+
+/// How a client of a replicated server gets its id.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IdChoice {
+    /// The id that it had on a follower.
+    pub kept: Option<ClientId>,
+    /// This node. Each has ids of its own, so that they can be kept.
+    pub node: Option<NodeId>,
+}
+
 #[derive(Debug, Default)]
 pub struct Clients {
     last_id: AtomicU64,
@@ -222,10 +234,21 @@ pub struct Traffic {
 }
 
 impl Clients {
+    #[cfg(test)]
     pub fn add(&self, origin: Origin, fd: i32, worker: usize) -> Arc<Client> {
+        self.add_as(IdChoice::default(), origin, fd, worker)
+    }
+
+    pub fn add_as(&self, choice: IdChoice, origin: Origin, fd: i32, worker: usize) -> Arc<Client> {
+        let mut by_id = self.by_id.write();
+        // A follower that has restarted uses its ids again.
+        let id = choice.kept.filter(|id| !by_id.contains_key(id)).unwrap_or_else(|| {
+            let first = choice.node.map_or(0, |node| node.0 << CLIENT_ID_BITS);
+            ClientId(first + self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
+        });
         let now = clock::monotonic();
         let client = Arc::new(Client {
-            id: ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1),
+            id,
             origin,
             fd,
             worker,
@@ -254,7 +277,7 @@ impl Clients {
             sent: AtomicU64::new(0),
             commands: AtomicU64::new(0),
         });
-        self.by_id.write().insert(client.id, Arc::clone(&client));
+        by_id.insert(id, Arc::clone(&client));
         self.count.fetch_add(1, Ordering::Relaxed);
         client
     }

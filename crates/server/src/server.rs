@@ -262,6 +262,11 @@ impl Server {
         }
     }
 
+    /// This node, if it belongs to a replicated server.
+    pub(crate) fn replicated_node(&self) -> Option<aryavarth_topology::NodeId> {
+        self.replicated.as_ref().and(self.cluster.as_ref())?.views.newest().myself
+    }
+
     /// Whether the server is a node of a sharded cluster, whose clients know slots.
     #[inline]
     pub fn is_sharded(&self) -> bool {

@@ -82,6 +82,8 @@ impl Sender {
 pub enum ReadFrom {
     #[default]
     Leader,
+    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
+    Local,
     /// Any replica that is fresh enough.
     Replicas {
         /// Maximum staleness; `None` for the setting `replica-max-staleness`.

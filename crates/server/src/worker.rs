@@ -28,6 +28,7 @@ mod key_waits;
 mod manual;
 mod messages;
 mod ready;
+mod requests;
 #[cfg(feature = "simulated-cluster")]
 mod simulated;
 mod subscriptions;
@@ -54,23 +55,21 @@ use mio::{Events, Poll, Token};
 use slab::Slab;
 
 use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
-use self::ready::Ready;
+use self::ready::{Ready, Weight};
+use self::requests::{evaluate, pause_above};
 use self::subscriptions::SubscriptionCheck;
 use crate::clients::{ClientId, Delivery};
 use crate::clock;
 use crate::data::turn::Turn;
-use crate::dispatch::{Flow, Wait};
 use crate::error::{Error, Result};
 use crate::net::ColdReads;
 use crate::net::handle::{Message, Waker, WorkerHandle};
 use crate::net::listener::Listener;
-use crate::resp::{Ahead, Caller, Reply};
+use crate::resp::Ahead;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 use crate::write_path::TouchedQueues;
 
-/// Bytes of replies to a connection after which the worker continues with others.
-const REPLIED_AT_ONCE: usize = 1 << 20;
 /// The token of the waker.
 const WAKER: Token = Token(usize::MAX);
 /// Listeners have the tokens from here to `WAKER`.
@@ -79,17 +78,12 @@ const FIRST_LISTENER: usize = usize::MAX - 1024;
 const TICK: Duration = Duration::from_millis(100);
 /// Longest time for one kind of work in a round, if it can be interrupted.
 const STEP: Duration = Duration::from_millis(1);
-/// Maximum number of requests that are parsed before the first of them is evaluated.
-const AHEAD: usize = 16;
 /// Time for clients to read their last replies at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 /// Idle time after which a client that has closed its side counts as gone, even if replies are due.
 const GONE: Duration = Duration::from_secs(60);
 /// The same, while a job runs for the client.
 const JOB_GONE: Duration = Duration::from_secs(10);
-/// Bytes of unsent replies above which a client's requests wait, if no limit is set. Many clients send a whole pipeline
-/// before they read the first reply.
-const MAX_UNSENT: u64 = 1 << 30;
 
 pub struct Worker {
     number: usize,
@@ -277,7 +271,7 @@ impl Worker {
     fn list(&mut self, token: usize) {
         let connection = &mut self.connections[token];
         if !std::mem::replace(&mut connection.listed, true) {
-            self.ready.push(token);
+            self.ready.queue(connection.recent_turns.weight()).push(token);
         }
     }
 
@@ -286,8 +280,8 @@ impl Worker {
         let now = clock::monotonic();
         self.resume_blocked(now);
         self.end_late_key_waits(now);
-        let mut ready = self.ready.take();
-        self.serve_some(&mut ready, now);
+        let mut ready = self.serve_some(Weight::Light, now);
+        ready.extend(self.serve_some(Weight::Heavy, now));
         let commit = self.propose(&ready);
         if !ready.is_empty() {
             let evaluated = clock::monotonic();
@@ -314,7 +308,7 @@ impl Worker {
                 self.server.tls.expiries.warn(now);
             }
         }
-        self.ready.reuse(ready);
+        self.ready.queue(Weight::Light).reuse(ready);
     }
 
     /// Proposes the writes of this round. Returns who commits them.
@@ -346,42 +340,66 @@ impl Worker {
         }
     }
 
-    /// Serves connections for about a millisecond, and leaves the others for the next round.
-    fn serve_some(&mut self, ready: &mut Vec<usize>, now: Duration) {
+    /// Serves the connections of a queue for about a millisecond, and returns them. Leaves the others
+    /// for the next round.
+    fn serve_some(&mut self, weight: Weight, now: Duration) -> Vec<usize> {
+        let mut ready = self.ready.queue(weight).take();
+        if ready.is_empty() {
+            return ready;
+        }
         let begun = clock::monotonic();
+        let mut turn_begun = begun;
         for served in 0..ready.len() {
-            if served > 0 && clock::monotonic().saturating_sub(begun) >= STEP {
-                return self.ready.leave(ready.split_off(served));
+            if turn_begun.saturating_sub(begun) >= STEP {
+                self.ready.queue(weight).leave(ready.split_off(served));
+                break;
             }
+            let token = ready[served];
             // An earlier connection with this token may have been closed.
-            if let Some(connection) = self.connections.get_mut(ready[served]) {
-                connection.listed = false;
-                self.serve(ready[served], now);
+            let Some(connection) = self.connections.get_mut(token) else { continue };
+            connection.listed = false;
+            let received = self.serve(token, now);
+            let ended = clock::monotonic();
+            let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
+            if received > 0 || turn >= STEP {
+                self.connections[token].recent_turns.add(turn);
             }
         }
+        ready
     }
 
     // --- evaluating ---
 
-    /// Reads requests, and evaluates those that are complete.
-    fn serve(&mut self, token: usize, now: Duration) {
+    /// Reads requests, and evaluates those that are complete. Returns how many bytes it has read.
+    fn serve(&mut self, token: usize, now: Duration) -> usize {
         let connection = &mut self.connections[token];
         if connection.blocked_on == BlockedOn::Tunnel {
             let received = connection.pass_requests(&mut self.scratch);
-            return self.note_received(token, received, now);
+            self.note_received(token, received, now);
+            return received;
         }
         if connection.is_orphaned() {
             connection.close_after_replies();
+        }
+        if let Some(received) = connection.read_while_blocked() {
+            self.note_received(token, received, now);
+            self.update_memory(token);
+            self.after_serving(token);
+            if self.connections[token].readable {
+                self.list(token);
+            }
+            return received;
         }
         if connection.blocked_on != BlockedOn::Nothing
             || connection.session.closing
             || connection.ended
         {
-            return;
+            return 0;
         }
         // After `CLIENT KILL`, no further request of the client may run.
         if connection.client().killed.load(Ordering::Relaxed) {
-            return self.abandon(token);
+            self.abandon(token);
+            return 0;
         }
         let mut received = 0;
         if connection.input.is_empty() && connection.readable {
@@ -414,6 +432,7 @@ impl Worker {
         self.note_received(token, received, now);
         self.update_memory(token);
         self.after_serving(token);
+        received
     }
 
     /// Counts the bytes that were read from a connection.
@@ -592,96 +611,7 @@ fn note_output_limit(server: &Server, connection: &Connection, why: &str) {
     server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
 }
 
-/// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
-fn pause_above(server: &Server) -> usize {
-    let limit = server.config.hot().output_limit();
-    let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
-    usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
-}
-
 /// Whether the input is not a complete request, as far as is known.
 fn needs_more(connection: &Connection) -> bool {
     connection.decoder.expected().is_none_or(|expected| connection.input.len() < expected)
-}
-
-/// Evaluates the requests in `bytes`; returns how many bytes were used.
-fn evaluate(
-    mut turn: Turn<'_>,
-    connection: &mut Connection,
-    ahead: &mut Ahead,
-    bytes: &[u8],
-) -> usize {
-    let server = turn.server();
-    turn.select(connection.session.database);
-    let (pause_above, start) = (pause_above(server), connection.output.end());
-    let mut used = 0;
-    // Cleared once all requests are evaluated.
-    connection.is_behind = true;
-    while used < bytes.len() {
-        if connection.output.waiting() > pause_above {
-            connection.blocked_on = BlockedOn::Output;
-            return used;
-        }
-        let limits = server.request_limits(&connection.session);
-        let most = if limits.caller == Caller::Known { AHEAD } else { 1 };
-        let rest = &bytes[used..];
-        let filled = ahead.fill(&mut connection.decoder, rest, &limits, most);
-        if ahead.len() > 1 {
-            turn.warm((0..ahead.len()).filter_map(|number| ahead.args(number, rest).get(1)));
-        }
-        for number in 0..ahead.len() {
-            let args = ahead.args(number, rest);
-            let flow = turn.evaluate(&mut connection.session, &mut connection.output, args);
-            if !matches!(flow, Flow::Retry(_)) {
-                used += ahead.length(number);
-            }
-            if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
-                connection.blocked_on = wait.into();
-                connection.decoder.restart();
-                return used;
-            }
-            if connection.session.closing {
-                return bytes.len();
-            }
-            if connection.output.waiting() > pause_above {
-                connection.blocked_on = BlockedOn::Output;
-                connection.decoder.restart();
-                return used;
-            }
-            if connection.output.end().saturating_sub(start) > REPLIED_AT_ONCE {
-                // Other connections are served before the next request.
-                connection.readable = true;
-                connection.decoder.restart();
-                return used;
-            }
-        }
-        if let Err(error) = filled {
-            let start = connection.output.end();
-            let protocol = connection.session.protocol;
-            Reply::new(connection.output.buffer(), protocol)
-                .error(&format!("ERR Protocol error: {error}"));
-            connection.output.replied(start, None);
-            connection.session.closing = true;
-            return bytes.len();
-        }
-        if ahead.len() < most {
-            break;
-        }
-    }
-    connection.is_behind = false;
-    used
-}
-
-impl From<Wait> for BlockedOn {
-    fn from(wait: Wait) -> BlockedOn {
-        match wait {
-            Wait::Job => BlockedOn::Job,
-            Wait::Until(moment) => BlockedOn::Until(moment),
-            Wait::ExclusiveWrite => BlockedOn::ExclusiveWrite,
-            Wait::Pause(moment) => BlockedOn::Pause(moment),
-            Wait::Keys(until) => BlockedOn::Keys(until),
-            Wait::Leader => BlockedOn::Leader,
-            Wait::Tunnel => BlockedOn::Tunnel,
-        }
-    }
 }

@@ -15,6 +15,8 @@ impl Turn<'_> {
     /// Whether a replica that does not lead may answer.
     pub(super) fn may_follow(&self, session: &Session, spec: &'static Command) -> bool {
         session.reads != ReadFrom::Leader
+            // The cursor is valid only on its node, and the next call may reach another one.
+            && (session.reads != ReadFrom::Local || spec.full_name != "scan")
             && session.transaction.is_none()
             && !spec.waits_for_keys()
             && spec.flags.contains(Flags::READONLY)

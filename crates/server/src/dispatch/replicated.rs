@@ -60,6 +60,7 @@ fn need(session: &Session, spec: &Command) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
+    let has_chosen_node = matches!(session.reads, ReadFrom::Replicas { .. });
     match spec.full_name {
         "exec" if session.transaction.as_ref().is_some_and(|it| !it.has_errors) => Need::Data,
         "swapdb" => Need::Data,
@@ -68,7 +69,7 @@ fn need(session: &Session, spec: &Command) -> Need {
         "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
         | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"
         | "shutdown" => Need::Node,
-        _ if session.reads != ReadFrom::Leader && spec.flags.contains(Flags::ADMIN) => Need::Node,
+        _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
         _ => Need::Leader,
     }
 }

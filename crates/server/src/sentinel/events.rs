@@ -98,7 +98,8 @@ impl Announcer {
         let suffix = format!("@ {name} {}", words(master));
         // After a switch, all replicas are new ones. node-redis looks for the leader only then.
         let replicas_before = if has_switched { &[] } else { self.overview.replicas.as_slice() };
-        for replica in &now.replicas {
+        // Until its successor answers, the old leader is the master for subscribers.
+        for replica in now.replicas.iter().filter(|replica| replica.address != *master) {
             let message = format!("slave {} {} {suffix}", replica.address, words(&replica.address));
             for channel in changes(replicas_before, replica, Channel::NewReplica) {
                 publish(channel, message.clone());

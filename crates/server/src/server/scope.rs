@@ -46,7 +46,7 @@ impl Scope {
     pub(crate) fn of(server: &Server, reads: ReadFrom) -> Scope {
         match reads {
             ReadFrom::Leader => Scope::led(server),
-            ReadFrom::Replicas { .. } => Scope::held(server),
+            ReadFrom::Local | ReadFrom::Replicas { .. } => Scope::held(server),
         }
     }
 

@@ -3,20 +3,26 @@
 use aryavarth_topology::Database;
 use serde_json::{Value, json};
 
-use super::Session;
-use crate::acl::{AclStore, PasswordDigest};
-use crate::clients::{Names, Origin};
+use super::{LoginState, Session};
+use crate::acl::{AclStore, Login, PasswordDigest};
+use crate::clients::{ClientId, Names, Origin};
 use crate::resp::Protocol;
 
 /// What a client has set up before its first command that needs the leader.
 pub struct Handover {
+    /// The id that `HELLO` may have shown.
+    pub id: ClientId,
     pub origin: Origin,
     pub database: Database,
     protocol: Protocol,
     names: Names,
     /// The user, and the password with which the client has logged in. The leader checks it again.
     login: Option<(Vec<u8>, PasswordDigest)>,
+    /// Whether the follower has accepted the client as `default` without a password.
+    is_anonymous: bool,
 }
+
+const LOGIN_REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 impl Handover {
     pub fn encode(session: &Session) -> Vec<u8> {
@@ -27,12 +33,14 @@ impl Handover {
         };
         let names = session.client.names();
         let state = json!({
+            "id": session.client.id.0,
             "origin": origin,
             "database": session.database.0,
             "protocol": session.protocol.number(),
             "names": [names.name, names.library, names.library_version],
             "user": session.login.last_seen().name(),
             "password": session.login.password().map(ToString::to_string),
+            "anonymous": session.login_state == LoginState::Done && session.login.password().is_none(),
         });
         state.to_string().into_bytes()
     }
@@ -51,23 +59,36 @@ impl Handover {
         let password = state["password"].as_str();
         let password = password.and_then(|digits| PasswordDigest::from_hex(digits.as_bytes()));
         Some(Handover {
+            id: ClientId(state["id"].as_u64()?),
             origin,
             database: Database(state["database"].as_u64()?.try_into().ok()?),
             protocol: if state["protocol"] == 3 { Protocol::Three } else { Protocol::Two },
             names: Names { name, library, library_version, user: String::new() },
             login: password.map(|password| (user, password)),
+            is_anonymous: state["anonymous"] == true,
         })
     }
 
-    /// Sets up a new session. If the leader refuses the password, the client has to log in again.
-    pub fn apply(self, session: &mut Session, acl: &AclStore) {
+    /// The login of the client on the leader; `None` if it begins like a new client.
+    ///
+    /// # Errors
+    /// If the client would gain rights: it has no valid login, and the leader demands none.
+    pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
+        let login =
+            self.login.as_ref().and_then(|(user, digest)| acl.log_in(user, digest.clone()).ok());
+        let gains_rights = !self.is_anonymous && acl.default_login().needs_no_authentication();
+        if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
+    }
+
+    /// Sets up a new session.
+    pub fn apply(self, session: &mut Session, login: Option<Login>) {
         session.is_tunnelled = true;
         session.select(self.database);
         session.speak(self.protocol);
         session.client.set_names(|names| {
             *names = Names { user: std::mem::take(&mut names.user), ..self.names };
         });
-        if let Some(Ok(login)) = self.login.map(|(user, password)| acl.log_in(&user, password)) {
+        if let Some(login) = login {
             session.log_in(login);
         }
     }

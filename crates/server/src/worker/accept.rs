@@ -7,7 +7,8 @@ use mio::Token;
 
 use super::Worker;
 use super::connection::Connection;
-use crate::clients::Origin;
+use crate::acl::Login;
+use crate::clients::{ClientId, IdChoice, Origin};
 use crate::config::ReplicaReads;
 use crate::net::handle::{Message, WorkerHandle};
 use crate::net::socket::Socket;
@@ -64,20 +65,20 @@ impl Worker {
     pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
         let mut socket = Socket::Tunnel(tunnel);
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
-        let admitted = term.zip(Handover::decode(session)).filter(|(_, handover)| {
-            let admitted = match self.server.databases.find(handover.database.0.into()) {
-                Some(_) => self.server.admit(&handover.origin),
-                None => Err("ERR DB index is out of range".to_owned()),
-            };
-            admitted.map_err(|refusal| refuse(&mut socket, &handover.origin, &refusal)).is_ok()
+        let admitted = term.zip(Handover::decode(session)).and_then(|(term, handover)| {
+            let login = self.admit_tunnel(&handover);
+            let login = login.map_err(|refusal| refuse(&mut socket, &handover.origin, &refusal));
+            Some((term, login.ok()?, handover))
         });
-        let Some((term, handover)) = admitted else {
+        let Some((term, login, handover)) = admitted else {
             self.handle.connections().fetch_sub(1, Ordering::Relaxed);
             return;
         };
-        let Some(token) = self.adopt(socket, handover.origin.clone()) else { return };
+        let Some(token) = self.adopt_as(Some(handover.id), socket, handover.origin.clone()) else {
+            return;
+        };
         let Connection { socket, session, .. } = &mut self.connections[token];
-        handover.apply(session, &self.server.acl);
+        handover.apply(session, login);
         (session.tie, session.reads) = (Tie::Served(term), ReadFrom::Leader);
         let owner = Owner::of(&session.client);
         if let Socket::Tunnel(tunnel) = socket {
@@ -86,7 +87,24 @@ impl Worker {
         self.note_tunnel(owner.client);
     }
 
-    pub(super) fn adopt(&mut self, mut socket: Socket, origin: Origin) -> Option<usize> {
+    /// The login of a connection that a follower passes on, or the error that refuses it.
+    fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
+        let database = self.server.databases.find(handover.database.0.into());
+        database.ok_or("ERR DB index is out of range")?;
+        self.server.admit(&handover.origin)?;
+        Ok(handover.log_in(&self.server.acl)?)
+    }
+
+    pub(super) fn adopt(&mut self, socket: Socket, origin: Origin) -> Option<usize> {
+        self.adopt_as(None, socket, origin)
+    }
+
+    fn adopt_as(
+        &mut self,
+        kept: Option<ClientId>,
+        mut socket: Socket,
+        origin: Origin,
+    ) -> Option<usize> {
         let token = self.connections.vacant_key();
         if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
             tracing::warn!(%error, "cannot watch a connection");
@@ -96,7 +114,8 @@ impl Worker {
         // The connection was accepted before the shutdown began. Requests of other nodes end by
         // themselves, with an answer.
         let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
-        let client = self.server.clients.add(origin, socket.fd(), self.number);
+        let choice = IdChoice { kept, node: self.server.replicated_node() };
+        let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
         let mut session = Session::new(client, self.server.acl.default_login());
         session.closing = closing;
         if matches!(session.client.origin, Origin::Server) {
@@ -106,7 +125,7 @@ impl Worker {
             && self.server.config.current().replica_reads == ReplicaReads::Local
             && !matches!(session.client.origin, Origin::Node(_))
         {
-            session.reads = ReadFrom::Replicas { max_staleness: None };
+            session.reads = ReadFrom::Local;
         }
         self.tokens.insert(session.client.id, token);
         let entry = self.connections.insert(Connection::new(socket, session));

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::ready::RecentTurns;
 use crate::clients::{Client, Origin};
 use crate::config::{Hot, OutputLimit};
 use crate::net::socket::{ShortRead, Socket};
 use crate::net::{Next, Output};
 use crate::resp::Decoder;
-use crate::session::{LoginState, Session};
+use crate::session::{LoginState, Sender, Session};
 
 /// Bytes read at once while a large request comes in.
 const LARGE_READ: usize = 1 << 20;
@@ -66,6 +67,7 @@ pub(super) struct Connection {
     pub writable: bool,
     /// Whether it is on the worker's list of ready connections.
     pub listed: bool,
+    pub recent_turns: RecentTurns,
     /// Whether it is on the worker's list of connections that wait for batches.
     pub awaits: bool,
     /// Whether it is on the worker's list of connections with messages to send.
@@ -116,6 +118,7 @@ impl Connection {
             readable: true,
             writable: true,
             listed: false,
+            recent_turns: RecentTurns::default(),
             awaits: false,
             has_messages: false,
             peer_closed: false,
@@ -219,6 +222,22 @@ impl Connection {
         input.truncate(have + bytes);
         self.input = input;
         arrived
+    }
+
+    /// Keeps the requests that follow a command that waits for a key. If they stayed in the socket, the
+    /// end of the connection could not arrive, and a client that has left would still take an element.
+    /// Returns the number of bytes; `None` if there are none, or no command waits.
+    pub fn read_while_blocked(&mut self) -> Option<usize> {
+        let waits = matches!(self.blocked_on, BlockedOn::Keys(_));
+        if !waits || !self.readable || self.ended || self.session.sender != Sender::Client {
+            return None;
+        }
+        let Arrived::Bytes(bytes) = self.read_more() else {
+            self.input.shrink_to_fit();
+            return None;
+        };
+        self.is_behind = true;
+        Some(bytes)
     }
 
     /// Appends more of the leader's replies, if the client has read most of the last ones.

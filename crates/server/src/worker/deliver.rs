@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::{MAX_UNSENT, STEP, Worker, note_output_limit};
+use super::requests::MAX_UNSENT;
+use super::{STEP, Worker, note_output_limit};
 use crate::clients::message::Content;
 use crate::clients::{Delivery, Kind};
 use crate::clock;

@@ -9,19 +9,78 @@
 //! A round serves only some of the connections if many are ready. So that a thousand clients with
 //! work at the same moment do not delay another one until all of them are served, every fifth place
 //! belongs to a connection that became ready later.
+//!
+//! That does not help a client whose request arrives among those of a thousand new clients. So
+//! connections whose turns have been short have a queue of their own, and each round serves both.
+
+use std::time::Duration;
+
+use super::STEP;
 
 /// Number of connections left by earlier rounds that are served for each new one.
 const LEFT_FOR_EACH_NEW: usize = 4;
 
+/// The queue of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Weight {
+    /// Its last turns were short.
+    Light,
+    /// Its last turns were long, or it has had none.
+    Heavy,
+}
+
+/// What the last turns of a connection have cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RecentTurns {
+    /// Number of long turns after which the connection is heavy.
+    credit: u8,
+}
+
+impl RecentTurns {
+    /// One long turn proves nothing: the thread may have been preempted.
+    const MAX_CREDIT: u8 = 2;
+
+    pub fn add(&mut self, turn: Duration) {
+        self.credit = if turn < STEP {
+            (self.credit + 1).min(RecentTurns::MAX_CREDIT)
+        } else {
+            self.credit.saturating_sub(1)
+        };
+    }
+
+    pub fn weight(self) -> Weight {
+        if self.credit > 0 { Weight::Light } else { Weight::Heavy }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Ready {
+    light: Queue,
+    heavy: Queue,
+}
+
+impl Ready {
+    pub fn is_empty(&self) -> bool {
+        self.light.is_empty() && self.heavy.is_empty()
+    }
+
+    pub fn queue(&mut self, weight: Weight) -> &mut Queue {
+        match weight {
+            Weight::Light => &mut self.light,
+            Weight::Heavy => &mut self.heavy,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
     tokens: Vec<usize>,
     /// Number of tokens at the front that an earlier round has left.
     left: usize,
 }
 
-impl Ready {
-    pub fn is_empty(&self) -> bool {
+impl Queue {
+    fn is_empty(&self) -> bool {
         self.tokens.is_empty()
     }
 
@@ -56,7 +115,7 @@ impl Ready {
         self.left = self.tokens.len();
     }
 
-    /// Reuses the memory of tokens that were [taken](Ready::take).
+    /// Reuses the memory of tokens that were [taken](Queue::take).
     pub fn reuse(&mut self, mut taken: Vec<usize>) {
         if self.tokens.is_empty() {
             taken.clear();
@@ -70,8 +129,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_connection_is_light_from_a_short_turn_until_long_ones_follow_each_other() {
+        let mut turns = RecentTurns::default();
+        assert_eq!(turns.weight(), Weight::Heavy);
+        let weights =
+            [STEP / 9, STEP / 9, STEP / 9, STEP, STEP / 9, STEP, STEP, STEP].map(|turn| {
+                turns.add(turn);
+                turns.weight()
+            });
+        assert_eq!(weights[..6], [Weight::Light; 6]);
+        assert_eq!(weights[6..], [Weight::Heavy; 2]);
+    }
+
+    #[test]
     fn new_connections_are_served_between_those_that_were_left() {
-        let mut ready = Ready::default();
+        let mut ready = Queue::default();
         (0..20).for_each(|token| ready.push(token));
         let mut first = ready.take();
         assert_eq!(first, Vec::from_iter(0..20));

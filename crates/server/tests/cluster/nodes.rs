@@ -226,9 +226,10 @@ impl Cluster {
     }
 
     /// Starts a single server with the directory and the address of a node. Returns once it listens.
-    pub fn start_single(&self, node: usize) -> Child {
+    pub fn start_single(&self, node: usize, settings: &[&str]) -> Child {
         let mut command = self.command(node, &["serve", "--admin-address", "", "--dir"]);
-        let child = command.arg(self.store(node)).stderr(Stdio::null()).spawn().unwrap();
+        let child =
+            command.arg(self.store(node)).args(settings).stderr(Stdio::null()).spawn().unwrap();
         let begun = Instant::now();
         while Connection::open(self.address(node)).is_err() {
             assert!(begun.elapsed() < TIMEOUT, "the server does not listen");

@@ -1,5 +1,6 @@
 //! The replicated server: each of its nodes behaves as one Redis.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -234,12 +235,78 @@ fn a_follower_reads_its_own_copy_until_the_client_writes() {
     assert!(!ask(&mut direct, "INFO commandstats").contains("mget"));
     expect(&mut local, &[("INCR a", "2"), ("MGET a b", "[2 2]")]);
     assert!(ask(&mut direct, "INFO commandstats").contains("mget"));
+    expect(&mut connect(&cluster, follower), &[("CONFIG SET timeout 77", "OK")]);
+    expect(&mut direct, &[("CONFIG GET timeout", "[timeout 77]")]);
+}
+
+/// Continues a scan until its end, or for some calls. Returns the next cursor.
+fn scan(
+    at: &mut Connection,
+    mut cursor: String,
+    calls: usize,
+    keys: &mut BTreeSet<String>,
+) -> String {
+    for _ in 0..calls {
+        let reply = ask(at, &format!("SCAN {cursor} COUNT 50")).replace(['[', ']'], "");
+        let mut words = reply.split_whitespace().map(str::to_owned);
+        cursor = words.next().unwrap();
+        keys.extend(words);
+        if cursor == "0" {
+            break;
+        }
+    }
+    cursor
+}
+
+#[test]
+fn a_scan_returns_every_key_though_other_nodes_continue_it() {
+    let cluster =
+        Cluster::plan(3, None).with(&["--replicated", "--replica-reads", "local"]).begun();
+    let [leader, follower, next] = roles(&cluster);
+    let pairs: String = (0..500).map(|key| format!(" key:{key} 1")).collect();
+    expect(&mut connect(&cluster, leader), &[(&format!("MSET{pairs}"), "OK")]);
+    let (mut keys, mut cursor) = (BTreeSet::new(), "0".to_owned());
+    for node in [follower, leader, next, follower, leader] {
+        cursor = scan(&mut connect(&cluster, node), cursor, 1, &mut keys);
+    }
+    assert!(keys.len() >= 250, "the scan began again");
+
+    let mut reader = connect(&cluster, follower);
+    let refusal = "ERR invalid cursor: another node has returned it";
+    expect(&mut reader, &[("READONLY", "OK"), (&format!("SCAN {cursor}"), refusal)]);
+
+    assert_eq!(cluster.operate(leader, &["transfer", cluster.address(next)]).0, Some(0));
+    assert_eq!(scan(&mut connect(&cluster, next), cursor, 100, &mut keys), "0");
+    assert_eq!(keys.len(), 500);
+}
+
+#[test]
+fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
+    let cluster = start();
+    let [leader, follower, _] = roles(&cluster);
+    let mut passed = connect(&cluster, follower);
+    let greeting = ask(&mut passed, "HELLO 2");
+    let id = ask(&mut passed, "CLIENT ID");
+    assert!(greeting.contains(&format!(" id {id} ")), "{greeting}, then {id}");
+
+    // Only the follower has these passwords.
+    let mut operator = connect(&cluster, follower);
+    expect(&mut operator, &[("READONLY", "OK"), ("ACL SETUSER reader on >pw ~* +get", "OK")]);
+    expect(&mut operator, &[("CONFIG SET requirepass secret", "OK")]);
+    for login in ["AUTH unknown wrong", "AUTH default wrong", "AUTH reader pw"] {
+        let mut client = connect(&cluster, follower);
+        ask(&mut client, login);
+        // The connection may be closed already.
+        let _ = client.ask(&["GET", "a"]).and_then(|_| client.ask(&["SET", "a", "1"]));
+        expect(&mut connect(&cluster, leader), &[("GET a", "nil")]);
+    }
+    expect(&mut connect(&cluster, follower), &[("AUTH secret", "OK"), ("SET a 1", "OK")]);
 }
 
 #[test]
 fn a_single_server_becomes_replicated_and_then_sharded() {
     let mut cluster = Cluster::plan(3, None).with(REPLICATED);
-    let mut single = cluster.start_single(0);
+    let mut single = cluster.start_single(0, &[]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     let mut connection = connect(&cluster, 0);
     connection.ask(&["FUNCTION", "LOAD", library]).unwrap();

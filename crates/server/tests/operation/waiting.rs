@@ -119,3 +119,17 @@ fn thousands_of_waits_end_at_the_same_moment() {
     drop(clients);
     eventually("all have gone", || service.server().clients.count() == 0);
 }
+
+#[test]
+fn a_client_that_has_left_takes_no_element_though_its_requests_filled_the_socket() {
+    let service = Service::start(&[]);
+    let (mut leaving, mut other) = (service.connect(), service.connect());
+    let long = "v".repeat(8 << 20);
+    let requests = format!("BLPOP jobs 0\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{long}\r\n", long.len());
+    leaving.set_write_timeout(Some(TIMEOUT)).unwrap();
+    leaving.write_all(requests.as_bytes()).unwrap();
+    ask(&mut other, "PING\r\n", "+PONG\r\n");
+    drop(leaving);
+    eventually("the client is gone", || service.server().clients.all().len() == 1);
+    ask(&mut other, "RPUSH jobs 1\r\nLLEN jobs\r\n", ":1\r\n:1\r\n");
+}

@@ -3,7 +3,10 @@
 //! A cursor of `SCAN` is the number of a [`ScanPosition`]. A key that exists from the first call to
 //! the last is returned at least once. In a transaction, the call with cursor 0 returns uncommitted
 //! keys, and no call returns keys that the transaction has removed. In a cluster, the keys are
-//! those of the command's [`Scope`]; positions are the same on every node.
+//! those of the command's [`Scope`].
+//!
+//! Each store has its own order of keys. So on a replicated server, where a client may reach another
+//! node at any time, a cursor also names its node.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Fragment, Reply};
 use crate::server::Server;
 use crate::server::scope::Scope;
+use crate::session::ReadFrom;
 use crate::spec::arg;
 use crate::value::glob::{self, Pattern, Prefix};
 use crate::value::integer;
@@ -65,6 +69,14 @@ const AT_ONCE: usize = 1000;
 /// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
 /// all keys.
 const LARGE_STORE: u64 = 1 << 24;
+
+/// Number of bits of a cursor that are the position. The node's mark takes 16 more, so a cursor fits
+/// into a double, as in JavaScript and Lua.
+const POSITION_BITS: u32 = 36;
+const NODE_MARKS: u64 = u16::MAX as u64;
+
+const CURSOR_OF_OTHER_NODE: CommandError =
+    CommandError::text("ERR invalid cursor: another node has returned it");
 
 /// `KEYS pattern`
 fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
@@ -139,7 +151,7 @@ impl Types {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let asked = parse(args)?;
+    let asked = parse(args, position(cx, &args[1])?)?;
     let (view, scope) = (View::of(cx), Scope::of(cx.server(), cx.session.reads));
     let keyspace = cx.keyspace();
     let is_short = asked.count <= AT_ONCE && keyspace.len() <= LARGE_STORE;
@@ -184,15 +196,34 @@ fn go_over(
         tracing::error!(%error, "SCAN left out a key that cannot be read");
     }
     reply.array(2);
-    let cursor = scanned.next.map_or(0, ScanPosition::number);
+    let cursor = scanned.next.map_or(0, |next| node_mark(server) << POSITION_BITS | next.number());
     reply.bulk(integer::Text::of_u64(cursor).as_bytes());
     found.show(reply);
     Ok(())
 }
 
-fn parse(args: Args<'_>) -> Result<Scan, CommandError> {
-    // A cursor from another server may be past the end.
-    let from = ScanPosition::from_number(parse_cursor(&args[1])?).unwrap_or(ScanPosition::LAST);
+/// The part of a cursor that names this node; 0 unless the server is replicated.
+fn node_mark(server: &Server) -> u64 {
+    server.replicated_node().map_or(0, |node| node.0 % NODE_MARKS + 1)
+}
+
+/// Where the scan with this cursor continues.
+fn position(cx: &Context<'_, '_>, cursor: &[u8]) -> Result<ScanPosition, CommandError> {
+    let (cursor, mark) = (parse_cursor(cursor)?, node_mark(cx.server()));
+    if mark == 0 || cursor >> POSITION_BITS == mark {
+        // A cursor from another server may be past the end.
+        let position = ScanPosition::from_number(cursor - (mark << POSITION_BITS));
+        return Ok(position.unwrap_or(ScanPosition::LAST));
+    }
+    match cx.session.reads {
+        // A client that alternates between followers would begin again for ever.
+        ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
+        // After a change of the leader, the scan begins again. It may return a key twice anyway.
+        _ => Ok(ScanPosition::START),
+    }
+}
+
+fn parse(args: Args<'_>, from: ScanPosition) -> Result<Scan, CommandError> {
     let mut asked = Scan { from, count: DEFAULT_COUNT, pattern: None, types: Types::All };
     let mut number = 2;
     while number < args.len() {

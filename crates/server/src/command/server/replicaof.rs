@@ -28,6 +28,11 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// `REPLICAOF host port` or `REPLICAOF NO ONE`
 fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
+    if server.replicated.is_some() {
+        return Err(CommandError::text(
+            "ERR a replicated server follows no Redis: move to a single server, and replicate that",
+        ));
+    }
     if server.cluster.is_some() {
         return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
     }
@@ -37,7 +42,8 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         return Ok(());
     }
     if cx.mode == Mode::Transaction {
-        // It waits for writes, which wait for the transaction.
+        // It waits for writes, which wait for the transaction. The refusal also keeps the Sentinels of the
+        // old Redis from erasing this server after the move: they send `REPLICAOF` inside `MULTI`.
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
     }
     let source = if is_end { None } else { Some(parse(&args)?) };

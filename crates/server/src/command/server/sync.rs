@@ -92,7 +92,7 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
     let announced = cx.session.announced;
     if cx.server().cluster.is_some() {
         return Err(CommandError::text(
-            "ERR a node of a cluster has only a part of the data: use `aryavarth backup`",
+            "ERR only a single server sends snapshots: use `aryavarth cluster backup` or `aryavarth export`",
         ));
     }
     if cx.session.transfer.is_some() {

@@ -1,0 +1,104 @@
+//! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
+
+use super::connection::{BlockedOn, Connection};
+use crate::data::turn::Turn;
+use crate::dispatch::{Flow, Wait};
+use crate::resp::{Ahead, Caller, Reply};
+use crate::server::Server;
+
+/// Bytes of replies to a connection after which the worker continues with others.
+const REPLIED_AT_ONCE: usize = 1 << 20;
+/// Maximum number of requests that are parsed before the first of them is evaluated.
+const AHEAD: usize = 16;
+/// Bytes of unsent replies above which a client's requests wait, if no limit is set. Many clients send a whole pipeline
+/// before they read the first reply.
+pub(super) const MAX_UNSENT: u64 = 1 << 30;
+
+/// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
+pub(super) fn pause_above(server: &Server) -> usize {
+    let limit = server.config.hot().output_limit();
+    let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
+    usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
+}
+
+/// Evaluates the requests in `bytes`; returns how many bytes were used.
+pub(super) fn evaluate(
+    mut turn: Turn<'_>,
+    connection: &mut Connection,
+    ahead: &mut Ahead,
+    bytes: &[u8],
+) -> usize {
+    let server = turn.server();
+    turn.select(connection.session.database);
+    let (pause_above, start) = (pause_above(server), connection.output.end());
+    let mut used = 0;
+    // Cleared once all requests are evaluated.
+    connection.is_behind = true;
+    while used < bytes.len() {
+        if connection.output.waiting() > pause_above {
+            connection.blocked_on = BlockedOn::Output;
+            return used;
+        }
+        let limits = server.request_limits(&connection.session);
+        let most = if limits.caller == Caller::Known { AHEAD } else { 1 };
+        let rest = &bytes[used..];
+        let filled = ahead.fill(&mut connection.decoder, rest, &limits, most);
+        if ahead.len() > 1 {
+            turn.warm((0..ahead.len()).filter_map(|number| ahead.args(number, rest).get(1)));
+        }
+        for number in 0..ahead.len() {
+            let args = ahead.args(number, rest);
+            let flow = turn.evaluate(&mut connection.session, &mut connection.output, args);
+            if !matches!(flow, Flow::Retry(_)) {
+                used += ahead.length(number);
+            }
+            if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
+                connection.blocked_on = wait.into();
+                connection.decoder.restart();
+                return used;
+            }
+            if connection.session.closing {
+                return bytes.len();
+            }
+            if connection.output.waiting() > pause_above {
+                connection.blocked_on = BlockedOn::Output;
+                connection.decoder.restart();
+                return used;
+            }
+            if connection.output.end().saturating_sub(start) > REPLIED_AT_ONCE {
+                // Other connections are served before the next request.
+                connection.readable = true;
+                connection.decoder.restart();
+                return used;
+            }
+        }
+        if let Err(error) = filled {
+            let start = connection.output.end();
+            let protocol = connection.session.protocol;
+            Reply::new(connection.output.buffer(), protocol)
+                .error(&format!("ERR Protocol error: {error}"));
+            connection.output.replied(start, None);
+            connection.session.closing = true;
+            return bytes.len();
+        }
+        if ahead.len() < most {
+            break;
+        }
+    }
+    connection.is_behind = false;
+    used
+}
+
+impl From<Wait> for BlockedOn {
+    fn from(wait: Wait) -> BlockedOn {
+        match wait {
+            Wait::Job => BlockedOn::Job,
+            Wait::Until(moment) => BlockedOn::Until(moment),
+            Wait::ExclusiveWrite => BlockedOn::ExclusiveWrite,
+            Wait::Pause(moment) => BlockedOn::Pause(moment),
+            Wait::Keys(until) => BlockedOn::Keys(until),
+            Wait::Leader => BlockedOn::Leader,
+            Wait::Tunnel => BlockedOn::Tunnel,
+        }
+    }
+}
