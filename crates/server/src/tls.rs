@@ -28,6 +28,7 @@ use crate::config::{ClientCertificates, Config, TlsVersion, warn_if_public};
 use crate::error::Error;
 
 pub mod expiry;
+pub(crate) mod source;
 
 use self::expiry::Expiries;
 
@@ -141,6 +142,16 @@ impl<'a> Named<'a> {
         }
     }
 
+    fn roots(self) -> Result<RootCertStore, TlsProblem> {
+        let mut roots = RootCertStore::empty();
+        for certificate in self.certificates()? {
+            let unusable =
+                |error| self.problem(format!("holds a certificate that is not usable: {error}"));
+            roots.add(certificate).map_err(unusable)?;
+        }
+        Ok(roots)
+    }
+
     pub(crate) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsProblem> {
         let wrong = |error| self.pem(error, "certificate");
         let found = CertificateDer::pem_file_iter(self.path).map_err(wrong)?;
@@ -244,12 +255,7 @@ fn verifier(config: &Config) -> Result<Arc<dyn ClientCertVerifier>, TlsProblem> 
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
     let authority = Named::of("tls-ca-cert-file", config.tls_ca_cert_file.as_ref());
-    let mut roots = RootCertStore::empty();
-    for certificate in authority.certificates()? {
-        let unusable =
-            |error| authority.problem(format!("holds a certificate that is not usable: {error}"));
-        roots.add(certificate).map_err(unusable)?;
-    }
+    let roots = authority.roots()?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
     if config.tls_auth_clients == ClientCertificates::Optional {

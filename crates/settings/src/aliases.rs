@@ -25,7 +25,7 @@ pub struct Alias {
     pub amend: fn(&mut Config, &str) -> Result<(), Refusal>,
 }
 
-pub const ALIASES: [Alias; 9] = [
+pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "appendfsync",
         of: "durability",
@@ -121,13 +121,6 @@ pub const ALIASES: [Alias; 9] = [
     },
     Alias {
         name: "tls-cluster",
-        of: "peer-tls-cert-file",
-        help: "yes if there is a file",
-        show: secures_peers,
-        amend: |_, _| Err(FOLLOWS),
-    },
-    Alias {
-        name: "tls-replication",
         of: "peer-tls-cert-file",
         help: "yes if there is a file",
         show: secures_peers,

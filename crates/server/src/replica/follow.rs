@@ -116,6 +116,7 @@ pub(super) fn run(server: &Arc<Server>, following: &Arc<Following>, standing: St
         if let Err(error) = outcome {
             let again_after = pause.as_secs();
             tracing::warn!(source = %following.source, %error, again_after, "source lost");
+            following.status.lock().failure = Some(error.to_string());
         }
         following.pause(pause);
     }
@@ -154,6 +155,8 @@ impl Follower<'_> {
     fn connect(&mut self) -> Result<(), Failure> {
         let pace = Pace::new(self.server.store.clone());
         let mut input = Link::open(self.following, &self.server.config.current(), pace)?;
+        // Redis waits for some seconds before it begins a snapshot.
+        self.following.status.lock().failure = None;
         let position = self.position.as_ref().map(|it| (it.id.as_str(), it.offset));
         match input.request_stream(position)? {
             Answer::Snapshot { id, offset } => {
@@ -171,6 +174,10 @@ impl Follower<'_> {
                 tracing::info!(source = %self.following.source, offset = position.offset, "following again");
             }
         }
+        let mut status = self.following.status.lock();
+        status.history = self.position.as_ref().map(|position| position.id.clone());
+        status.offset = self.position.as_ref().map(|position| position.offset);
+        drop(status);
         self.following.set_link(LinkState::Connected);
         self.stream(input)
     }

@@ -9,7 +9,6 @@
 //! ```
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,12 +16,11 @@ use aryavarth_resp::{Command, cmd};
 
 use super::expiry::Pace;
 use super::follow::Failure;
+use super::transport::{self, Transport};
 use super::{Following, LinkState};
 use crate::clock;
 use crate::config::{Config, redis_option};
 
-/// Maximum time for one attempt to connect. An end of the thread waits for it.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between signs of life.
 const BEAT: Duration = Duration::from_secs(1);
 /// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
@@ -44,7 +42,7 @@ pub(super) enum Beat {
 pub(super) type Input = BufReader<Link>;
 
 pub(super) struct Link {
-    stream: TcpStream,
+    stream: Box<dyn Transport>,
     following: Arc<Following>,
     /// Time after which a silent source counts as unreachable.
     patience: Duration,
@@ -78,19 +76,7 @@ impl Link {
     pub fn open(following: &Arc<Following>, config: &Config, pace: Pace) -> Result<Input, Failure> {
         following.set_link(LinkState::Connecting);
         let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
-        let source = &following.source;
-        let addresses = (source.host.as_str(), source.port).to_socket_addrs()?;
-        let mut connected = Err(io::Error::new(ErrorKind::NotFound, "the host has no address"));
-        for address in addresses {
-            connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-            if connected.is_ok() || following.must_end() {
-                break;
-            }
-        }
-        let stream = connected?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        following.status.lock().socket = Some(stream.try_clone()?);
+        let stream = transport::connect(following, config, READ_TIMEOUT)?;
         let now = clock::monotonic();
         let link = Link {
             stream,
@@ -103,7 +89,8 @@ impl Link {
             is_applied: false,
         };
         let mut input = BufReader::with_capacity(BUFFER, link);
-        input.greet(option("masteruser"), option("masterauth"), config.port)?;
+        let port = if config.port == 0 { config.tls_port } else { config.port };
+        input.greet(option("masteruser"), option("masterauth"), port)?;
         Ok(input)
     }
 

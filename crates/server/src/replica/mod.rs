@@ -17,6 +17,7 @@ mod expiry;
 mod follow;
 mod link;
 mod mark;
+mod transport;
 
 use std::io;
 use std::path::Path;

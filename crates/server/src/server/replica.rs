@@ -61,6 +61,10 @@ pub(crate) struct Status {
     pub last_read: Duration,
     /// Number of bytes of its stream that were applied here.
     pub offset: Option<u64>,
+    /// The replication id of the source, to which `offset` refers.
+    pub history: Option<String>,
+    /// Why the last connection has ended; `None` once a new one works.
+    pub failure: Option<String>,
     /// Shut down to end a read that waits.
     pub socket: Option<TcpStream>,
 }
@@ -74,6 +78,8 @@ impl Following {
             since: now,
             last_read: now,
             offset: None,
+            history: None,
+            failure: None,
             socket: None,
         };
         Following { source, status: Mutex::new(status), ended: Condvar::new() }

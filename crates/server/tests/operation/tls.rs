@@ -320,3 +320,29 @@ fn a_client_that_mistakes_the_port_gets_an_error_at_once() {
     let error = encrypted.write_all(PING.as_bytes()).unwrap_err();
     assert_ne!(error.kind(), ErrorKind::WouldBlock);
 }
+
+#[test]
+fn a_source_is_followed_over_tls_only_if_its_certificate_is_trusted() {
+    let source = Secure::start(&[("tls-auth-clients", "yes")]);
+    ask(&mut source.service.connect(), "SET a 1\r\n", "+OK\r\n");
+    let follow = |trusted: &Authority| {
+        let files = Files::new(&source.authority.sign(), trusted);
+        let replica = start(&files, &[]).unwrap();
+        let port = source.service.tls_port;
+        let requests = format!("CONFIG SET tls-replication yes\r\nREPLICAOF localhost {port}\r\n");
+        ask(&mut replica.connect(), &requests, "+OK\r\n+OK\r\n");
+        let url = format!("redis://127.0.0.1:{}/", replica.port);
+        (redis::Client::open(url).unwrap().get_connection().unwrap(), replica, files)
+    };
+
+    let (mut client, _replica, _files) = follow(&Authority::new());
+    eventually("the certificate is refused", || {
+        let info: String = redis::cmd("INFO").arg("replication").query(&mut client).unwrap();
+        info.contains("aryavarth_source_error:TLS handshake failed: invalid peer certificate")
+    });
+
+    let (mut client, _replica, _files) = follow(&source.authority);
+    eventually("the snapshot is loaded", || client.exists("a").unwrap_or(false));
+    ask(&mut source.service.connect(), "SET b 2\r\n", "+OK\r\n");
+    eventually("the write arrives", || client.exists("b").unwrap_or(false));
+}

@@ -89,6 +89,9 @@ pub static GROUPS: &[Group] = &[
             live("masterauth", Text, ""),
             live("masteruser", Text, ""),
             live("repl-timeout", Whole(1, INT), "60"),
+            live("tls-client-cert-file", Text, ""),
+            live("tls-client-key-file", Text, ""),
+            live("tls-replication", Switch, "no"),
         ],
     },
     Group {
@@ -245,8 +248,6 @@ pub static GROUPS: &[Group] = &[
             live("tls-ca-cert-dir", Text, ""),
             live("tls-ciphers", Text, ""),
             live("tls-ciphersuites", Text, ""),
-            live("tls-client-cert-file", Text, ""),
-            live("tls-client-key-file", Text, ""),
             live("tls-client-key-file-pass", Text, ""),
             live("tls-dh-params-file", Text, ""),
             live("tls-key-file-pass", Text, ""),

@@ -137,7 +137,7 @@ fn settings_files_of_other_releases_are_accepted() {
          repl-rdb-channel no\nmptcp no\n",
     );
     let config = started(&[path.to_str().unwrap()]);
-    assert_eq!((config.databases, config.io_threads, config.redis.notes.len()), (16_384, 128, 4));
+    assert_eq!((config.databases, config.io_threads, config.redis.notes.len()), (16_384, 128, 3));
     assert_eq!(config.announce_address, None);
 }
 

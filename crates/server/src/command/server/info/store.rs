@@ -186,9 +186,17 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     if !is_up {
         page.line("master_link_down_since_seconds", followed.link_age().as_secs());
     }
-    page.line("slave_priority", 100);
+    // A Sentinel of the source must not choose this server as the next master.
+    page.line("slave_priority", 0);
     page.line("slave_read_only", 1);
     page.line("replica_announced", 1);
+    let status = followed.status.lock();
+    if let Some(history) = &status.history {
+        page.line("aryavarth_source_replid", history);
+    }
+    if let Some(failure) = &status.failure {
+        page.line("aryavarth_source_error", failure.replace(['\r', '\n'], " "));
+    }
 }
 
 /// `# Cluster`
