@@ -1,0 +1,135 @@
+#!/usr/bin/env python3
+"""Compares two builds of the server: what has a change of the code cost?
+
+    builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|long-read]
+
+A difference of 3 % is lost in the noise of most machines. So `instructions` counts those of the workers for each request,
+with valgrind. `long-read` times HGETALL of a million fields beside a writer of the same hash; it needs a quiet machine.
+Needs Python 3.8, redis-benchmark, strace and valgrind.
+"""
+
+import argparse
+import contextlib
+import socket
+import statistics
+import subprocess
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+from connection import Connection, Failed, fail, request
+
+REQUESTS = 16_000
+VALUE = "x" * 64
+# In this order, on one server: later commands read what earlier ones have written.
+COMMANDS = [
+    f"SET key:__rand_int__ {VALUE}",
+    "GET key:__rand_int__",
+    "INCR counter:__rand_int__",
+    f"HSET hash field:__rand_int__ {VALUE}",
+    "HGET hash field:__rand_int__",
+    "SADD set member:__rand_int__",
+    "SISMEMBER set member:__rand_int__",
+    "ZADD scores __rand_int__ member:__rand_int__",
+    "ZSCORE scores member:__rand_int__",
+    f"LPUSH list {VALUE}",
+    "RPOP list",
+    f"XADD stream * field {VALUE}",
+]
+FIELDS = 1_000_000
+# Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
+WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
+
+
+@contextlib.contextmanager
+def server(command, directory):
+    """Starts a server, and gives its port and process."""
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        port = free.getsockname()[1]
+    options = ["--port", str(port), "--dir", f"{directory}/store", "--admin-address", "", "--durability", "os"]
+    process = subprocess.Popen(command + options, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        for _ in range(600):
+            with contextlib.suppress(ConnectionRefusedError), Connection(port) as client:
+                client.call("PING")
+                break
+            time.sleep(0.1)
+        else:
+            fail(f"{command[-1]} does not start")
+        yield port, process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def instructions(program):
+    """For each command, the instructions of a request: of the thread that has the most, which is the worker."""
+    with tempfile.TemporaryDirectory() as directory:
+        valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={directory}/out"]
+        with server([*WITHOUT_PRCTL, *valgrind, program, "--io-threads", "1"], directory) as (port, process):
+            for command in COMMANDS:
+                subprocess.run(["callgrind_control", "--zero", str(process.pid)], check=True, capture_output=True)
+                options = f"-p {port} -c 1 -P 16 -n {REQUESTS} -r 10000 -q {command}"
+                subprocess.run(["redis-benchmark", *options.split()], check=True, capture_output=True)
+                subprocess.run(["callgrind_control", "--dump", str(process.pid)], check=True, capture_output=True)
+                counts = []
+                for path in Path(directory).glob("out.*"):
+                    lines = path.read_text(errors="replace").splitlines()
+                    counts += [int(line.split()[1]) for line in lines if line.startswith("totals:")]
+                    path.unlink()
+                yield max(counts) / REQUESTS
+
+
+def long_read(program):
+    """Medians of the seconds of HGETALL, and of the longest wait of the writer meanwhile."""
+    with tempfile.TemporaryDirectory() as directory, server([program], directory) as (port, _):
+        with Connection(port) as reader, Connection(port) as writer:
+            pairs = lambda first: (word for field in range(first, first + 100) for word in (b"f%d" % field, b"value"))
+            reader.send_all((b"HSET", b"hash", *pairs(first)) for first in range(0, FIELDS, 100))
+            return [statistics.median(column) for column in zip(*(read_once(reader, writer) for _ in range(3)))]
+
+
+def read_once(reader, writer):
+    waits, is_over = [], threading.Event()
+
+    def write():
+        while not is_over.is_set():
+            begun = time.monotonic()
+            writer.call("HSET", "hash", "f0", len(waits))
+            waits.append(time.monotonic() - begun)
+            time.sleep(0.001)
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    begun = time.monotonic()
+    reader.socket.sendall(request(b"HGETALL", b"hash"))
+    reader.file.readline()
+    seconds = time.monotonic() - begun
+    is_over.set()
+    thread.join()
+    for _ in range(4 * FIELDS):
+        reader.file.readline()
+    return seconds, max(waits)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("programs", nargs=2, metavar="PROGRAM")
+    parser.add_argument("--part", choices=["instructions", "long-read"])
+    options = parser.parse_args()
+    print("| what | old | new | ratio |\n|---|---:|---:|---:|")
+    if options.part != "long-read":
+        for command, old, new in zip(COMMANDS, *map(instructions, options.programs)):
+            print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.2f} |", flush=True)
+    if options.part != "instructions":
+        for name, old, new in zip(["`HGETALL`", "longest wait of the writer"], *map(long_read, options.programs)):
+            print(f"| {name} | {old * 1000:,.0f} ms | {new * 1000:,.0f} ms | {new / old:.2f} |")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except Failed as why:
+        raise SystemExit(f"builds.py: {why}")
