@@ -89,6 +89,17 @@ With --from, clients can use the server meanwhile: what they change is copied ag
 before the end, which is awaited for 10 seconds. If they still write then, or if the server does not
 report changes (Redis 5), the exit code is 7 and the copy lacks writes.";
 
+pub const MIGRATE: &str = "\
+Examples:
+  aryavarth migrate redis://old:6379 --to new:6379 --check
+  aryavarth migrate redis://old:6379 --to new:6379
+  aryavarth migrate finish --to new:6379
+
+The new server becomes a replica of the old one, whose clients go on as before. This command ends
+when it has caught up; it can be interrupted and repeated. The new server follows until `migrate
+finish`, and must reach the old one at the address in the URL. The variable ARYAVARTH_FROM_PASSWORD
+can contain the password of the old server.";
+
 pub const EXPORT: &str = "\
 Examples:
   aryavarth export all.jsonl

@@ -3,6 +3,7 @@
 mod cluster;
 mod console;
 mod keyspaces;
+mod migrate;
 mod server;
 
 use std::ffi::{OsStr, OsString};
@@ -30,6 +31,7 @@ pub use cluster::{
 };
 pub use console::{Cli, Repeat};
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};
+pub use migrate::{Finish, Migrate, MigrateCommand};
 pub use server::Server;
 
 /// The help heading of the options of all commands.
@@ -104,9 +106,17 @@ impl Arguments {
             }
             // `cli` does not use a directory.
             (true, false) if matches!(arguments.command, Command::Cli(_)) => {}
+            (true, false) if matches!(arguments.command, Command::Migrate(_)) => {
+                let message =
+                    "`migrate` needs a running server: name it with --to instead of --dir";
+                return Err(command.error(ErrorKind::ArgumentConflict, message));
+            }
             // An option on the command line takes precedence over an environment variable.
             (true, false) => arguments.server.addr = None,
             (false, _) => {}
+        }
+        if let Command::Migrate(Migrate { to: Some(to), .. }) = &arguments.command {
+            arguments.server.addr = Some(to.clone());
         }
         let logins = ["user", "password", "password_file", "tls", "cacert", "cert", "tls_key"];
         if matches!(arguments.command, Command::Serve(_)) && logins.into_iter().any(is_typed) {
@@ -175,6 +185,9 @@ pub enum Command {
     /// Write all records to a file, in the order in which they were stored
     #[command(after_help = examples::EXPORT)]
     Export(Export),
+    /// Take over from a running Redis without downtime
+    #[command(after_help = examples::MIGRATE)]
+    Migrate(Migrate),
     /// Open a prompt for a server, or send it commands
     #[command(after_help = examples::CLI)]
     Cli(Cli),
@@ -230,6 +243,7 @@ impl Command {
             Command::Restore(_) => "restore",
             Command::Import(_) => "import",
             Command::Export(_) => "export",
+            Command::Migrate(_) => "migrate",
             Command::Cli(_) => "cli",
             Command::Log(_) => "log",
             Command::Serve(_) => "serve",

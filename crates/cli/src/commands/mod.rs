@@ -19,6 +19,7 @@ mod import;
 mod keyspaces;
 mod list;
 mod log;
+mod migrate;
 mod rm;
 mod serve;
 mod set;
@@ -205,7 +206,7 @@ fn location(
 ) -> Result<Location> {
     let addresses = match (command, server.addr.as_deref().filter(|text| !text.is_empty())) {
         (command, _) if !command.may_have_server() => Vec::new(),
-        (Command::Cli(_), None) => vec![Address::local()],
+        (Command::Cli(_) | Command::Migrate(_), None) => vec![Address::local()],
         (_, text) => text.map_or(Ok(Vec::new()), |text| addresses(text, style))?,
     };
     let mut addresses = addresses.into_iter();
@@ -253,6 +254,7 @@ fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<
         Command::Restore(arguments) => backup::run_restore(&arguments, context, output),
         Command::Import(arguments) => import::run(arguments, context, output),
         Command::Export(arguments) => export::run(&arguments, context, output),
+        Command::Migrate(arguments) => migrate::run(&arguments, context, output),
         Command::Cli(arguments) => cli::run(&arguments, context, output),
         Command::Log(arguments) => log::run(&arguments, context, output),
         Command::Bench(arguments) => bench::run(&arguments, context, output),

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use aryavarth_resp::{Value, cmd};
-
 use super::endpoint::Endpoint;
-use super::link::{Effect, Link};
+use super::info::Info;
+use super::link::Link;
 
 /// Timeout for the answer. A hint is not worth a longer delay.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,20 +28,14 @@ impl ServerKind {
 
     /// As [`of`](ServerKind::of), on an open connection.
     pub fn ask(link: &mut Link) -> Option<ServerKind> {
-        let info = match link.ask(&cmd("INFO").arg("server"), Effect::Reads).ok()? {
-            Value::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Value::Simple(text) | Value::Verbatim { text, .. } => text,
-            _ => return None,
-        };
-        Some(ServerKind::from_info(&info))
+        Some(ServerKind::from_info(&Info::ask(link, "server").ok()?))
     }
 
-    fn from_info(info: &str) -> ServerKind {
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-        match (field("aryavarth_version:"), field("redis_mode:").map(str::trim)) {
+    pub fn from_info(info: &Info) -> ServerKind {
+        match (info.get("aryavarth_version"), info.get("redis_mode")) {
             (None, _) => ServerKind::Redis,
             (Some(_), Some("cluster")) => ServerKind::Cluster,
-            (Some(_), _) if field("aryavarth_mode:").is_some() => ServerKind::Cluster,
+            (Some(_), _) if info.get("aryavarth_mode").is_some() => ServerKind::Cluster,
             (Some(_), _) => ServerKind::Standalone,
         }
     }
@@ -54,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_version_and_the_mode_reveal_the_kind() {
-        let kind = ServerKind::from_info;
+        let kind = |text: &str| ServerKind::from_info(&Info(text.to_owned()));
         let own = "# Server\r\nredis_version:7.2.4\r\naryavarth_version:0.1.0\r\nredis_mode:";
         assert_eq!(kind(&format!("{own}cluster\r\n")), ServerKind::Cluster);
         assert_eq!(kind(&format!("{own}standalone\r\n")), ServerKind::Standalone);

@@ -24,6 +24,7 @@ mod killed_and_frozen_nodes;
 mod large_entries;
 mod leadership;
 mod load;
+mod migration;
 mod network;
 mod nodes;
 mod one_template;

@@ -1,0 +1,192 @@
+//! `aryavarth migrate finish`: the new server becomes independent, and has every acknowledged write.
+//!
+//! # Invariants
+//! - The old server refuses writes before the new one accepts any.
+//! - If the new server does not catch up, or the user interrupts, the old one accepts writes again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aryavarth::disk::{Disk, OsDisk};
+use aryavarth_resp::{Value, cmd};
+use serde_json::json;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use super::servers::{Source, Target, setting};
+use crate::arguments::Finish;
+use crate::commands::Context;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::output::Output;
+use crate::remote::{Effect, Info, Link};
+
+/// Longest time for which neither server accepts writes.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Time without a write that confirms `--writers-stopped`.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Redis refuses writes while it has fewer replicas than this setting.
+const REQUIRED_REPLICAS: &str = "min-replicas-to-write";
+/// If this setting is 0, the other one has no effect.
+const MAX_LAG: &str = "min-replicas-max-lag";
+
+/// The two settings with which a server refuses writes.
+#[derive(Clone, Copy)]
+struct Requirement {
+    replicas: u64,
+    /// In seconds.
+    max_lag: u64,
+}
+
+impl Requirement {
+    /// More replicas than any Redis has.
+    const IMPOSSIBLE: Requirement = Requirement { replicas: 9999, max_lag: 10 };
+
+    /// `None` if the server does not show its settings.
+    fn of(link: &mut Link) -> Result<Option<Requirement>> {
+        let settings = setting(link, REQUIRED_REPLICAS)?.zip(setting(link, MAX_LAG)?);
+        Ok(settings.map(|(replicas, max_lag)| Requirement { replicas, max_lag }))
+    }
+
+    fn apply(self, link: &mut Link) -> Result<()> {
+        // Before version 7, Redis takes one setting at a time.
+        for (name, value) in [(REQUIRED_REPLICAS, self.replicas), (MAX_LAG, self.max_lag)] {
+            let set = cmd("CONFIG").arg("SET").arg(name).number(value);
+            if let Value::Error(_) = link.try_ask(&set, Effect::Writes)? {
+                return Err(cannot_stop_writes(link));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn run(
+    arguments: &Finish,
+    mut target: Target,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
+    let mut source = connect_source(arguments, &target, context, output)?;
+    check_writable(&mut target)?;
+    super::await_catching_up(&mut source, &mut target)?;
+    if arguments.writers_stopped {
+        check_quiet(&mut source)?;
+    }
+    let clock = OsDisk::new();
+    let begun = clock.monotonic();
+    if arguments.writers_stopped {
+        await_last_writes(&mut source, &mut target, &AtomicBool::new(false))?;
+    } else {
+        stop_writes(&mut source, &mut target, output)?;
+    }
+    let end = cmd("REPLICAOF").arg("NO").arg("ONE");
+    let advice = "the old server may refuse writes now: repeat this command";
+    target.link.ask(&end, Effect::Writes).map_err(|failure| failure.after_part(advice))?;
+    let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
+    let (old, new) = (source.link.name(), target.link.name());
+    let mut text =
+        format!("{new} has all writes, and accepts new ones after a pause of {pause} ms.");
+    if !arguments.writers_stopped {
+        text +=
+            &format!("\n{old} refuses writes until it restarts, because of {REQUIRED_REPLICAS}.");
+    }
+    text += &format!(
+        "\nNext: change the address in the application to {new}. For a way back, make the old server \
+         a replica of it (REPLICAOF)."
+    );
+    output.result(&json!({"step": "finished", "pause_ms": pause}), &text)
+}
+
+fn connect_source(
+    arguments: &Finish,
+    target: &Target,
+    context: &Context,
+    output: &Output,
+) -> Result<Source> {
+    let followed = target.followed().ok_or_else(|| target.follows_nothing())?;
+    let url = arguments.source.clone().unwrap_or_else(|| match followed.host.contains(':') {
+        true => format!("[{}]:{}", followed.host, followed.port),
+        false => format!("{}:{}", followed.host, followed.port),
+    });
+    Source::connect(&url, None, context, output)
+}
+
+/// Fails if the target would refuse writes after the move, as after an earlier way back.
+fn check_writable(target: &mut Target) -> Result<()> {
+    let replicas = target.info.number("connected_slaves").unwrap_or(0);
+    match Requirement::of(&mut target.link)? {
+        Some(required) if required.max_lag > 0 && required.replicas > replicas => {
+            let text =
+                format!("{} has fewer replicas than {REQUIRED_REPLICAS}", target.link.name());
+            Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "lower that setting"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a client writes to the source. Keys that expire do not count.
+fn check_quiet(source: &mut Source) -> Result<()> {
+    let mut changes = || -> Result<Option<u64>> {
+        Ok(Info::ask(&mut source.link, "persistence")?.number("rdb_changes_since_last_save"))
+    };
+    let before = changes()?;
+    std::thread::sleep(QUIET);
+    if changes()? == before {
+        return Ok(());
+    }
+    let text = format!("{} still gets writes", source.link.name());
+    Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "CLIENT LIST shows its clients"))
+}
+
+/// Makes the source refuse writes, and waits for the last ones. Undoes that if it fails.
+fn stop_writes(source: &mut Source, target: &mut Target, output: &Output) -> Result<()> {
+    let mut before =
+        Requirement::of(&mut source.link)?.ok_or_else(|| cannot_stop_writes(&source.link))?;
+    if before.replicas == Requirement::IMPOSSIBLE.replicas {
+        // An earlier run was killed.
+        before.replicas = 0;
+    }
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted))
+            .map_err(|error| Failure::new(Exit::Io, format!("cannot handle signals: {error}")))?;
+    }
+    let stopped = Requirement::IMPOSSIBLE.apply(&mut source.link);
+    let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
+    // The first connection may be broken, or have a reply on its way.
+    if outcome.is_err() && source.link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
+        let text = format!("the old server may refuse writes: check its {REQUIRED_REPLICAS}");
+        warn(output.style(), Exit::OutcomeUnknown, &text);
+    }
+    outcome
+}
+
+fn cannot_stop_writes(link: &Link) -> Failure {
+    let advice = "it must allow CONFIG; otherwise stop its writers, and add --writers-stopped";
+    Failure::new(Exit::Refused, format!("cannot stop writes to {}", link.name()))
+        .hinted(Exit::Refused, advice)
+}
+
+fn await_last_writes(
+    source: &mut Source,
+    target: &mut Target,
+    interrupted: &AtomicBool,
+) -> Result<()> {
+    let clock = OsDisk::new();
+    let deadline = clock.monotonic() + LONGEST_PAUSE;
+    // If the source is an Aryavarth, its last writes reach the stream only after their commit.
+    let wait = cmd("WAIT").number(1).number(LONGEST_PAUSE.as_millis() as u64);
+    source.link.try_ask(&wait, Effect::Reads)?;
+    let end = source.position()?;
+    while clock.monotonic() < deadline && !interrupted.load(Ordering::Relaxed) {
+        if target.applied_of(&end)? >= end.offset {
+            return Ok(());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    let text = format!("{} has not caught up", target.link.name());
+    Err(Failure::new(Exit::Unreachable, text)
+        .hinted(Exit::Unreachable, "clients still use the old server: try again"))
+}

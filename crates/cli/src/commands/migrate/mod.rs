@@ -1,0 +1,125 @@
+//! `aryavarth migrate`: a server takes over from a running Redis.
+//!
+//! ```text
+//!  migrate URL      checks ─▶ REPLICAOF ─▶ snapshot ─▶ caught up      clients use the old server
+//!  migrate finish   the old server refuses writes ─▶ caught up ─▶ REPLICAOF NO ONE
+//! ```
+//!
+//! The new server does the copying, so both commands can be interrupted and repeated.
+
+mod checks;
+mod finish;
+mod servers;
+
+use std::time::Duration;
+
+use aryavarth::disk::{Disk, OsDisk};
+use aryavarth_resp::cmd;
+use serde_json::json;
+
+use self::servers::{Source, Target};
+use super::{Context, Location};
+use crate::arguments::{Migrate, MigrateCommand};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::output::{Output, counted};
+use crate::progress::{Progress, Unit};
+use crate::remote::{Effect, Info};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which the new server must report an error. It tries again each second.
+const FAILED_AFTER: Duration = Duration::from_secs(3);
+
+pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Result<()> {
+    let Location::Server(endpoint) = context.location() else {
+        return Err(Failure::new(Exit::Usage, "name the server that takes over with --to"));
+    };
+    let mut target = Target::connect(endpoint)?;
+    if let Some(MigrateCommand::Finish(finish)) = &arguments.command {
+        return finish::run(finish, target, context, output);
+    }
+    let url = arguments.source.as_deref().unwrap_or_default();
+    let mut source = Source::connect(url, arguments.master_name.as_deref(), context, output)?;
+    let is_following =
+        target.follows(&source) && target.info.get("master_link_status") == Some("up");
+    if arguments.check || !is_following {
+        let keys = checks::run(&mut source, &mut target, arguments, output.style())?;
+        let text = format!("{}: {} can be taken over", source.link.name(), counted(keys, "key"));
+        output.result(&json!({"step": "checked", "keys": keys}), &text)?;
+        output.flush()?;
+    }
+    if arguments.check {
+        return Ok(());
+    }
+    follow(&source, &mut target)?;
+    await_snapshot(&mut target)?;
+    let lag = await_catching_up(&mut source, &mut target)?;
+    let finish = endpoint.command_line().words("migrate finish");
+    let text = format!(
+        "{} has caught up with {}, and follows it. Clients can read from both.\n\
+         Next, when the application is ready to change its address: {finish}",
+        target.link.name(),
+        source.link.name()
+    );
+    output.result(&json!({"step": "following", "lag_bytes": lag}), &text)
+}
+
+/// Makes the target a replica of the source.
+fn follow(source: &Source, target: &mut Target) -> Result<()> {
+    let endpoint = source.link.endpoint();
+    let login = endpoint.login.as_ref();
+    let settings = cmd("CONFIG")
+        .arg("SET")
+        .arg("masteruser")
+        .arg(login.and_then(|login| login.user.as_deref()).unwrap_or_default())
+        .arg("masterauth")
+        .arg(login.map_or(&[][..], |login| &login.password))
+        .arg("tls-replication")
+        .arg(if endpoint.tls.is_some() { "yes" } else { "no" });
+    target.link.ask(&settings, Effect::Writes)?;
+    let address = &endpoint.address;
+    let replica_of = cmd("REPLICAOF").arg(&address.host).number(address.port.into());
+    target.link.ask(&replica_of, Effect::Writes).map(drop)
+}
+
+/// Returns when the target has loaded the snapshot.
+fn await_snapshot(target: &mut Target) -> Result<()> {
+    let (mut progress, clock) = (Progress::new("loading", Unit::Bytes), OsDisk::new());
+    let mut failing_since = None;
+    loop {
+        let info = Info::ask(&mut target.link, "replication")?;
+        if info.get("master_link_status") == Some("up") {
+            return Ok(());
+        }
+        if info.get("role") != Some("slave") {
+            return Err(target.follows_nothing());
+        }
+        let now = clock.monotonic();
+        if let Some(read) = info.number("master_sync_read_bytes") {
+            progress.update(read, info.number("master_sync_total_bytes").filter(|it| *it > 0));
+            failing_since = None;
+        } else if now.saturating_sub(*failing_since.get_or_insert(now)) >= FAILED_AFTER
+            && info.get("aryavarth_source_error").is_some()
+        {
+            return Err(target.has_no_link(&info));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns when the target has all that the source had a moment ago, with the bytes written since.
+fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
+    let mut progress = Progress::new("catching up", Unit::Bytes);
+    let (mut wanted, mut first) = (source.position()?, None);
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        await_snapshot(target)?;
+        let (applied, newest) = (target.applied_of(&wanted)?, source.position()?);
+        if applied >= wanted.offset {
+            return Ok(newest.offset.saturating_sub(applied));
+        }
+        let first = *first.get_or_insert(applied);
+        progress.update(applied.saturating_sub(first), Some(newest.offset.saturating_sub(first)));
+        wanted = newest;
+    }
+}

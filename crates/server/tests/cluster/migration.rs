@@ -1,0 +1,103 @@
+//! `aryavarth migrate`, with a single server in the place of the old Redis.
+
+use std::process::Child;
+
+use crate::client::{Connection, Reply};
+use crate::nodes::{Cluster, TIMEOUT};
+
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// Two single servers.
+struct Servers {
+    sites: Cluster,
+    processes: [Child; 2],
+}
+
+impl Servers {
+    fn start() -> Servers {
+        let sites = Cluster::plan(2, None);
+        let processes =
+            [sites.start_single(OLD, &[]), sites.start_single(NEW, &["--max-key-length", "1024"])];
+        Servers { sites, processes }
+    }
+
+    fn connect(&self, server: usize) -> Connection {
+        Connection::open(self.sites.address(server)).unwrap().patient(TIMEOUT).unwrap()
+    }
+
+    fn ask(&self, server: usize, words: &[&str]) -> Reply {
+        self.connect(server).ask(words).unwrap()
+    }
+
+    fn url(&self, login: &str) -> String {
+        format!("redis://{login}{}", self.sites.address(OLD))
+    }
+
+    /// Runs `aryavarth migrate …`, and checks its exit code and a part of its output.
+    #[track_caller]
+    fn migrate(&self, words: &[&str], code: i32, part: &str) {
+        let output = self.sites.command(NEW, &[&["migrate"], words].concat()).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.code() == Some(code) && said.contains(part),
+            "{}: {said}",
+            output.status
+        );
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            let _ = process.kill().and_then(|()| process.wait());
+        }
+    }
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_in_a_move() {
+    let servers = Servers::start();
+    let mut writer = servers.connect(OLD);
+    servers.ask(OLD, &["CONFIG", "SET", "requirepass", "secret"]);
+    writer.ask(&["AUTH", "secret"]).unwrap();
+    let writing = std::thread::spawn(move || {
+        let mut acknowledged = 0;
+        while let Ok(Reply::Number(count)) = writer.ask(&["INCR", "count"]) {
+            acknowledged = count;
+        }
+        acknowledged
+    });
+    servers.migrate(&[&servers.url(":secret@")], 0, "has caught up");
+    assert!(matches!(servers.ask(NEW, &["INCR", "count"]), Reply::Error(_)));
+    servers.migrate(&["finish"], 14, "ARYAVARTH_FROM_PASSWORD");
+    servers.ask(NEW, &["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    servers.migrate(&["finish", &servers.url(":secret@")], 14, "fewer replicas");
+    servers.ask(NEW, &["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    let reverse = [&format!("redis://{}", servers.sites.address(NEW)), "--replace"];
+    servers.migrate(&reverse, 14, "is a replica");
+    servers.migrate(&["finish", &servers.url(":secret@")], 0, "has all writes");
+    let last = writing.join().unwrap();
+    assert!(
+        matches!(servers.ask(NEW, &["INCR", "count"]), Reply::Number(next) if next == last + 1)
+    );
+    servers.migrate(&["finish"], 14, "follows no Redis");
+}
+
+#[test]
+fn a_move_that_would_lose_keys_is_refused_before_it_begins() {
+    let servers = Servers::start();
+    let url = servers.url("");
+    servers.ask(OLD, &["SET", "short", "1"]);
+    servers.ask(NEW, &["SET", "own", "1"]);
+    servers.migrate(
+        &[&format!("redis://{}", servers.sites.address(NEW))],
+        2,
+        "cannot follow itself",
+    );
+    servers.migrate(&[&url], 10, "--replace");
+    servers.migrate(&[&url, "--replace", "--check"], 0, "1 key can be taken over");
+    servers.ask(OLD, &["SET", &"k".repeat(2000), "1"]);
+    servers.migrate(&[&url, "--replace"], 9, "longer than max-key-length");
+    assert!(matches!(servers.ask(NEW, &["INCR", "own"]), Reply::Number(2)));
+}
