@@ -101,8 +101,7 @@ fn events_follow_a_failover() {
     assert_eq!(advance(1, &[1]), down);
     assert_eq!(advance(1, &[]), ["-sdown master mymaster h 1", "-odown master mymaster h 1"]);
     assert_eq!(advance(1, &[1]), down);
-    let elected = advance(2, &[1, 2]);
-    assert!(!elected.iter().any(|event| event.starts_with("+switch")), "it does not answer yet");
+    assert_eq!(advance(2, &[1, 2]), [""; 0], "the new leader does not answer yet");
     let switched = [
         "+switch-master mymaster h 1 h 2",
         "+slave slave h:1 h 1 @ mymaster h 2",
