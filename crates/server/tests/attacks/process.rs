@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command as Process, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,17 +19,22 @@ pub const LONGEST: usize = 32 << 20;
 /// How long another client may wait for a reply. An optimised build needs less than 100 ms.
 const UNDISTURBED: Duration = Duration::from_secs(if cfg!(debug_assertions) { 5 } else { 1 });
 /// How long a command may take before the client leaves.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Held while a server runs. An attack uses the whole machine, and would delay the clients of another test.
+static MACHINE: Mutex<()> = Mutex::new(());
 
 pub struct Server {
     process: Child,
     port: u16,
     directory: tempfile::TempDir,
+    _machine: MutexGuard<'static, ()>,
 }
 
 impl Server {
     /// With 2 GB of address space.
     pub fn start(settings: &[&str]) -> Server {
+        let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir().unwrap();
         let port = free_port("127.0.0.1");
         let script = format!("ulimit -v {ADDRESS_SPACE}; exec \"$0\" \"$@\"");
@@ -46,7 +51,7 @@ impl Server {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let mut server = Server { process, port, directory };
+        let mut server = Server { process, port, directory, _machine: machine };
         let began = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             assert!(server.is_running() && began.elapsed() < PATIENCE, "{}", server.log());

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use aryavarth_resp::{Value, cmd};
 use socket2::{Domain, Socket, Type};
 
-use super::process::{Server, words};
+use super::process::{PATIENCE, Server, words};
 
 /// A connection from an address of this machine.
 fn connect_from(address: [u8; 4], port: u16) -> Socket {
@@ -19,32 +19,37 @@ fn connect_from(address: [u8; 4], port: u16) -> Socket {
     socket
 }
 
-/// Sends wrong passwords over many connections for some time. Returns how many were checked.
-fn guesses(port: u16, addresses: u8) -> usize {
+/// Sends wrong passwords over many connections for some time. Returns how many were checked, and in how many
+/// seconds.
+fn guesses(port: u16, addresses: u8) -> (usize, usize) {
     const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     const CONNECTIONS: u8 = 120;
-    let (began, mut read) = (Instant::now(), 0);
     let mut sockets: Vec<Socket> = (0..CONNECTIONS)
         .map(|number| connect_from([127, 0, addresses, 1 + number % addresses], port))
         .collect();
+    let (began, mut read) = (Instant::now(), 0);
     sockets.iter_mut().for_each(|socket| socket.write_all(&b"AUTH guess\r\n".repeat(100)).unwrap());
-    while began.elapsed() < Duration::from_secs(2) {
+    while began.elapsed() < Duration::from_secs(2) || read < 3 * WRONG.len() {
+        assert!(began.elapsed() < PATIENCE, "not even the free guesses were checked");
         for socket in &mut sockets {
             read += socket.read(&mut [0; 10_000]).unwrap_or(0);
         }
     }
-    read / WRONG.len()
+    (read / WRONG.len(), began.elapsed().as_secs() as usize + 1)
 }
 
 #[test]
 fn many_connections_and_addresses_do_not_allow_many_guesses() {
     let server = Server::start(&["--requirepass", "secret"]);
     // Three are free for each address. Then there are ten a second.
-    let of_one = guesses(server.port(), 1);
-    assert!((3..=40).contains(&of_one), "{of_one} guesses from one address");
+    let (of_one, seconds) = guesses(server.port(), 1);
+    assert!(of_one <= 10 + 10 * seconds, "{of_one} guesses from one address in {seconds} s");
     // A hundred a second, from all addresses.
-    let of_many = guesses(server.port(), 60);
-    assert!((3..=60 * 3 + 250).contains(&of_many), "{of_many} guesses from 60 addresses");
+    let (of_many, seconds) = guesses(server.port(), 60);
+    assert!(
+        of_many <= 60 * 3 + 100 * seconds,
+        "{of_many} guesses from 60 addresses in {seconds} s"
+    );
     // The right password still works.
     assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
 }
