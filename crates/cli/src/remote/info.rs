@@ -43,3 +43,15 @@ impl Info {
         value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_found_among_other_lines() {
+        let lines =
+            ["# Keyspace", "db0:keys=1,expires=0,avg_ttl=0", "db12:keys=3", "db_size:1", ""];
+        assert_eq!(Info(lines.join("\r\n")).databases().collect::<Vec<_>>(), [(0, 1), (12, 3)]);
+    }
+}

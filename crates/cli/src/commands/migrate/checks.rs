@@ -9,10 +9,8 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Link, unexpected};
+use crate::remote::{Effect, Link, Pages, Selection, unexpected};
 
-/// Number of keys that one `SCAN` asks for.
-const PAGE: u64 = 1000;
 /// Number of keys that an error names.
 const EXAMPLES: usize = 5;
 /// Number of bytes of a key that an error shows.
@@ -99,9 +97,8 @@ impl KeySearch {
     fn check_database(&mut self, link: &mut Link, database: u64) -> Result<()> {
         let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
         let may_have_modules = !matches!(modules, Value::Array(list) if list.is_empty());
-        let mut cursor = b"0".to_vec();
-        loop {
-            let keys = next_keys(link, &mut cursor)?;
+        let mut pages = Pages::of(Selection::default());
+        while let Some(keys) = pages.next(link)? {
             let mut types = if may_have_modules { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), TYPES[0].to_owned());
             for (key, type_name) in keys.iter().zip(types) {
@@ -115,10 +112,8 @@ impl KeySearch {
             }
             self.seen += keys.len() as u64;
             self.progress.update(self.seen, Some(self.total));
-            if cursor == b"0" {
-                return Ok(());
-            }
         }
+        Ok(())
     }
 
     fn refuse(&mut self, database: u64, key: &[u8], why: &str) {
@@ -128,20 +123,6 @@ impl KeySearch {
             self.examples.push(format!("\"{key}\" in database {database} {why}"));
         }
     }
-}
-
-/// One call of `SCAN`. Advances the cursor.
-fn next_keys(link: &mut Link, cursor: &mut Vec<u8>) -> Result<Vec<Vec<u8>>> {
-    let reply = link.ask(&cmd("SCAN").arg(&*cursor).arg("COUNT").number(PAGE), Effect::Reads)?;
-    if let Value::Array(parts) = &reply
-        && let [Value::Bulk(next), Value::Array(keys)] = &parts[..]
-    {
-        cursor.clone_from(next);
-        let name =
-            |key: &Value| if let Value::Bulk(name) = key { Some(name.clone()) } else { None };
-        return Ok(keys.iter().filter_map(name).collect());
-    }
-    Err(unexpected("SCAN", &reply, link.name()))
 }
 
 fn types(link: &mut Link, keys: &[Vec<u8>]) -> Result<Vec<String>> {
