@@ -20,7 +20,7 @@ fn connect_from(address: [u8; 4], port: u16) -> Socket {
 }
 
 /// Sends wrong passwords over many connections for some time. Returns how many were checked, and in how many
-/// seconds.
+/// whole seconds.
 fn guesses(port: u16, addresses: u8) -> (usize, usize) {
     const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     const CONNECTIONS: u8 = 120;
@@ -35,7 +35,7 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
             read += socket.read(&mut [0; 10_000]).unwrap_or(0);
         }
     }
-    (read / WRONG.len(), began.elapsed().as_secs() as usize + 1)
+    (read / WRONG.len(), began.elapsed().as_secs() as usize)
 }
 
 #[test]
@@ -43,11 +43,11 @@ fn many_connections_and_addresses_do_not_allow_many_guesses() {
     let server = Server::start(&["--requirepass", "secret"]);
     // Three are free for each address. Then there are ten a second.
     let (of_one, seconds) = guesses(server.port(), 1);
-    assert!(of_one <= 10 + 10 * seconds, "{of_one} guesses from one address in {seconds} s");
+    assert!(of_one <= 20 + 10 * seconds, "{of_one} guesses from one address in {seconds} s");
     // A hundred a second, from all addresses.
     let (of_many, seconds) = guesses(server.port(), 60);
     assert!(
-        of_many <= 60 * 3 + 100 * seconds,
+        of_many <= 60 * 3 + 50 + 100 * seconds,
         "{of_many} guesses from 60 addresses in {seconds} s"
     );
     // The right password still works.
