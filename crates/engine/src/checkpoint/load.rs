@@ -87,7 +87,8 @@ impl Checkpoint {
         places: impl Fn(SegmentId) -> Option<(SegmentSlot, u64)>,
         path: &Path,
     ) -> Result<Vec<Location>> {
-        let mut current: Places = vec![None; crate::limits::MAX_LIVE_SEGMENTS];
+        let slots = self.segments.iter().map(|segment| usize::from(segment.slot.0) + 1).max();
+        let mut current: Places = vec![None; slots.unwrap_or(0)];
         let mut covered = current.clone();
         for segment in &self.segments {
             let slot = usize::from(segment.slot.0);
@@ -144,7 +145,7 @@ pub(super) type Places = Vec<Option<(SegmentSlot, u64)>>;
 pub(super) fn located(bits: u64, places: &Places) -> Option<Option<Entry>> {
     let entry = Entry::from_bits(bits)?;
     let location = entry.location();
-    match places[usize::from(location.slot().0)] {
+    match places.get(usize::from(location.slot().0)).copied().flatten() {
         Some((slot, end)) if location.offset() < end => {
             Some(Some(entry.with_location(location.in_slot(slot)?)))
         }
