@@ -224,7 +224,7 @@ fn files_of_other_kinds_are_refused() {
         assert!(!is_snapshot(start), "{}", start.escape_ascii());
     }
     assert!(matches!(read(b"{\"cmd\":\"Set\"}", LONGEST), Err(SnapshotError::Foreign)));
-    for (number, header) in [(6, b"REDIS0011"), (27, b"REDIS0011"), (24, b"VALKEY080")] {
+    for (number, header) in [(6, b"REDIS0011"), (28, b"REDIS0011"), (24, b"VALKEY080")] {
         let error = read(&file(header, &[number, 1, b'k']), LONGEST).unwrap_err();
         assert!(matches!(error, SnapshotError::Unknown { offset: 9, .. }), "{error}");
     }
@@ -263,4 +263,20 @@ proptest! {
         let _ = read(&file(header.as_bytes(), &items), LONGEST);
         let _ = read(&file(b"VALKEY080", &items), LONGEST);
     }
+}
+
+#[test]
+fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
+    let found = entries(include_bytes!("snapshots/redis-8.8.rdb"));
+    assert_eq!(found.len(), 2);
+    let Value::Object(Object::Stream(stream)) = &found[&(0, "s".to_owned())].value else {
+        panic!("no stream");
+    };
+    let [used, unused] = &stream.groups[..] else { panic!("not two groups") };
+    let pending = used.pending.iter().map(|entry| {
+        (entry.id.millis, &used.consumers[entry.consumer].name[..], entry.delivered_at == 0)
+    });
+    let expected = [(1, &b""[..], true), (2, b"ann", false), (3, b"", true)];
+    assert_eq!(pending.collect::<Vec<_>>(), expected);
+    assert!(unused.consumers.is_empty());
 }

@@ -10,7 +10,7 @@
 //! The value is what the RDB file format of Redis has. The checksum covers all before it. `DUMP`
 //! writes the oldest type that can represent the value, with the version of the first release that
 //! has this type. So all later releases accept it. `RESTORE` reads all types up to version 13, of
-//! Redis 2.6 to 8.6, and those of Valkey 9.
+//! Redis 2.6 to 8.8, and those of Valkey 9.
 //!
 //! Like Redis, `RESTORE` ignores bytes between the value and the version.
 //!
@@ -46,8 +46,8 @@ pub use write::{encode, encode_string};
 use read::Dialect;
 use string::Reader;
 
-/// The newest version of Redis' format that `RESTORE` reads, that of Redis 8.6.
-const NEWEST_VERSION: u16 = 13;
+/// The newest version of Redis' format that `RESTORE` reads, that of Redis 8.8.
+const NEWEST_VERSION: u16 = 14;
 
 /// Why a payload cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -38,8 +38,9 @@ pub(super) mod kind {
     pub const EXPIRING_HASH_LISTPACK_OLD: u8 = 23;
     pub const EXPIRING_HASH: u8 = 24;
     pub const EXPIRING_HASH_LISTPACK: u8 = 25;
-    /// The streams of Redis 8.6.
+    /// The streams of Redis 8.6 and 8.8.
     pub const STREAM_4: u8 = 26;
+    pub const STREAM_5: u8 = 27;
     /// Hashes whose fields expire, of Valkey 9. There, they have the number 22.
     pub const HASH_OF_VALKEY: u8 = 128;
 }
@@ -119,6 +120,7 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
         kind::STREAM_2 => Object::Stream(stream::read(reader, Layout::Second)?),
         // Redis 8.6 adds the ids of idempotent producers behind the groups. They are ignored.
         kind::STREAM_3 | kind::STREAM_4 => Object::Stream(stream::read(reader, Layout::Third)?),
+        kind::STREAM_5 => Object::Stream(stream::read(reader, Layout::Fourth)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
         _ => return None,
     };

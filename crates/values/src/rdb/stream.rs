@@ -9,7 +9,7 @@
 //!    flags │ id, relative to the node's │ values …                       │ number of elements
 //!    flags │ id, relative to the node's │ number of fields │ name, value │ number of elements
 //!
-//!  group: name │ last id │ entries read (7.0) │ pending: id, time, deliveries │ consumers
+//!  group: name │ last id │ entries read (7.0) │ pending: id, time, deliveries │ consumers │ released ids (8.8)
 //!  consumer: name │ last seen │ last active (7.2) │ ids of its pending entries
 //! ```
 
@@ -25,6 +25,8 @@ pub(super) enum Layout {
     Second,
     /// Redis 7.2.
     Third,
+    /// Redis 8.8.
+    Fourth,
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
@@ -79,21 +81,34 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     if !pending.is_sorted_by(|one, next| one.0 < next.0) {
         return None;
     }
+    let mut assign = |reader: &mut Reader<'_>, consumer: usize| {
+        let count = reader.count()?;
+        for _ in 0..count {
+            let id = node_id(reader.take(16)?)?;
+            let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
+            // No entry belongs to two consumers.
+            if pending[place].3.replace(consumer).is_some() {
+                return None;
+            }
+        }
+        Some(count)
+    };
     let mut consumers = Vec::new();
     for number in 0..reader.count()? {
         let (name, seen_at) = (reader.string()?.into_owned(), reader.u64()?);
         let active_at = match layout {
-            Layout::Third => Some(reader.u64()?).filter(|at| *at != u64::MAX),
+            Layout::Third | Layout::Fourth => Some(reader.u64()?).filter(|at| *at != u64::MAX),
             _ => Some(seen_at),
         };
         consumers.push(Consumer { name, seen_at, active_at });
-        for _ in 0..reader.count()? {
-            let id = node_id(reader.take(16)?)?;
-            let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
-            // No entry belongs to two consumers.
-            if pending[place].3.replace(number).is_some() {
-                return None;
-            }
+        assign(reader, number)?;
+    }
+    // Entries that `XNACK` has released have no consumer. They get one with an empty name, as `XPENDING` of
+    // Redis shows them. Their time of delivery is 0, so others can claim them at once.
+    if layout == Layout::Fourth {
+        let place = consumers.iter().position(|consumer| consumer.name.is_empty());
+        if assign(reader, place.unwrap_or(consumers.len()))? > 0 && place.is_none() {
+            consumers.push(Consumer { name: Vec::new(), seen_at: 0, active_at: None });
         }
     }
     let pending = pending.into_iter().map(|(id, delivered_at, deliveries, consumer)| {

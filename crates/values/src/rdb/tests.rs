@@ -92,7 +92,7 @@ fn writes_as_redis_but_for_version_and_compression() {
 
 #[test]
 fn unknown_types_are_refused() {
-    for kind in [6, 7, 8, 27, 128, 255] {
+    for kind in [6, 7, 8, 28, 128, 255] {
         assert_eq!(decode(&sealed(&[kind, 1, b'a'], 11), LONGEST), Err(DumpError::Format));
     }
 }

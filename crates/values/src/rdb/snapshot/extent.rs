@@ -41,6 +41,9 @@ const ACTIVE_CONSUMERS: Part = Each(&[Text, MOMENT, MOMENT, Each(&[RAW_ID])]);
 const GROUPS_1: Part = Each(&[Text, N, N, PENDING, CONSUMERS]);
 const GROUPS_2: Part = Each(&[Text, N, N, N, PENDING, CONSUMERS]);
 const GROUPS_3: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
+/// With the pending entries that consumers have released.
+const GROUPS_4: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
+const PRODUCERS: Part = Each(&[Text, Each(&[Text, N, N])]);
 
 /// The parts of a value. `None` if the type is unknown.
 pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
@@ -70,10 +73,8 @@ pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
         kind::STREAM_2 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_2],
         kind::STREAM_3 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_3],
         // Idempotent producers: two settings, the ids of each producer, and two counters.
-        kind::STREAM_4 => {
-            const PRODUCERS: Part = Each(&[Text, Each(&[Text, N, N])]);
-            &[NODES, N, N, N, N, N, N, N, N, GROUPS_3, N, N, PRODUCERS, N, N]
-        }
+        kind::STREAM_4 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_3, N, N, PRODUCERS, N, N],
+        kind::STREAM_5 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_4, N, N, PRODUCERS, N, N],
         _ => return None,
     })
 }

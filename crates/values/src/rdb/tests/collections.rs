@@ -362,7 +362,7 @@ proptest! {
     }
 
     #[test]
-    fn no_collection_makes_it_panic(kind in 0_u8..27, body: Vec<u8>) {
+    fn no_collection_makes_it_panic(kind in 0_u8..28, body: Vec<u8>) {
         let _ = decode(&sealed(&[&[kind][..], &body].concat(), 12), LONGEST);
     }
 }
