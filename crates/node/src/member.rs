@@ -202,7 +202,7 @@ impl Member {
             identity,
             secret: options.secret.clone(),
             listen: options.peer,
-            timing: options.timing,
+            timing: options.raft_timing(),
             tls: options.tls.clone(),
             roster,
         };

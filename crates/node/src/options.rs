@@ -104,6 +104,15 @@ impl ClusterOptions {
             simulated: None,
         })
     }
+
+    /// The timing of this node's groups. All clients of a replicated server wait for its one leader,
+    /// so a successor is elected promptly.
+    pub(crate) fn raft_timing(&self) -> Timing {
+        match self.mode {
+            Mode::Replicated => self.timing.with_prompt_elections(),
+            Mode::Sharded => self.timing,
+        }
+    }
 }
 
 impl Policy {

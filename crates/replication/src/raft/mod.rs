@@ -9,6 +9,7 @@
 //! | `apply_gate.rs` | decides who may write a shard's records: committed entries or a snapshot |
 //! | `leader_applied.rs` | keeps followers from applying more than the leader has |
 //! | `leader_watch.rs`, `status.rs` | who leads; the state of a group and its members |
+//! | `succession.rs` | followers campaign in turn when the lease of a silent leader ends |
 //! | `stepping_down.rs` | a leader that cannot apply an entry steps down |
 //! | `pledge.rs` | a replica that was removed and added again votes as before |
 //! | `pending_proposals.rs`, `acceptance.rs`, `responder.rs` | the outcome of a proposal |
@@ -29,6 +30,7 @@ pub(crate) mod responder;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 pub(crate) mod stepping_down;
+pub(crate) mod succession;
 pub(crate) mod timing;
 pub(crate) mod types;
 pub(crate) mod vote;

@@ -33,6 +33,9 @@ pub struct Timing {
     pub election_min: u64,
     /// Maximum election timeout. Also the length of the leader lease.
     pub election_max: u64,
+    /// If set, followers do not wait for the election timeout after the lease: they campaign in a
+    /// fixed order, this far apart. Nodes may differ in it.
+    pub turn: Option<u64>,
     /// How long a follower may take to store entries before the leader sends them again.
     pub append: u64,
     /// Maximum time without progress while a snapshot is sent.
@@ -48,6 +51,7 @@ impl Default for Timing {
             heartbeat: 170,
             election_min: 500,
             election_max: 800,
+            turn: None,
             append: 5_000,
             snapshot_idle: 30_000,
             connect: 1_000,
@@ -62,10 +66,18 @@ impl Timing {
             heartbeat: 50,
             election_min: 200,
             election_max: 400,
+            turn: None,
             append: 2_000,
             snapshot_idle: 5_000,
             connect: 300,
         }
+    }
+
+    /// The same times, but a failed leader is replaced soon after its lease has ended. A leader that
+    /// only stalls for that long is replaced too.
+    #[must_use]
+    pub fn with_prompt_elections(self) -> Timing {
+        Timing { turn: Some(self.heartbeat / 2), ..self }
     }
 
     /// How long a follower votes for no other node after the last message from its leader.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::{Basis, Error, ReadPolicy, Role, Term};
+use aryavarth_replication::{Basis, Error, ReadPolicy, Role, Term, Timing};
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, Process, SHARD, TIMEOUT, batch, cut, eventually, role};
@@ -79,6 +79,21 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     cluster.put("again", "1").await;
     let records = cluster.agree().await;
     assert!(records.contains_key(&b"again"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
+    let slow =
+        Timing { heartbeat: 200, election_min: 2_900, election_max: 3_000, ..Timing::quick() };
+    let mut cluster = Cluster::start_with(3, None, slow.with_prompt_elections()).await;
+    cluster.put("before", "1").await;
+    cluster.agree().await;
+    let leader = cluster.leader().await;
+    let killed = Instant::now();
+    cluster.kill(leader);
+    cluster.put("after", "1").await;
+    let waited = killed.elapsed().as_millis();
+    assert!((2_000..5_500).contains(&waited), "{waited} ms; the lease lasts 3,000");
 }
 
 #[tokio::test(flavor = "multi_thread")]

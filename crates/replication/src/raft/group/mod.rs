@@ -50,6 +50,7 @@ use crate::raft::pending_proposals::PendingProposals;
 use crate::raft::state_machine::ShardStateMachine;
 use crate::raft::status::{GroupStatus, Leadership, is_ready_leader, leadership, status};
 use crate::raft::stepping_down::step_down_while_blocked;
+use crate::raft::succession::campaign_in_turn;
 use crate::raft::timing::Timing;
 use crate::raft::types::{ShardRaft, TypeConfig, entry_id};
 use crate::raft::vote;
@@ -152,6 +153,10 @@ impl Group {
             });
         }
         raft.run();
+        if let Some(turn) = context.timing.turn.map(Duration::from_millis) {
+            let lease = context.timing.lease();
+            runtime::spawn(campaign_in_turn(raft.clone(), context.node, lease, turn));
+        }
         let metrics = raft.metrics();
         let leadership = watch_leadership(&raft);
         let (proposals, queue) = mpsc::unbounded_channel();
