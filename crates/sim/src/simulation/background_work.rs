@@ -56,12 +56,11 @@ impl World {
             });
         }
     }
-    /// Ends all limits of the data.
-    pub(super) fn end_evictions(&self) {
-        for machine in self.machines.values() {
-            if let Some(process) = machine.process() {
-                process.running.server.limit_data(None);
-            }
+
+    /// Sets the limit of all machines so many bytes below the size of their data, or ends it.
+    pub(super) fn limit_data(&self, excess: Option<u64>) {
+        for process in self.machines.values().filter_map(|machine| machine.process()) {
+            process.running.server.limit_data(excess);
         }
     }
 }

@@ -30,7 +30,7 @@ impl World {
     /// What does not hold.
     pub(super) async fn judge(&mut self) -> Result<(), String> {
         self.check()?;
-        self.end_evictions();
+        self.limit_data(None);
         self.await_leaders(self.elections()).await?;
         for shard in self.shards.clone() {
             self.serve_each(shard).await?;
@@ -41,6 +41,9 @@ impl World {
         self.agree().await?;
         self.expire_all().await?;
         self.await_removed_elements().await?;
+        if self.background_work.evicts() {
+            self.evict_all().await?;
+        }
         self.agree().await?;
         self.check()?;
         let mut calls = self.history.seen();
@@ -70,6 +73,35 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Keys that expire are evicted from all replicas, long before their deadline, once the data
+    /// exceeds the limit.
+    async fn evict_all(&mut self) -> Result<(), String> {
+        let mut keys = Vec::new();
+        for shard in self.shards.clone() {
+            let subject = Subject::expiring(self.environment.sharding.most(), shard, 0);
+            let request = Request::Set(self.history.new_value());
+            self.insist(shard, &subject, request, Style::Until(Terms::Milliseconds(LONG))).await?;
+            keys.push(subject.name);
+        }
+        self.agree().await?;
+        self.limit_data(Some(u64::MAX));
+        self.await_none(super::world::TIMEOUT, |world| {
+            let mut machines = world.machines.values();
+            machines.find_map(|machine| {
+                let records = match machine.records(world.clocks.horizon()) {
+                    Ok(records) => records,
+                    Err(why) => return Some(why),
+                };
+                let is_kept = |key: &&Vec<u8>| records.values().any(|it| it.contains_key(*key));
+                let key = keys.iter().find(is_kept)?.escape_ascii();
+                Some(format!("machine {} keeps {key}, which must be evicted", machine.id))
+            })
+        })
+        .await?;
+        self.limit_data(None);
+        Ok(())
     }
 
     /// A value that can expire, and has not.

@@ -118,6 +118,8 @@ pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
     watch_panics();
     PANICS.set(Some(Vec::new()));
     plant(bug);
+    // The generator of this thread, with which servers choose keys to evict and random elements.
+    fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
