@@ -273,6 +273,14 @@ impl Server {
         self.cluster.is_some() && self.replicated.is_none()
     }
 
+    /// Whether writes are refused because of `min-replicas-to-write`. The other voters of a replicated
+    /// server always count: no write is acknowledged without a majority.
+    #[inline]
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        let missing = self.feed.missing_replicas();
+        missing > 0 && missing > self.replicated.as_ref().map_or(0, Replicated::other_voters)
+    }
+
     /// Whether the node of a cluster has not started yet. Clients are answered `-LOADING` until then.
     pub fn is_starting(&self) -> bool {
         self.cluster.as_ref().is_some_and(Clustered::is_starting)

@@ -90,7 +90,7 @@ pub struct Publication {
     pub receivers: usize,
     /// By worker.
     pub deliveries: Vec<(usize, Vec<Delivery>)>,
-    /// The request that publishes it on other nodes.
+    /// The request that publishes it on other nodes, or on replicas.
     pub relayed: Option<Vec<u8>>,
 }
 

@@ -64,5 +64,5 @@ fn fits(
 }
 
 fn limit(config: &Config, name: &str) -> i64 {
-    redis_option(name).and_then(|option| config.redis.get(option).parse().ok()).unwrap_or(i64::MAX)
+    config.redis.named(name).parse().unwrap_or(i64::MAX)
 }

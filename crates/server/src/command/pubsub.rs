@@ -279,7 +279,7 @@ fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     let server = cx.server();
     let mut message = server.notifier.registry.address(Kind::Channel, &args[1], &args[2]);
     // Another node sends its messages to each node itself.
-    if server.is_sharded() && cx.session.sender != Sender::Node {
+    if server.is_sharded() && cx.session.sender != Sender::Node || server.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     send(cx, message, reply)
@@ -287,7 +287,10 @@ fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `SPUBLISH shardchannel message`
 fn spublish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let message = cx.server().notifier.registry.address(Kind::Shard, &args[1], &args[2]);
+    let mut message = cx.server().notifier.registry.address(Kind::Shard, &args[1], &args[2]);
+    if cx.server().feed.is_on() {
+        message.relayed = Some(args.iter().collect::<Request>().packed());
+    }
     send(cx, message, reply)
 }
 

@@ -156,7 +156,7 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         forget_watched(cx);
         return Err(READ_ONLY_REPLICA);
     }
-    if cx.server().feed.lacks_replicas()
+    if cx.server().lacks_replicas()
         && cx.session.sender != Sender::Server
         && commands(&transaction).any(writes)
     {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
+use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ELEMENTS, is_root};
 
 use crate::config::MAX_CLUSTERED_VALUE;
@@ -26,16 +27,21 @@ const TOO_LARGE: CommandError = CommandError::text(
      was changed",
 );
 
-/// Exchanges the keys of two databases. The caller must have exclusive access.
+/// Exchanges the keys of two databases. Replicas get `description`. The caller must have exclusive
+/// access.
 ///
 /// # Errors
 /// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
 /// written then.
-pub(crate) fn swap_keys(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
+pub(crate) fn swap_keys(
+    server: &Arc<Server>,
+    databases: [Database; 2],
+    description: &[Command],
+) -> CommandResult {
     let queue = server.write_queues.of(QueueId::FIRST);
     let led_in = |state: &mut State| server.leads(state).then(|| state.term());
     let term = led_in(&mut queue.lock()).ok_or(LOST)?;
-    let [one, other] = [one, other].map(|database| server.databases.keyspace(database));
+    let [one, other] = databases.map(|database| server.databases.keyspace(database));
     let mut batch = WriteBatch::new();
     let of_one = copy_all(one, other.number(), &mut batch)?;
     let of_other = copy_all(other, one.number(), &mut batch)?;
@@ -53,9 +59,11 @@ pub(crate) fn swap_keys(server: &Arc<Server>, one: Database, other: Database) ->
     if led_in(&mut state) != Some(term) {
         return Err(LOST);
     }
-    let proposed = state.propose(batch);
-    drop(state);
-    Ok(server.await_commit(proposed)?)
+    server.feed.described_as(description, || {
+        let proposed = state.propose(batch);
+        drop(state);
+        Ok(server.await_commit(proposed)?)
+    })
 }
 
 /// Adds a copy of each key to `batch`. Returns the keys.

@@ -221,7 +221,7 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &READ_ONLY_REPLICA);
             return Err(Flow::Next);
         }
-        if self.server.feed.lacks_replicas()
+        if self.server.lacks_replicas()
             && spec.flags.contains(Flags::WRITE)
             && session.sender != Sender::Server
         {

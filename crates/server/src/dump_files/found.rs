@@ -16,7 +16,7 @@ use aryavarth::{KvStore, SEGMENTS};
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::LoadError;
-use crate::config::{Config, redis_option};
+use crate::config::Config;
 use crate::value::append_only::files_of_manifest;
 use crate::value::rdb::{Snapshot, SnapshotError};
 
@@ -109,10 +109,10 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
-    let snapshot = directory.join(option(config, "dbfilename"));
+    let snapshot = directory.join(config.redis.named("dbfilename"));
     let append_only = append_only(config, directory)?;
     let is_newer = || {
-        let is_stale = option(config, "appendonly") == "no";
+        let is_stale = config.redis.named("appendonly") == "no";
         Ok::<bool, LoadError>(is_stale || created_at(&snapshot)? > newest(&append_only))
     };
     let files = match (snapshot.is_file(), append_only.is_empty()) {
@@ -135,17 +135,13 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
     }
 }
 
-fn option<'c>(config: &'c Config, name: &str) -> &'c str {
-    redis_option(name).map_or("", |option| config.redis.get(option))
-}
-
 /// A file of Redis that was written after the store, as when a Redis has run here in between.
 fn newer_than_store(config: &Config, directory: &Path) -> Option<PathBuf> {
     let folder = KvStore::folder(&OsDisk::new(), directory).ok()??;
     let stored = fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     let last_use = newest(&stored.collect::<Vec<_>>());
     let mut files = append_only(config, directory).unwrap_or_default();
-    files.push(directory.join(option(config, "dbfilename")));
+    files.push(directory.join(config.redis.named("dbfilename")));
     files.into_iter().find(|file| newest(std::slice::from_ref(file)) > last_use)
 }
 
@@ -174,8 +170,8 @@ fn remove_store(directory: &Path) -> Result<(), LoadError> {
 
 /// The files of the append-only log; empty if there is none.
 fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
-    let folder = directory.join(option(config, "appenddirname"));
-    let name = option(config, "appendfilename");
+    let folder = directory.join(config.redis.named("appenddirname"));
+    let name = config.redis.named("appendfilename");
     let manifest = folder.join(format!("{name}.manifest"));
     match fs::read_to_string(&manifest) {
         Ok(text) => {

@@ -18,7 +18,7 @@ use crate::value::elements::{CollectionId, Element};
 use crate::value::rdb::{self, Object};
 use crate::value::types::{self, ValueType};
 
-/// The data of a single server.
+/// The data of a single or replicated server.
 pub(super) struct Moment<'s> {
     server: &'s Server,
     snapshot: Snapshot,

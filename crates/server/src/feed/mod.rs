@@ -1,4 +1,4 @@
-//! The feed: the committed changes of a single server as commands of Redis 7.0, for replicas that follow it.
+//! The feed: the committed changes of a single or replicated server as commands of Redis 7.0, for replicas that follow it.
 //!
 //! ```text
 //!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
@@ -11,6 +11,8 @@
 //! - Batches are added while their queue is locked, so in the order of their commits.
 //! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
 //!   another id, and each replica needs a snapshot again.
+//! - On a replicated server, an id belongs to one term of one leader: this node does not describe what other
+//!   leaders write.
 
 mod backlog;
 mod progress;
@@ -21,15 +23,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth::{KeyspaceNumber, KvStore, WriteBatch};
-use aryavarth_resp::Command;
+use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
+use aryavarth_resp::{Command, cmd};
 use parking_lot::{Condvar, Mutex};
 
 use self::backlog::Backlog;
 pub(crate) use self::progress::{Phase, Progress, Wait};
 use crate::clients::ClientId;
 use crate::clock;
-use crate::config::{Config, redis_option};
+use crate::config::Config;
 use crate::databases::Databases;
 use crate::write_path::{Note, Observed, Observer};
 
@@ -68,8 +70,10 @@ pub(crate) struct Settings {
 struct History {
     /// 40 hexadecimal digits.
     id: String,
+    /// The term in which this node leads a replicated server.
+    term: Option<Term>,
     backlog: Backlog,
-    /// The offset after the last change. Only `PING` and the like follow it.
+    /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
     changed_until: u64,
     /// The keyspace of the database that the last `SELECT` has named.
     selected: Option<KeyspaceNumber>,
@@ -107,6 +111,7 @@ impl Feed {
     ) -> Arc<Feed> {
         let history = History {
             id,
+            term: None,
             backlog: Backlog::default(),
             changed_until: 0,
             selected: None,
@@ -132,12 +137,9 @@ impl Feed {
         feed
     }
 
-    /// Applies the settings of a single server.
+    /// Applies the settings.
     pub fn configure(&self, config: &Config) {
-        let number = |name| {
-            let text = redis_option(name).map(|option| config.redis.get(option));
-            text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0)
-        };
+        let number = |name| config.redis.named(name).parse::<u64>().unwrap_or(0);
         let seconds = |name| Duration::from_secs(number(name));
         let mut history = self.history.lock();
         history.settings = Settings {
@@ -162,10 +164,10 @@ impl Feed {
         self.observed.wants_descriptions()
     }
 
-    /// Whether writes are refused because of `min-replicas-to-write`.
+    /// Number of replicas that are missing for `min-replicas-to-write`.
     #[inline]
-    pub fn lacks_replicas(&self) -> bool {
-        self.required.load(Ordering::Relaxed) > self.timely.load(Ordering::Relaxed)
+    pub fn missing_replicas(&self) -> usize {
+        self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
     }
 
     pub fn status(&self) -> Status {
@@ -180,12 +182,35 @@ impl Feed {
         }
     }
 
-    /// Adds a command that changes nothing, such as `PING`.
-    pub fn signal(&self, command: &Command) {
+    /// Adds an encoded command that changes nothing, such as `PING` or `PUBLISH`.
+    pub fn signal(&self, command: &[u8]) {
         let mut history = self.history.lock();
         if self.is_on() {
-            history.backlog.append(&command.packed());
+            history.backlog.append(command);
             history.trim();
+            self.grown.notify_all();
+        }
+    }
+
+    /// Asks the replicas how much they have.
+    pub fn ask_replicas(&self) {
+        self.signal(&cmd("REPLCONF").arg("GETACK").arg("*").packed());
+    }
+
+    /// Adds a committed change that is in no batch.
+    pub fn add_change(&self, command: &Command) {
+        self.signal(&command.packed());
+        let mut history = self.history.lock();
+        history.changed_until = history.backlog.end();
+    }
+
+    /// Sets the term in which this node leads a replicated server; `None`: it does not. A change switches
+    /// the feed off, and drops all replicas.
+    pub fn set_term(&self, term: Option<Term>) {
+        let mut history = self.history.lock();
+        if std::mem::replace(&mut history.term, term) != term && self.is_on() {
+            self.observed.want_descriptions(false);
+            history.restart("the leader has changed");
             self.grown.notify_all();
         }
     }

@@ -56,11 +56,11 @@ pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<C
     })
 }
 
-/// The command that has the effect of the record with the libraries of functions.
-pub(super) fn functions(effect: Effect<'_>) -> Command {
-    match effect {
-        Effect::Set { value, .. } => cmd("FUNCTION").arg("RESTORE").arg(value).arg("FLUSH"),
-        Effect::Remove => cmd("FUNCTION").arg("FLUSH"),
+/// The command that replaces all libraries of functions by those of a dump, or by none.
+pub(crate) fn functions(dump: Option<&[u8]>) -> Command {
+    match dump {
+        Some(dump) => cmd("FUNCTION").arg("RESTORE").arg(dump).arg("FLUSH"),
+        None => cmd("FUNCTION").arg("FLUSH"),
     }
 }
 

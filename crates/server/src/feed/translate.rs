@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use aryavarth::{KeyspaceNumber, KvStore, Operation, WriteBatch};
+use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, WriteBatch};
 use aryavarth_resp::cmd;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
@@ -66,7 +66,8 @@ fn add_record(
         return Some(());
     }
     if key == FUNCTIONS {
-        changes.push((None, Cow::Owned(Commands::of(&records::functions(effect)))));
+        let dump = if let Effect::Set { value, .. } = effect { Some(value) } else { None };
+        changes.push((None, Cow::Owned(Commands::of(&records::functions(dump)))));
     } else if !is_reserved(key) {
         let commands = Commands::of(&records::whole(store, key, effect)?);
         changes.push((Some(keyspace), Cow::Owned(commands)));

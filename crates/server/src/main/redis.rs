@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
 use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, RedisArguments, RedisCall, Sources, Switch, redis_option};
+use aryavarth_server::config::{Config, RedisArguments, RedisCall, Sources, Switch};
 use aryavarth_topology::Address;
 
 /// The names of the program.
@@ -78,7 +78,7 @@ fn choose_cluster_addresses(config: &mut Config) {
     let own = bound.or_else(|| outgoing_address().filter(|_| !is_protected));
     let own =
         config.peer_address.map(|peer| peer.ip()).or(own).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    let peer_port = match option(config, "cluster-port").parse() {
+    let peer_port = match config.redis.named("cluster-port").parse() {
         Ok(0) | Err(_) => port.checked_add(PEERS_ABOVE),
         Ok(chosen) => Some(chosen),
     };
@@ -112,7 +112,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };
     let mut config = Config::load(&sources).map_err(|error| super::failure(error.into()))?;
     let is_in_background = std::env::var_os(IN_BACKGROUND).is_some();
-    if option(&config, "daemonize") == "yes" && !is_in_background {
+    if config.redis.named("daemonize") == "yes" && !is_in_background {
         return start_in_background(&input);
     }
     if is_in_background {
@@ -121,7 +121,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     }
     enter_directory(&mut config)?;
     choose_cluster_addresses(&mut config);
-    let pid_file = match option(&config, "pidfile") {
+    let pid_file = match config.redis.named("pidfile") {
         "" if is_in_background => Some(PathBuf::from("/var/run/redis.pid")),
         "" => None,
         path => Some(PathBuf::from(path)),
@@ -141,10 +141,6 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         remove(path);
     }
     outcome
-}
-
-fn option<'a>(config: &'a Config, name: &str) -> &'a str {
-    redis_option(name).map_or("", |option| config.redis.get(option))
 }
 
 /// Enters `dir`, so that all relative paths begin there, as in Redis.

@@ -19,7 +19,7 @@ use super::follow::Failure;
 use super::transport::{self, Transport};
 use super::{Following, LinkState};
 use crate::clock;
-use crate::config::{Config, redis_option};
+use crate::config::Config;
 
 /// Interval between signs of life.
 const BEAT: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ impl Link {
     /// Connects and logs in.
     pub fn open(following: &Arc<Following>, config: &Config, pace: Pace) -> Result<Input, Failure> {
         following.set_link(LinkState::Connecting);
-        let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
+        let option = |name| config.redis.named(name);
         let stream = transport::connect(following, config, READ_TIMEOUT)?;
         let now = clock::monotonic();
         let link = Link {

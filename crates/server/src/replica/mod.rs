@@ -28,7 +28,7 @@ use std::thread::JoinHandle;
 use self::mark::Mark;
 pub(crate) use self::mark::{MarkError, Standing};
 use crate::clients::UnblockReply;
-use crate::config::{Config, redis_option};
+use crate::config::Config;
 use crate::error::{CommandError, CommandResult, LOADING};
 use crate::server::Server;
 pub(crate) use crate::server::replica::{Following, LinkState, Source};
@@ -44,7 +44,7 @@ pub(crate) struct Resumed {
 /// # Errors
 /// [`MarkError`].
 pub(crate) fn resumed(config: &Config, directory: &Path) -> Result<Option<Resumed>, MarkError> {
-    let option = redis_option("replicaof").map_or("", |option| config.redis.get(option));
+    let option = config.redis.named("replicaof");
     let (mark, wanted) = (Mark::read(directory)?, Source::parse(option));
     Ok(match (mark, wanted) {
         (Some(Mark { source, standing: Standing::Independent }), Some(wanted))

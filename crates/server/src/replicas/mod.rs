@@ -11,6 +11,7 @@
 //! - A snapshot and its offset are taken while no write is in flight. So the stream has exactly the changes that
 //!   the snapshot lacks.
 //! - No writer waits for a replica.
+//! - Only the leader of a replicated server has replicas, and each of them gets the changes of one term.
 
 mod expiry;
 mod snapshot;
@@ -19,6 +20,8 @@ mod upkeep;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
+
+use aryavarth::Term;
 
 use self::snapshot::Moment;
 use crate::clients::Client;
@@ -72,7 +75,13 @@ fn send(
     (announced, request): (Announced, Request),
     to: &mut Pieces<'_>,
 ) -> io::Result<()> {
-    let replica = client.origin.peer();
+    let (replica, term) = (client.origin.peer(), led_term(server));
+    let check_term =
+        || match server.replicated.is_none() || term.is_some() && led_term(server) == term {
+            true => Ok(()),
+            false => Err(io::Error::other("the leader has changed")),
+        };
+    server.feed.set_term(term);
     match &request {
         Request::After { id, offset: Some(offset) }
             if server.feed.resume(client.id, id, *offset) =>
@@ -82,6 +91,7 @@ fn send(
         }
         _ => {
             let (moment, (id, offset)) = begin(server, client)?;
+            check_term()?;
             if matches!(request, Request::After { .. }) {
                 write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
                 to.flush()?;
@@ -94,6 +104,8 @@ fn send(
     loop {
         let is_last = server.is_closing();
         let piece = server.feed.read(client.id, TICK).map_err(io::Error::other)?;
+        // After the read: in a later term, the replica would lack the writes of another leader before this piece.
+        check_term()?;
         if !piece.is_empty() {
             to.send(piece)?;
         } else if is_last {
@@ -102,6 +114,11 @@ fn send(
             return Err(io::Error::other("it has closed the connection"));
         }
     }
+}
+
+/// The term in which this node leads a replicated server.
+fn led_term(server: &Server) -> Option<Term> {
+    server.replicated.as_ref()?.leadership.term()
 }
 
 /// Takes a snapshot, with the id and the offset of the feed at that moment.

@@ -11,7 +11,7 @@ use crate::clients::memory::Charge;
 use crate::clock;
 use crate::error::{CommandError, NO_MEMORY};
 use crate::feed::records::{self, Payload};
-use crate::server::{Server, functions};
+use crate::server::Server;
 use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Element};
 use crate::value::rdb::SnapshotWriter;
@@ -38,7 +38,7 @@ impl Moment {
             snapshot: server.store.snapshot()?,
             now: server.store.now(),
             keyspaces: server.databases.all().map(keyspace).collect(),
-            libraries: functions::stored(&server.store)?,
+            libraries: server.functions.for_snapshot(server)?,
         })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aryavarth_resp::cmd;
 
-use super::{TICK, expiry};
+use super::{TICK, expiry, led_term};
 use crate::clock;
 use crate::feed::Wait;
 use crate::net::{JobDone, Message};
@@ -72,7 +72,7 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
         !is_over && server.clients.get(wait.client.id).is_some()
     });
     if must_ask {
-        server.feed.signal(&cmd("REPLCONF").arg("GETACK").arg("*"));
+        server.feed.ask_replicas();
     }
 }
 
@@ -92,6 +92,8 @@ impl Checks {
         }
         self.last_check = now;
         let was_on = server.feed.is_on();
+        server.feed.set_term(led_term(server));
+        server.functions.describe(server);
         let budget = server.memory.budget(server.config.hot().clients_memory());
         let checked = server.feed.check(budget.limit);
         if was_on && !server.feed.is_on() {
@@ -111,7 +113,7 @@ impl Checks {
             self.last_ping = now;
         }
         if is_due && checked.has_replicas {
-            server.feed.signal(&cmd("PING"));
+            server.feed.signal(&cmd("PING").packed());
         }
     }
 }

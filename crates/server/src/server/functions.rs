@@ -22,6 +22,7 @@ use super::Server;
 use crate::clock;
 use crate::cluster::{AdminRequest, Clustered, reserved};
 use crate::error::{CommandError, CommandResult, LOADING};
+use crate::feed::records;
 use crate::scripting::functions::Libraries;
 use crate::write_path::{Access, QueueId};
 
@@ -34,6 +35,8 @@ pub struct FunctionStore {
     known: RwLock<Option<Known>>,
     /// Held while the libraries are changed.
     changing: Mutex<()>,
+    /// On a replicated server: the setting that the feed has got last.
+    described: Mutex<Option<String>>,
 }
 
 struct Known {
@@ -94,12 +97,38 @@ impl FunctionStore {
         let payload = libraries.dump();
         if let Some(cluster) = &server.cluster {
             let has_any = libraries.iter().len() > 0;
-            return store_in_cluster(cluster, has_any.then(|| BASE64.encode(payload)));
+            let outcome = store_in_cluster(cluster, has_any.then(|| BASE64.encode(payload)));
+            self.describe(server);
+            return outcome;
         }
         store_alone(server, &payload)?;
         let (payload, libraries) = (Some(payload), Arc::new(libraries));
         *self.known.write() = Some(Known { epoch: 0, payload, libraries });
         Ok(())
+    }
+
+    /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.
+    /// They are in no batch, and this node may learn of a change late.
+    pub(crate) fn describe(&self, server: &Server) {
+        let Some(cluster) = server.cluster.as_ref().filter(|_| server.feed.is_on()) else { return };
+        let mut described = self.described.lock();
+        let view = cluster.views.newest();
+        let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
+        if described.as_ref() != setting {
+            *described = setting.cloned();
+            let dump = setting.and_then(|text| BASE64.decode(text).ok());
+            server.feed.add_change(&records::functions(dump.as_deref()));
+        }
+    }
+
+    /// The libraries for the snapshot of a replica, as `FUNCTION DUMP` replies. The feed must be on. It gets
+    /// all later changes.
+    pub(crate) fn for_snapshot(&self, server: &Server) -> Result<Option<Vec<u8>>, CommandError> {
+        if server.cluster.is_none() {
+            return stored(&server.store);
+        }
+        self.describe(server);
+        Ok(self.described.lock().as_ref().and_then(|text| BASE64.decode(text).ok()))
     }
 }
 
@@ -112,7 +141,7 @@ fn invalid(error: CommandError) -> CommandError {
 }
 
 /// The libraries in the store of a single server.
-pub(crate) fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
+fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
     if let Some(payload) = store.get(FUNCTIONS)? {
         return Ok(Some(payload));
     }

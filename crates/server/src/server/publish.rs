@@ -11,10 +11,13 @@ use super::scope::Scope;
 use crate::clients::Publication;
 
 impl Server {
-    /// Sends a message to its subscribers on all nodes.
+    /// Sends a message to its subscribers on all nodes and replicas.
     pub(crate) fn publish(self: &Arc<Server>, mut publication: Publication) {
         if let Some(request) = publication.relayed.take() {
-            self.relay.send(self, &request);
+            match self.is_sharded() {
+                true => self.relay.send(self, &request),
+                false => self.feed.signal(&request),
+            }
         }
         self.notifier.send(publication);
     }

@@ -50,9 +50,9 @@ impl Server {
         Ok(())
     }
 
-    /// A cluster has no feed, so the settings have no effect there.
+    /// A sharded cluster has no feed, so the settings have no effect there.
     pub(super) fn configure_feed(&self, config: &Config) {
-        if self.cluster.is_none() {
+        if !self.is_sharded() {
             self.feed.configure(config);
         }
     }

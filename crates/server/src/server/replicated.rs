@@ -69,6 +69,13 @@ impl Replicated {
         }
     }
 
+    /// Number of nodes that vote on writes, besides the leader.
+    pub fn other_voters(&self) -> usize {
+        let view = self.leadership.views.newest();
+        let replicas = view.topology.as_ref().and_then(|topology| topology.replicas(SHARD));
+        replicas.map_or(0, |replicas| replicas.voters.len().saturating_sub(1))
+    }
+
     /// `None` if the client of `session` is connected to the leader.
     pub fn followed(&self, session: &Session) -> Option<Followed> {
         let Leadership { shards, views, .. } = &*self.leadership;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{Named, TlsProblem, unusable, versions};
-use crate::config::{Config, redis_option};
+use crate::config::Config;
 
 /// The configuration for a connection to the source; `None` without `tls-replication`.
 ///
 /// # Errors
 /// The file that is invalid.
 pub(crate) fn load(config: &Config) -> Result<Option<Arc<ClientConfig>>, TlsProblem> {
-    let option = |name| redis_option(name).map_or("", |option| config.redis.get(option));
+    let option = |name| config.redis.named(name);
     if option("tls-replication") != "yes" {
         return Ok(None);
     }

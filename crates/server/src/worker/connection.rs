@@ -424,7 +424,8 @@ impl Connection {
     /// Closes the connection after its last reply, as this node no longer leads the replicated server.
     pub fn leave_leader(&mut self) {
         self.stop_waiting();
-        self.session.closing = true;
+        // The stream of a replica never ends, so it is not waited for.
+        (self.session.closing, self.session.transfer) = (true, None);
         self.end_reason.get_or_insert("leader deposed");
     }
 

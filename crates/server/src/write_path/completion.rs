@@ -7,8 +7,8 @@ use aryavarth_topology::ELEMENTS;
 
 use super::overlay::Overlay;
 use super::{
-    BatchError, BatchNumber, CompletedBatches, Order, Proposed, SPARE, SPARE_BYTES, State, Trouble,
-    planted,
+    BatchError, BatchNumber, CompletedBatches, Note, Order, Proposed, SPARE, SPARE_BYTES, State,
+    Trouble, planted,
 };
 use crate::clock;
 
@@ -60,8 +60,15 @@ impl State {
                 self.stale.push(batch);
                 continue;
             }
-            if self.observed.wants_descriptions() && !failed() {
-                self.observed.feed(&batch.proposed.batch, &batch.notes);
+            if self.observed.wants_descriptions() {
+                match self.outcomes.failure(batch.proposed.number) {
+                    None => self.observed.feed(&batch.proposed.batch, &batch.notes),
+                    // It may still be committed.
+                    Some(BatchError::Undecided(_)) => {
+                        self.observed.feed(&batch.proposed.batch, &[Note::Undescribed]);
+                    }
+                    Some(_) => {}
+                }
             }
             if self.observed.wants(&batch.notes) && !failed() {
                 let is_large = batch.proposed.batch.len() > OBSERVED_AT_ONCE;

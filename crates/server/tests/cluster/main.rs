@@ -34,6 +34,7 @@ mod ports;
 mod proxies;
 mod random_faults;
 mod redis_names;
+mod replicas;
 mod replicated;
 mod rolled_back_disks;
 mod rolling_restarts;

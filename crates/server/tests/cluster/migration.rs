@@ -1,17 +1,15 @@
 //! `aryavarth migrate`, with a single server in the place of the old Redis.
 
-use std::process::Child;
-
 use crate::client::{Connection, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
+use crate::nodes::{Cluster, Single, TIMEOUT};
 
 const OLD: usize = 0;
 const NEW: usize = 1;
 
 /// Two single servers.
 struct Servers {
+    _processes: [Single; 2],
     sites: Cluster,
-    processes: [Child; 2],
 }
 
 impl Servers {
@@ -19,7 +17,7 @@ impl Servers {
         let sites = Cluster::plan(2, None);
         let processes =
             [sites.start_single(OLD, &[]), sites.start_single(NEW, &["--max-key-length", "1024"])];
-        Servers { sites, processes }
+        Servers { _processes: processes, sites }
     }
 
     fn connect(&self, server: usize) -> Connection {
@@ -44,14 +42,6 @@ impl Servers {
             "{}: {said}",
             output.status
         );
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill().and_then(|()| process.wait());
-        }
     }
 }
 

@@ -31,6 +31,25 @@ struct Site {
     process: Option<Child>,
 }
 
+/// The process of a single server. It is killed when this is dropped.
+pub struct Single(Child);
+
+impl Single {
+    pub fn signal(&self, signal: &str) {
+        send_signal(&self.0.id().to_string(), signal);
+    }
+}
+
+impl Drop for Single {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+fn send_signal(process: &str, signal: &str) {
+    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
+}
+
 /// A cluster, whose nodes are numbered from 0.
 pub struct Cluster {
     sites: Vec<Site>,
@@ -226,7 +245,7 @@ impl Cluster {
     }
 
     /// Starts a single server with the directory and the address of a node. Returns once it listens.
-    pub fn start_single(&self, node: usize, settings: &[&str]) -> Child {
+    pub fn start_single(&self, node: usize, settings: &[&str]) -> Single {
         let mut command = self.command(node, &["serve", "--admin-address", "", "--dir"]);
         let child =
             command.arg(self.store(node)).args(settings).stderr(Stdio::null()).spawn().unwrap();
@@ -235,7 +254,7 @@ impl Cluster {
             assert!(begun.elapsed() < TIMEOUT, "the server does not listen");
             std::thread::sleep(Duration::from_millis(10));
         }
-        child
+        Single(child)
     }
 
     /// Starts one more node on this machine; its number.
@@ -290,8 +309,7 @@ impl Cluster {
     }
 
     pub fn signal(&self, node: usize, signal: &str) {
-        let process = self.process(node);
-        assert!(Command::new("kill").args([signal, &process]).status().unwrap().success());
+        send_signal(&self.process(node), signal);
     }
 
     /// Ends a node without a word.

@@ -11,16 +11,16 @@ use crate::nodes::{Cluster, TIMEOUT};
 
 const REPLICATED: &[&str] = &["--replicated"];
 
-fn start() -> Cluster {
+pub fn start() -> Cluster {
     Cluster::plan(3, None).with(REPLICATED).begun()
 }
 
-fn connect(cluster: &Cluster, node: usize) -> Connection {
+pub fn connect(cluster: &Cluster, node: usize) -> Connection {
     Connection::open(cluster.address(node)).unwrap().patient(TIMEOUT).unwrap()
 }
 
 /// A reply in one line.
-fn shown(reply: &Reply) -> String {
+pub fn shown(reply: &Reply) -> String {
     match reply {
         Reply::Text(text) | Reply::Error(text) => text.clone(),
         Reply::Number(number) => number.to_string(),
@@ -33,18 +33,18 @@ fn shown(reply: &Reply) -> String {
 }
 
 /// Sends a command whose words are separated by spaces.
-fn ask(connection: &mut Connection, line: &str) -> String {
+pub fn ask(connection: &mut Connection, line: &str) -> String {
     shown(&connection.ask(&line.split(' ').collect::<Vec<_>>()).unwrap())
 }
 
 #[track_caller]
-fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
+pub fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
         assert_eq!(ask(connection, line), *expected, "{line}");
     }
 }
 
-fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
+pub fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_true() {
         assert!(begun.elapsed() < TIMEOUT, "{what}");
@@ -53,7 +53,7 @@ fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 /// The node whose `ROLE` is master, and the two others.
-fn roles(cluster: &Cluster) -> [usize; 3] {
+pub fn roles(cluster: &Cluster) -> [usize; 3] {
     let leads = |node: &usize| ask(&mut connect(cluster, *node), "ROLE").starts_with("[master");
     let mut leader = None;
     await_that("no node leads", || {
@@ -307,12 +307,12 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
 #[test]
 fn a_single_server_becomes_replicated_and_then_sharded() {
     let mut cluster = Cluster::plan(3, None).with(REPLICATED);
-    let mut single = cluster.start_single(0, &[]);
+    let single = cluster.start_single(0, &[]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     let mut connection = connect(&cluster, 0);
     connection.ask(&["FUNCTION", "LOAD", library]).unwrap();
     expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
-    single.kill().and_then(|()| single.wait()).unwrap();
+    drop(single);
 
     cluster = cluster.begun();
     expect(&mut connect(&cluster, 2), &[("MGET a b", "[1 2]"), ("FCALL one 0", "1")]);

@@ -42,6 +42,11 @@ impl RedisOptions {
         self.given.get(option.name).map_or(option.default, String::as_str)
     }
 
+    /// The value of the option with this name, or its default. Empty if there is no such option.
+    pub fn named(&self, name: &str) -> &str {
+        option(name).map_or("", |option| self.get(option))
+    }
+
     pub(super) fn set(&mut self, option: &RedisOption, value: String) {
         self.given.insert(option.name, value);
     }

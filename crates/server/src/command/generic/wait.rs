@@ -3,6 +3,7 @@
 //! ```text
 //!  single server  committed ─▶ REPLCONF GETACK ─▶ wait for replicas; 0 at once if none has followed
 //!  cluster        committed, so a majority has it ─▶ wait for more followers, or for the timeout
+//!  replicated     the same; replicas that follow by PSYNC count as followers
 //! ```
 //!
 //! In a cluster, an acknowledged write is on a majority already. `WAIT` is for clients that need
@@ -69,13 +70,13 @@ fn wait(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         return Ok(());
     };
     if cx.mode == Mode::Transaction {
-        reply.integer(Mark::now(cluster).reached(cluster) as i64);
+        reply.count(Mark::now(cluster).reached(cluster) + current_replicas(cx));
         return Ok(());
     }
     let awaited = Awaited::of(cx, replicas, longest);
     let protocol = cx.session.protocol;
     answer_later(cx, cluster, async move {
-        let (mut bytes, reached) = (Vec::new(), awaited.reached().await);
+        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
         Reply::new(&mut bytes, protocol).integer(reached);
         bytes
     });
@@ -91,9 +92,7 @@ fn wait_for_replicas(
 ) {
     let feed = &cx.server().feed;
     if !feed.is_on() || cx.mode == Mode::Transaction {
-        // No replica has uncommitted writes.
-        let has_all = feed.is_on() && cx.is_quiet();
-        return reply.count(if has_all { feed.count_having(feed.changed_until()) } else { 0 });
+        return reply.count(current_replicas(cx));
     }
     cx.after = After::Task;
     feed.add_wait(Wait {
@@ -103,6 +102,12 @@ fn wait_for_replicas(
         wanted: usize::try_from(replicas).unwrap_or(0),
         until: longest.map(|longest| clock::monotonic() + longest),
     });
+}
+
+/// Number of replicas that have acknowledged all writes so far; 0 while a write is uncommitted.
+fn current_replicas(cx: &mut Context<'_, '_>) -> usize {
+    let feed = &cx.server().feed;
+    if feed.is_on() && cx.is_quiet() { feed.count_having(feed.changed_until()) } else { 0 }
 }
 
 /// `WAITAOF numlocal numreplicas timeout`: replies whether all earlier writes are synced here, and
@@ -156,12 +161,21 @@ fn wait_for_disks(
         awaited.completed().await;
         let has_succeeded = awaited.has_succeeded();
         let synced = tokio::task::spawn_blocking(move || store.sync().is_ok()).await;
-        let (mut bytes, reached) = (Vec::new(), awaited.reached().await);
+        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);
         let synced = has_succeeded && synced.unwrap_or(false);
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
         bytes
     });
     Ok(())
+}
+
+/// Which copies of a write count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copies {
+    /// Those on other nodes.
+    Synced,
+    /// Also those of replicas, which may have them only in memory.
+    Anywhere,
 }
 
 struct Awaited {
@@ -215,7 +229,7 @@ impl Awaited {
     }
 
     /// Waits for enough followers, or for the timeout. Returns how many have all earlier writes.
-    async fn reached(&self) -> i64 {
+    async fn reached(&self, copies: Copies) -> i64 {
         self.completed().await;
         if !self.is_complete() {
             // Unknown before the writes have completed.
@@ -223,8 +237,15 @@ impl Awaited {
         }
         let Some(cluster) = &self.server.cluster else { return 0 };
         let (mark, begun) = (Mark::now(cluster), clock::monotonic());
+        let feed = &self.server.feed;
+        // A replica that comes later gets these writes with its snapshot.
+        let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
+        if offset.is_some() {
+            feed.ask_replicas();
+        }
         loop {
-            let reached = mark.reached(cluster) as i64;
+            let replicas = offset.map_or(0, |offset| feed.count_having(offset));
+            let reached = (mark.reached(cluster) + replicas) as i64;
             if reached >= self.replicas || self.is_over() {
                 return reached;
             }

@@ -142,7 +142,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(READ_ONLY_REPLICA);
         }
         if writes && !self.has_written {
-            if self.cx.server().feed.lacks_replicas() && self.cx.session.sender != Sender::Server {
+            if self.cx.server().lacks_replicas() && self.cx.session.sender != Sender::Server {
                 return Err(NO_REPLICAS);
             }
             let grows = spec.flags.contains(Flags::DENYOOM);

@@ -58,9 +58,10 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if one != other {
             // Clients that cache keys forget them.
             server.exclusively(server.write_queues.queue_ids(), || {
+                let command = [cmd("SWAPDB").number(one.0.into()).number(other.0.into())];
                 server.notifier.flush(|| match server.replicated {
-                    Some(_) => swap_keys(server, one, other),
-                    None => exchange(server, one, other),
+                    Some(_) => swap_keys(server, [one, other], &command),
+                    None => server.feed.described_as(&command, || exchange(server, one, other)),
                 })
             })?;
         }
@@ -72,8 +73,7 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// The caller must have exclusive access.
 fn exchange(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
     let before = [one, other].map(|database| server.databases.keyspace(database));
-    let command = cmd("SWAPDB").number(one.0.into()).number(other.0.into());
-    server.feed.described_as(&[command], || server.databases.swap(&server.store, one, other))?;
+    server.databases.swap(&server.store, one, other)?;
     for queue_id in server.write_queues.queue_ids() {
         server.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
     }

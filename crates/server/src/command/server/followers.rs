@@ -8,20 +8,24 @@
 //!
 //! In Redis, a replica follows a master in everything, and an offset is its position. Here, an
 //! offset is the number of log entries that a node has of all shards led here.
+//!
+//! While the feed is on, its replicas are listed too, and offsets are those of the feed. A node's offset
+//! is then the leader's, minus the number of entries that it lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth_replication::{EntryIndex, GroupStatus};
-use aryavarth_topology::{Address, META_GROUP, NodeId, Reachability, ShardId};
+use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId};
 
 use crate::cluster::Clustered;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::error::CommandResult;
-use crate::feed::{self, Phase};
+use crate::feed::{self, Phase, Progress};
 use crate::replica::LinkState;
 use crate::resp::{Args, Reply};
+use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
     .arity(1)
@@ -58,60 +62,59 @@ fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         reply.integer(followed.offset as i64);
         return Ok(());
     }
-    if cx.server().cluster.is_none() {
-        show_replicas(&cx.server().feed.status(), reply);
-        return Ok(());
-    }
-    let following = cx.server().cluster.as_ref().map(Following::of).unwrap_or_default();
+    let Following { offset, mut followers, .. } = Following::of(cx.server());
+    followers.retain(|follower| follower.has_data);
     reply.array(3);
     reply.bulk(b"master");
-    reply.integer(following.offset as i64);
-    reply.array(following.followers.len());
-    for follower in following.followers {
+    reply.integer(offset as i64);
+    reply.array(followers.len());
+    for follower in followers {
         reply.array(3);
-        reply.bulk(follower.address.host().as_bytes());
-        reply.bulk(follower.address.port().to_string().as_bytes());
+        reply.bulk(follower.host.as_bytes());
+        reply.bulk(follower.port.to_string().as_bytes());
         reply.bulk(follower.offset.to_string().as_bytes());
     }
     Ok(())
 }
 
-/// The reply to `ROLE` of a single server.
-fn show_replicas(feed: &feed::Status, reply: &mut Reply<'_>) {
-    let online = || feed.replicas.iter().filter(|replica| replica.phase == Phase::Online);
-    reply.array(3);
-    reply.bulk(b"master");
-    reply.integer(feed.offset as i64);
-    reply.array(online().count());
-    for replica in online() {
-        reply.array(3);
-        reply.bulk(replica.client.origin.address().to_string().as_bytes());
-        reply.bulk(replica.port.to_string().as_bytes());
-        reply.bulk(replica.offset().to_string().as_bytes());
-    }
-}
-
-/// The shards that this node leads, and their followers.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The nodes and replicas that follow this server.
+#[derive(Default)]
 pub(crate) struct Following {
-    /// Number of log entries of all these shards.
+    /// The position of this server: in the feed if that is on, or else in the logs of its shards.
     pub offset: u64,
     pub followers: Vec<Follower>,
+    /// `None` while the feed is off.
+    pub feed: Option<feed::Status>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Follower {
     /// Its address for clients.
-    pub address: Address,
-    pub sight: Reachability,
-    /// Number of log entries that it has.
+    pub host: String,
+    pub port: u16,
+    /// As `INFO` shows it.
+    pub state: &'static str,
+    /// False for a replica before the end of its snapshot.
+    has_data: bool,
     pub offset: u64,
     /// Time since it was last seen, at most.
     pub silent_for: Duration,
 }
 
 impl Following {
-    pub(crate) fn of(cluster: &Clustered) -> Following {
+    pub(crate) fn of(server: &Server) -> Following {
+        let mut all = server.cluster.as_ref().map(Following::of_nodes).unwrap_or_default();
+        if server.feed.is_on() {
+            let feed = server.feed.status();
+            for node in &mut all.followers {
+                node.offset = feed.offset.saturating_sub(all.offset.saturating_sub(node.offset));
+            }
+            all.followers.extend(feed.replicas.iter().map(Follower::of_replica));
+            (all.offset, all.feed) = (feed.offset, Some(feed));
+        }
+        all
+    }
+
+    fn of_nodes(cluster: &Clustered) -> Following {
         let view = cluster.views.newest();
         let mut all = Following::default();
         let mut found: BTreeMap<NodeId, (u64, Duration)> = BTreeMap::new();
@@ -124,12 +127,33 @@ impl Following {
             }
         }
         let follower = |(node, (offset, silent_for))| {
-            let sight = view.nodes.get(&node).copied().unwrap_or(Reachability::Reachable);
-            let address = view.client_address(node)?.clone();
-            Some(Follower { address, sight, offset, silent_for })
+            let state = match view.nodes.get(&node) {
+                None | Some(Reachability::Reachable) => "online",
+                Some(Reachability::Unreachable | Reachability::Lost) => "offline",
+            };
+            let address = view.client_address(node)?;
+            let (host, port) = (address.host().to_owned(), address.port());
+            Some(Follower { host, port, state, has_data: true, offset, silent_for })
         };
         all.followers = found.into_iter().filter_map(follower).collect();
         all
+    }
+}
+
+impl Follower {
+    fn of_replica(replica: &Progress) -> Follower {
+        Follower {
+            host: replica.client.origin.address().to_string(),
+            port: replica.port,
+            state: match replica.phase {
+                Phase::Online => "online",
+                Phase::Admitted => "wait_bgsave",
+                _ => "send_bulk",
+            },
+            has_data: replica.phase == Phase::Online,
+            offset: replica.offset(),
+            silent_for: replica.silence().unwrap_or_default(),
+        }
     }
 }
 

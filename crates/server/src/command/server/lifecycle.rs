@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 
 use crate::cluster::NotWhole;
 use crate::command::definition::Command;
-use crate::config::redis_option;
 use crate::data::context::{Context, Mode};
 use crate::data::uncommitted::await_all;
 use crate::dump_files;
@@ -112,7 +111,7 @@ fn dump(server: &Arc<Server>) -> CommandResult {
         return Ok(());
     }
     let config = server.config.current();
-    let name = redis_option("dbfilename").map_or("dump.rdb", |option| config.redis.get(option));
+    let name = config.redis.named("dbfilename");
     let path = config.dir.join(name);
     let keys = dump_files::save(server, &path).map_err(CommandError::because)?;
     tracing::info!(file = %path.display(), keys, "dump file written");

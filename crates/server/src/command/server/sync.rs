@@ -90,9 +90,9 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 /// `SYNC` and `PSYNC id offset`
 fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let announced = cx.session.announced;
-    if cx.server().cluster.is_some() {
+    if cx.server().is_sharded() {
         return Err(CommandError::text(
-            "ERR only a single server sends snapshots: use `aryavarth cluster backup` or `aryavarth export`",
+            "ERR a sharded cluster sends no snapshots: use `aryavarth cluster backup` or `aryavarth export`",
         ));
     }
     if cx.session.transfer.is_some() {
@@ -122,7 +122,7 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
 /// Makes the connection that of a replica.
 fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
     let server = cx.server();
-    if !server.writes_dump_file.load(Ordering::Relaxed) {
+    if server.cluster.is_none() && !server.writes_dump_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
     }
     let request = match args.get(1).zip(args.get(2)) {

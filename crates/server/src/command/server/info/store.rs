@@ -3,13 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::{Fullness, Keyspace, ScanPosition};
-use aryavarth_topology::Reachability;
 
 use super::Page;
 use super::process::percentile;
 use crate::cluster::Standings;
-use crate::command::server::followers::Following;
-use crate::feed::{self, Phase};
+use crate::command::server::followers::{Follower, Following};
 use crate::replica::{self, LinkState};
 use crate::server::Server;
 use crate::server::replicated::Followed;
@@ -84,41 +82,36 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 
 /// `# Replication`: in a cluster, the followers of the shards that this node leads.
 pub(super) fn replication(page: &mut Page, server: &Server) {
-    let mut following = server.cluster.as_ref().map(Following::of).unwrap_or_default();
+    let mut following = Following::of(server);
     page.heading("Replication");
     match (server.replica.following(), page.followed.take()) {
         (None, None) => page.line("role", "master"),
         (Some(followed), _) => source(page, server, &followed),
         (None, Some(followed)) => {
             leader(page, &followed);
-            following = Following { offset: followed.offset, followers: Vec::new() };
+            following = Following { offset: followed.offset, ..Following::default() };
         }
     }
-    if server.feed.is_on() {
-        return replicas(page, &server.feed.status());
-    }
-    page.line("connected_slaves", following.followers.len());
-    for (number, follower) in following.followers.iter().enumerate() {
-        let state = match follower.sight {
-            Reachability::Reachable => "online",
-            Reachability::Unreachable | Reachability::Lost => "offline",
-        };
-        let (ip, port) = (follower.address.host(), follower.address.port());
-        let (offset, lag) = (follower.offset, follower.silent_for.as_secs());
+    let Following { offset, followers, feed } = following;
+    page.line("connected_slaves", followers.len());
+    for (number, follower) in followers.iter().enumerate() {
+        let Follower { host, port, state, offset, silent_for, .. } = follower;
+        let lag = silent_for.as_secs();
         page.line(
             &format!("slave{number}"),
-            format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
+            format_args!("ip={host},port={port},state={state},offset={offset},lag={lag}"),
         );
     }
     page.line("master_failover_state", "no-failover");
-    page.line("master_replid", server.feed.status().id);
+    let feed = feed.as_ref();
+    page.line("master_replid", feed.map_or_else(|| server.feed.status().id, |it| it.id.clone()));
     page.line("master_replid2", "0".repeat(40));
-    page.line("master_repl_offset", following.offset);
+    page.line("master_repl_offset", offset);
     page.line("second_repl_offset", -1);
-    page.line("repl_backlog_active", 0);
-    page.line("repl_backlog_size", 0);
-    page.line("repl_backlog_first_byte_offset", 0);
-    page.line("repl_backlog_histlen", 0);
+    page.line("repl_backlog_active", u8::from(feed.is_some()));
+    page.line("repl_backlog_size", feed.map_or(0, |it| it.backlog_size));
+    page.line("repl_backlog_first_byte_offset", feed.map_or(0, |it| it.offset - it.kept + 1));
+    page.line("repl_backlog_histlen", feed.map_or(0, |it| it.kept));
 }
 
 /// The leader of the replicated server that this node follows.
@@ -136,33 +129,6 @@ fn leader(page: &mut Page, followed: &Followed) {
     // Writes are passed on to the leader.
     page.line("slave_read_only", 0);
     page.line("replica_announced", 1);
-}
-
-/// The replicas that follow a single server.
-fn replicas(page: &mut Page, feed: &feed::Status) {
-    page.line("connected_slaves", feed.replicas.len());
-    for (number, replica) in feed.replicas.iter().enumerate() {
-        let state = match replica.phase {
-            Phase::Online => "online",
-            Phase::Admitted => "wait_bgsave",
-            _ => "send_bulk",
-        };
-        let (ip, port, offset) = (replica.client.origin.address(), replica.port, replica.offset());
-        let lag = replica.silence().unwrap_or_default().as_secs();
-        page.line(
-            &format!("slave{number}"),
-            format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
-        );
-    }
-    page.line("master_failover_state", "no-failover");
-    page.line("master_replid", &feed.id);
-    page.line("master_replid2", "0".repeat(40));
-    page.line("master_repl_offset", feed.offset);
-    page.line("second_repl_offset", -1);
-    page.line("repl_backlog_active", 1);
-    page.line("repl_backlog_size", feed.backlog_size);
-    page.line("repl_backlog_first_byte_offset", feed.offset - feed.kept + 1);
-    page.line("repl_backlog_histlen", feed.kept);
 }
 
 /// The Redis that the server follows.
