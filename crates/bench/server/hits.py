@@ -10,13 +10,9 @@ count. Hit ratios hardly depend on the speed of the machine, so a debug build wi
 import argparse
 import itertools
 import random
-import shutil
-import socket
-import subprocess
-import tempfile
-import time
 
-from connection import Connection, Failed, fail, request
+from connection import Failed, request
+from servers import running
 
 MEMORY = 12 << 20
 KEYS = 100_000
@@ -66,25 +62,8 @@ def hit_ratio(client, row):
 
 def measured(arguments, row):
     """The hit ratio with a new server, and how many keys it has at the end."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    directory = tempfile.mkdtemp(prefix="hits-")
-    common = ["--port", str(port), "--dir", directory, "--maxmemory", str(MEMORY)]
-    server = subprocess.Popen(arguments + common, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        for _ in range(200):
-            try:
-                with Connection(port) as client:
-                    ratio = hit_ratio(client, row)
-                    return ratio, int(client.call("DBSIZE"))
-            except ConnectionRefusedError:
-                time.sleep(0.1)
-        fail(f"{arguments[0]} does not start")
-    finally:
-        server.terminate()
-        server.wait()
-        shutil.rmtree(directory, ignore_errors=True)
+    with running([*arguments, "--maxmemory", str(MEMORY)]) as server:
+        return hit_ratio(server.client, row), int(server.client.call("DBSIZE"))
 
 
 def main():

@@ -465,14 +465,18 @@ class Failed(Exception):
     """A server does not start."""
 
 
+def free_port():
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        return free.getsockname()[1]
+
+
 class Server:
     """A server in an empty directory, and a connection to it."""
 
     def __init__(self, directory, *arguments):
         directory.mkdir()
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self.port = free.getsockname()[1]
+        self.port = free_port()
         common = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(directory)]
         self.arguments = [*arguments, *common]
         self.log = directory.with_suffix(".log")

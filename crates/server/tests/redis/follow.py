@@ -1,20 +1,22 @@
 #!/usr/bin/env python3
-"""Sends the random commands of compare.py to aryavarth-server while redis-server 7.0 follows it, and compares their data.
+"""Sends the random commands of compare.py to aryavarth-server while a Redis follows it, and compares their data.
 
-    follow.py target/debug/aryavarth-server [SECONDS [FIRST-SEED]]
+    follow.py target/debug/aryavarth-server [--redis PROGRAM] [--inward | --replicated]
 
-Some sequences end with a cut connection, or with a new snapshot. The exit code is 1 if the data differs, if Redis
+Some sequences end with a cut connection, or with a new snapshot. The exit code is 1 if the data differs, if the replica
 has refused a command, or if it has needed a snapshot that was not asked for.
 """
 
+import argparse
 import contextlib
 import itertools
+import re
 import sys
 import tempfile
 import time
 from pathlib import Path
 
-from compare import FAMILIES, Generator, Server
+from compare import FAMILIES, Generator, Server, free_port
 
 READS = {
     b"string": "GET ?",
@@ -26,6 +28,11 @@ READS = {
 }
 # A replica does not get the first ones. Redis 7.0 computes the last two in another way.
 LOCAL = {b"seen-time", b"active-time", b"radix-tree-keys", b"radix-tree-nodes", b"lag", b"recorded-first-entry-id"}
+# Only newer releases of Redis have these.
+LOCAL |= {b"idmp-duration", b"idmp-maxsize", b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates", b"nacked-count"}
+# In the log of a replica: Redis, Valkey, this server.
+SNAPSHOT = "Full resync from (?:master|primary)|loading the snapshot of a Redis"
+CONTINUED = "Successful partial resynchronization|following again"
 
 
 def ask(server, line, key=None):
@@ -50,7 +57,9 @@ def contents(server):
         for key in ask(server, "KEYS *"):
             kind = ask(server, "TYPE ?", key)
             value = ask(server, READS[kind], key)
-            if kind == b"set":
+            if kind == b"string" and re.match(rb"(?s)HY|..LL", value):
+                value = value[:8] + value[16:]  # only Redis caches the count of a HyperLogLog in its header
+            elif kind == b"set":
                 value = sorted(value)
             elif kind == b"hash":
                 value = sorted(zip(value[::2], value[1::2]))
@@ -60,43 +69,75 @@ def contents(server):
     return found
 
 
-def main(binary, seconds="60", first_seed="0"):
+def await_writes(source, replica):
+    while b"master_link_status:up" not in ask(replica, "INFO replication") or ask(source, "WAIT 1 1000") != b"1":
+        time.sleep(0.05)
+
+
+def start(options, directory, at_end):
+    """The source and the replica."""
+    ours = [options.server, "--admin-address", ""]
+    theirs = [options.redis, "--save", "", "--repl-diskless-sync-delay", "0"]
+    if options.replicated:
+        ours += ["--replicated", "--init", "--peer-addr", f"127.0.0.1:{free_port()}"]
+    first, second = (theirs, ours) if options.inward else (ours, theirs)
+    source = Server(directory / "source", *first)
+    at_end.callback(source.stop)
+    replica = Server(directory / "replica", *second)
+    at_end.callback(replica.stop)
+    ask(replica, f"REPLICAOF 127.0.0.1 {source.port}")
+    return source, replica
+
+
+def compare(options, source, replica):
+    end, snapshots, sent, keys = time.time() + options.seconds, 1, 0, 0
+    await_writes(source, replica)
+    for seed in itertools.count(options.first):
+        if time.time() > end:
+            break
+        generator = Generator(FAMILIES[seed % len(FAMILIES)], seed)
+        ask(source, f"CONFIG SET durability {generator.durability}")
+        ask(source, "FLUSHALL" if seed % 3 == 0 else "PING")
+        ask(source, "SELECT 0")
+        commands = [command for step in generator.steps() for command in step if command[0][:1] != b"*"]
+        if seed % 20 == 9:
+            ask(source, "CLIENT KILL TYPE replica") if options.inward else ask(replica, "CLIENT KILL TYPE master")
+        for at in range(0, len(commands), generator.pipeline):
+            source.call(*commands[at:at + generator.pipeline])
+        ask(source, "DISCARD")  # Valkey answers some mistakes in another way, and may still be in a transaction
+        if seed % 20 == 19:
+            ask(replica, "REPLICAOF NO ONE")
+            ask(replica, f"REPLICAOF 127.0.0.1 {source.port}")
+            snapshots += 1
+        time.sleep(0.01)  # for keys that expire after a millisecond
+        wanted = contents(source)
+        ask(source, "PUBLISH compared 1")  # `WAIT` is only for what its client has sent to replicas
+        await_writes(source, replica)
+        found = contents(replica)
+        for key in wanted.keys() | found.keys():
+            if wanted.get(key) != found.get(key):
+                sys.exit(f"seed {seed}: {key}\n  source:  {wanted.get(key)}\n  replica: {found.get(key)}")
+        log = replica.log.read_text(errors="replace")
+        if "CRITICAL" in log or len(re.findall(SNAPSHOT, log)) > snapshots:
+            sys.exit(f"seed {seed}:\n" + "\n".join(line for line in log.splitlines() if re.search(f"CRITICAL|{SNAPSHOT}", line)))
+        sent, keys = sent + len(commands), keys + len(wanted)
+    continued = len(re.findall(CONTINUED, log))
+    print(f"equal: {sent} commands, {keys} values compared, {snapshots} snapshots, continued {continued} times")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("server")
+    parser.add_argument("--redis", default="redis-server", help="its program, or that of Valkey")
+    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--inward", action="store_true", help="the Redis gets the commands, and this server follows it")
+    mode.add_argument("--replicated", action="store_true", help="this server is a replicated one, with one node")
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as at_end:
-        ours = Server(Path(directory) / "aryavarth", binary, "--admin-address", "")
-        at_end.callback(ours.stop)
-        theirs = Server(Path(directory) / "redis", "redis-server", "--save", "", "--replicaof", f"127.0.0.1 {ours.port}")
-        at_end.callback(theirs.stop)
-        end, snapshots, sent, keys = time.time() + float(seconds), 1, 0, 0
-        for seed in itertools.count(int(first_seed)):
-            if time.time() > end:
-                break
-            generator = Generator(FAMILIES[seed % len(FAMILIES)], seed)
-            ask(ours, f"CONFIG SET durability {generator.durability}")
-            ask(ours, "FLUSHALL" if seed % 3 == 0 else "PING")
-            ask(ours, "SELECT 0")
-            commands = [command for step in generator.steps() for command in step if command[0][:1] != b"*"]
-            if seed % 20 == 9:
-                ask(theirs, "CLIENT KILL TYPE master")
-            for at in range(0, len(commands), generator.pipeline):
-                ours.call(*commands[at:at + generator.pipeline])
-            if seed % 20 == 19:
-                ask(theirs, "REPLICAOF NO ONE")
-                ask(theirs, f"REPLICAOF 127.0.0.1 {ours.port}")
-                snapshots += 1
-            time.sleep(0.01)  # for keys that expire after a millisecond
-            while b"master_link_status:up" not in ask(theirs, "INFO replication") or ask(ours, "WAIT 1 1000") != b"1":
-                time.sleep(0.05)
-            wanted, found = contents(ours), contents(theirs)
-            for key in wanted.keys() | found.keys():
-                if wanted.get(key) != found.get(key):
-                    sys.exit(f"seed {seed}: {key}\n  here:  {wanted.get(key)}\n  Redis: {found.get(key)}")
-            log = theirs.log.read_text(errors="replace")
-            if "CRITICAL" in log or log.count("Full resync from master") > snapshots:
-                sys.exit(f"seed {seed}:\n{log[-2000:]}")
-            sent, keys = sent + len(commands), keys + len(wanted)
-        continued = log.count("Successful partial resynchronization")
-        print(f"equal: {sent} commands, {keys} values compared, {snapshots} snapshots, continued {continued} times")
+        compare(options, *start(options, Path(directory), at_end))
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()
