@@ -54,13 +54,13 @@ fn writes_synced_at_intervals() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn maintenance_of_a_store_synced_at_once() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn maintenance_of_a_store_left_to_the_system() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Os, new_disk).run();
 }
@@ -71,13 +71,13 @@ fn tombstones_outlive_what_they_hide() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn values_with_another_deadline_synced_at_once() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn values_with_another_deadline_left_to_the_system() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Os, new_disk).run();
 }
@@ -87,19 +87,19 @@ fn long_mix(durability: Durability) {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn long_mixes_synced_at_once() {
     long_mix(Durability::Always);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn long_mixes_left_to_the_system() {
     long_mix(Durability::Os);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn long_mixes_synced_at_intervals() {
     long_mix(INTERVAL);
 }

@@ -1,13 +1,14 @@
 //! The simulation is deterministic, finds nothing where there is nothing, and finds each bug that is
 //! planted.
 
+use std::io::Write;
 use std::process::Command;
 
 use aryavarth::planted::Planted;
 use aryavarth_sim::simulation::{Events, FIRST_REPLICATED_SEED, Outcome, run};
 
-/// The tests below run each seed before this one without a bug. `.ci/run` runs those from here on.
-const CLEAN_SEEDS: u64 = 24;
+/// `.ci/run` runs each seed before this one without a bug.
+const CLEAN_SEEDS: u64 = 64;
 
 fn clean(seed: u64) -> Outcome {
     let outcome = run(seed, None, Events::Hashed);
@@ -15,20 +16,25 @@ fn clean(seed: u64) -> Outcome {
     outcome
 }
 
-#[test]
-fn a_seed_gives_the_same_events_each_time() {
-    // In seed 4, clients use collections.
-    for seed in 0..5 {
-        let (first, second) = (clean(seed), clean(seed));
-        assert_eq!((first.trace, first.events), (second.trace, second.events), "seed {seed}");
-        assert!(first.committed > 10 && first.leaders > 0 && first.calls.1 > 10);
-    }
-    assert_ne!(clean(0).trace, clean(1).trace);
+fn repeat(seed: u64) -> u64 {
+    let (first, second) = (clean(seed), clean(seed));
+    assert_eq!((first.trace, first.events), (second.trace, second.events), "seed {seed}");
+    assert!(first.committed > 10 && first.leaders > 0 && first.calls.1 > 10);
+    first.trace
 }
 
 #[test]
-fn what_must_hold_holds() {
-    (5..CLEAN_SEEDS).for_each(|seed| drop(clean(seed)));
+fn a_seed_gives_the_same_events_each_time() {
+    // Keys are evicted in both. In seed 4, clients use collections.
+    assert_ne!(repeat(0), repeat(4));
+}
+
+#[test]
+#[ignore = "long; `.ci/run` runs it"]
+fn further_seeds_give_the_same_events_each_time() {
+    for seed in 1..4 {
+        repeat(seed);
+    }
 }
 
 #[test]
@@ -43,15 +49,13 @@ fn a_replicated_server_is_linearizable_through_every_node() {
 /// Seeds within which a bug must be found.
 fn bound(bug: Planted) -> u64 {
     match bug {
-        Planted::AckBeforeSync | Planted::AppliedBeforeCommitted => 3,
+        Planted::AckBeforeSync | Planted::AppliedBeforeCommitted | Planted::EvictionNotLogged => 3,
         Planted::CheckpointPanics | Planted::CommitMiscounted | Planted::PurgeTooEarly => 10,
         Planted::FollowerDoesNotWait
         | Planted::ReadBeforeReady
         | Planted::SnapshotWithoutTail
         | Planted::SplitKeysNotCopied
         | Planted::SplitNotHeard => 20,
-        // Keys are evicted only in every fourth seed.
-        Planted::EvictionNotLogged => 40,
         // Clients use collections only in every fifth seed.
         Planted::AcknowledgmentLost
         | Planted::BlockedPopNotWritten
@@ -65,142 +69,148 @@ fn bound(bug: Planted) -> u64 {
     }
 }
 
-fn find(bug: Planted) {
-    let mut seeds = 0..bound(bug);
+/// Tries the seed that has found the bug last, and then all others. Any change of the messages between
+/// nodes changes what the seeds do; the new seed is printed then.
+fn find(bug: Planted, last: u64) {
+    let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
     let found = seeds.find(|seed| run(*seed, Some(bug), Events::Hashed).violation.is_some());
     let Some(seed) = found else {
         panic!("{bug:?} is not found within {} seeds", bound(bug));
     };
-    // Without the bug, the seed violates nothing. The tests above have tried the first seeds.
+    if seed != last {
+        // Not `eprintln`, which is not shown for a test that passes.
+        let _ = writeln!(std::io::stderr(), "{bug:?} is now found by seed {seed}");
+    }
+    // Without the bug, the seed violates nothing.
     if seed >= CLEAN_SEEDS {
         clean(seed);
     }
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn acknowledging_before_the_sync_is_found() {
-    find(Planted::AckBeforeSync);
+    find(Planted::AckBeforeSync, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn counting_a_commit_wrongly_is_found() {
-    find(Planted::CommitMiscounted);
+    find(Planted::CommitMiscounted, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn applying_before_the_commit_is_found() {
-    find(Planted::AppliedBeforeCommitted);
+    find(Planted::AppliedBeforeCommitted, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
-    find(Planted::TruncationForgotten);
+    find(Planted::TruncationForgotten, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock);
+    find(Planted::LeaseOnStoppingClock, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
-    find(Planted::ReadBeforeReady);
+    find(Planted::ReadBeforeReady, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay);
+    find(Planted::StaleOverlay, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail);
+    find(Planted::SnapshotWithoutTail, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
-    find(Planted::PurgeTooEarly);
+    find(Planted::PurgeTooEarly, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_node_that_goes_by_its_own_clock_is_found() {
-    find(Planted::ClockNotCompared);
+    find(Planted::ClockNotCompared, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
-    find(Planted::FollowerDoesNotWait);
+    find(Planted::FollowerDoesNotWait, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
-    find(Planted::SplitKeysNotCopied);
+    find(Planted::SplitKeysNotCopied, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
-    find(Planted::SplitNotBarred);
+    find(Planted::SplitNotBarred, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
-    find(Planted::SplitNotHeard);
+    find(Planted::SplitNotHeard, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
-    find(Planted::StreamEntryLost);
+    find(Planted::StreamEntryLost, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
-    find(Planted::StreamEntryRepeated);
+    find(Planted::StreamEntryRepeated, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_lost_pending_entry_is_found() {
-    find(Planted::PendingEntryLost);
+    find(Planted::PendingEntryLost, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
-    find(Planted::AcknowledgmentLost);
+    find(Planted::AcknowledgmentLost, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
-    find(Planted::ElementsNotRemoved);
+    find(Planted::ElementsNotRemoved, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
-    find(Planted::BlockedPopNotWritten);
+    find(Planted::BlockedPopNotWritten, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run` runs it"]
 fn an_evicted_key_that_returns_is_found() {
-    find(Planted::EvictionNotLogged);
+    find(Planted::EvictionNotLogged, 0);
 }
 
 /// A panic on the simulation's own thread is a seed that failed, like any other.

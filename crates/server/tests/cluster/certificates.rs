@@ -115,6 +115,7 @@ fn restart(cluster: &mut Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     let directory = tempfile::tempdir().unwrap();
     let (authority, begun) = (Authority::new(), Instant::now());

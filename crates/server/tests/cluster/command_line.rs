@@ -121,6 +121,7 @@ fn import(cluster: &Cluster, node: usize, file: &Path) -> Child {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
     let cluster = Cluster::start(3, 4);

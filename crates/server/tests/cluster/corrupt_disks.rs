@@ -108,6 +108,7 @@ fn let_lead(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -135,6 +136,7 @@ fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -213,6 +215,7 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
     let mut cluster = Cluster::start(3, 4);
     write(&cluster);
@@ -247,6 +250,7 @@ fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -288,6 +292,7 @@ fn aside(cluster: &Cluster, node: usize, id: u64) -> PathBuf {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_other() {
     let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -314,6 +319,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it() {
     let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);

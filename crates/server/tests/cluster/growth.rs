@@ -46,6 +46,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn it_grows_loses_a_node_for_good_and_empties_another() {
     let mut cluster = Cluster::plan(1, 4).losing_after("4s").begun();
     write_some(&cluster, 0, 300);
@@ -78,6 +79,7 @@ fn it_grows_loses_a_node_for_good_and_empties_another() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     let mut cluster = Cluster::start(5, 5);
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
