@@ -104,7 +104,6 @@ def compare(options, source, replica):
             ask(source, "CLIENT KILL TYPE replica") if options.inward else ask(replica, "CLIENT KILL TYPE master")
         for at in range(0, len(commands), generator.pipeline):
             source.call(*commands[at:at + generator.pipeline])
-        ask(source, "DISCARD")  # Valkey answers some mistakes in another way, and may still be in a transaction
         if seed % 20 == 19:
             ask(replica, "REPLICAOF NO ONE")
             ask(replica, f"REPLICAOF 127.0.0.1 {source.port}")
@@ -135,6 +134,9 @@ def main():
     mode.add_argument("--inward", action="store_true", help="the Redis gets the commands, and this server follows it")
     mode.add_argument("--replicated", action="store_true", help="this server is a replicated one, with one node")
     options = parser.parse_args()
+    if options.inward:
+        # Redis does not send all changes of these, so its own replicas differ too.
+        LOCAL.update([b"entries-read", b"consumers"])
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as at_end:
         compare(options, *start(options, Path(directory), at_end))
 
