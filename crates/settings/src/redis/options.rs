@@ -96,7 +96,7 @@ pub static GROUPS: &[Group] = &[
     },
     Group {
         has_effect: true,
-        why: "as in Redis, for replicas that follow a single server; no effect in a cluster",
+        why: "as in Redis, for replicas that follow a single or replicated server; no effect in a sharded cluster",
         options: &[
             both("min-replicas-max-lag", "min-slaves-max-lag", Whole(0, INT), "10"),
             both("min-replicas-to-write", "min-slaves-to-write", Whole(0, INT), "0"),
