@@ -163,14 +163,8 @@ fn setting(cluster: &Clustered) -> Option<String> {
 fn store_alone(server: &Server, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
-    let proposed = loop {
-        let mut state = server.write_queues.of(QueueId::FIRST).lock();
-        if state.access() == Access::Everyone {
-            break state.propose(batch);
-        }
-        drop(state);
-        std::thread::sleep(POLL_INTERVAL);
-    };
+    let queue = server.write_queues.of(QueueId::FIRST);
+    let proposed = queue.lock_when(|state| state.access() == Access::Everyone).propose(batch);
     Ok(server.await_commit(proposed)?)
 }
 
