@@ -108,13 +108,13 @@ fn applying_before_the_commit_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
-    find(Planted::TruncationForgotten, 0);
+    find(Planted::TruncationForgotten, 12);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock, 0);
+    find(Planted::LeaseOnStoppingClock, 126);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn reading_before_the_leader_is_ready_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay, 0);
+    find(Planted::StaleOverlay, 4);
 }
 
 #[test]
@@ -156,55 +156,55 @@ fn a_follower_that_answers_what_is_too_old_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
-    find(Planted::SplitKeysNotCopied, 0);
+    find(Planted::SplitKeysNotCopied, 5);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
-    find(Planted::SplitNotBarred, 0);
+    find(Planted::SplitNotBarred, 8);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
-    find(Planted::SplitNotHeard, 0);
+    find(Planted::SplitNotHeard, 5);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
-    find(Planted::StreamEntryLost, 0);
+    find(Planted::StreamEntryLost, 4);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
-    find(Planted::StreamEntryRepeated, 0);
+    find(Planted::StreamEntryRepeated, 4);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_lost_pending_entry_is_found() {
-    find(Planted::PendingEntryLost, 0);
+    find(Planted::PendingEntryLost, 4);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
-    find(Planted::AcknowledgmentLost, 0);
+    find(Planted::AcknowledgmentLost, 4);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
-    find(Planted::ElementsNotRemoved, 0);
+    find(Planted::ElementsNotRemoved, 4);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
-    find(Planted::BlockedPopNotWritten, 0);
+    find(Planted::BlockedPopNotWritten, 4);
 }
 
 #[test]
