@@ -9,7 +9,7 @@
 //!
 //! The value is what the RDB file format of Redis has. The checksum covers all before it. `DUMP`
 //! writes the oldest type that can represent the value, with the version of the first release that
-//! has this type. So all later releases accept it. `RESTORE` reads all types up to version 13, of
+//! has this type. So all later releases accept it. `RESTORE` reads all types up to version 14, of
 //! Redis 2.6 to 8.8, and those of Valkey 9.
 //!
 //! Like Redis, `RESTORE` ignores bytes between the value and the version.

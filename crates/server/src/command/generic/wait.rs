@@ -172,9 +172,9 @@ fn wait_for_disks(
 /// Which copies of a write count.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Copies {
-    /// Those on other nodes.
+    /// Copies on the other nodes, which are synced.
     Synced,
-    /// Also those of replicas, which may have them only in memory.
+    /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
     Anywhere,
 }
 
