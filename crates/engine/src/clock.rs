@@ -73,6 +73,8 @@ pub struct ExpiryClock {
     pledged: AtomicU64,
     /// The time at which the clock stops.
     ceiling: AtomicU64,
+    /// Another such time, while the store follows a source whose writes arrive late.
+    hold: AtomicU64,
     /// The time in the manifest.
     recorded: AtomicU64,
     recorded_deviation: AtomicI64,
@@ -117,6 +119,7 @@ impl ExpiryClock {
             latest: AtomicU64::new(if is_own { record.time.0 } else { 0 }),
             pledged: AtomicU64::new(0),
             ceiling: AtomicU64::new(u64::MAX),
+            hold: AtomicU64::new(u64::MAX),
             recorded: AtomicU64::new(record.time.0),
             recorded_deviation: AtomicI64::new(record.deviation),
             shown: AtomicU64::new(0),
@@ -136,7 +139,7 @@ impl ExpiryClock {
             return Moment { now: UnixMillis(0), beginning: self.running() };
         }
         let running = self.running();
-        let shown = running.0.min(self.ceiling.load(Ordering::Relaxed));
+        let shown = running.0.min(self.limit());
         let now = UnixMillis(self.latest.fetch_max(shown, Ordering::Relaxed).max(shown));
         Moment { now, beginning: now.max(running) }
     }
@@ -227,14 +230,23 @@ impl ExpiryClock {
         self.update_deviation();
     }
 
-    /// Advances the clock to `moment`, if it is behind.
+    /// Advances the clock to `moment`, if it is behind, but not beyond its [hold](ExpiryClock::set_hold).
     pub fn raise(&self, moment: UnixMillis) {
-        self.latest.fetch_max(moment.0, Ordering::Relaxed);
+        self.latest.fetch_max(moment.0.min(self.hold.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
 
     /// Stops the clock when it reaches `ceiling`. `None` removes the ceiling.
     pub fn set_ceiling(&self, ceiling: Option<UnixMillis>) {
         self.ceiling.store(ceiling.map_or(u64::MAX, |ceiling| ceiling.0), Ordering::Relaxed);
+    }
+
+    /// Stops the clock when it reaches `hold`, whatever its ceiling is. `None` ends the hold.
+    pub fn set_hold(&self, hold: Option<UnixMillis>) {
+        self.hold.store(hold.map_or(u64::MAX, |hold| hold.0), Ordering::Relaxed);
+    }
+
+    fn limit(&self) -> u64 {
+        self.ceiling.load(Ordering::Relaxed).min(self.hold.load(Ordering::Relaxed))
     }
 
     // --- the record in the manifest ---
@@ -285,7 +297,7 @@ impl ExpiryClock {
         let (now, lead) = (self.now().0, LEAD.as_millis() as u64);
         // After an unclean stop the clock may stand still. Then the recorded time must not advance
         // further.
-        let running = self.running().0.min(self.ceiling.load(Ordering::Relaxed));
+        let running = self.running().0.min(self.limit());
         let short = self.pledged.load(Ordering::Relaxed) < now.max(running + lead / 2);
         if short {
             self.pledged.store(now.max(running + lead), Ordering::Relaxed);

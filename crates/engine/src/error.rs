@@ -250,6 +250,17 @@ pub enum Error {
     /// [`Options`](crate::Options), or the disk is full. Take a new one.
     #[error("the snapshot ended, because it exceeded a limit or the disk is full; take a new one")]
     SnapshotEnded,
+    /// The log no longer has some [changes](crate::KvStore::changes), or the position belongs to another
+    /// store. Read all keys again.
+    #[error(
+        "the changes after {after} are not in the log; read all keys again, and continue after {resumes_after}"
+    )]
+    ChangesLost {
+        /// The last change before the gap.
+        after: crate::Sequence,
+        /// The iterator continues after this change.
+        resumes_after: crate::Sequence,
+    },
     /// Another write has changed what a [transaction](crate::KvStore::transaction) has read. It is
     /// repeated when its closure returns.
     #[error("another write has changed what the transaction has read")]

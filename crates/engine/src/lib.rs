@@ -84,6 +84,7 @@ pub use log::{Effect, Operation};
 pub use options::{Create, Durability, Maintenance, Options, StoreAccess};
 pub use store::backup::{BackupReport, restore};
 pub use store::batch::{BatchKeyspace, WriteBatch};
+pub use store::changes::{Change, ChangeKind, Changes};
 #[cfg(feature = "lz4")]
 pub use store::compressed::Compressed;
 pub use store::conditional::{Expected, SetOptions, SetOutcome};

@@ -75,6 +75,7 @@ pub struct Options {
     pub(crate) snapshot_time: Duration,
     pub(crate) snapshot_space: u64,
     pub(crate) snapshot_memory: u64,
+    pub(crate) keep_changes: Duration,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
@@ -127,6 +128,7 @@ impl Default for Options {
             snapshot_time: Duration::from_secs(3600),
             snapshot_space: 16 << 30,
             snapshot_memory: 256 << 20,
+            keep_changes: Duration::ZERO,
             disk: Arc::new(OsDisk::new()),
         }
     }
@@ -215,6 +217,17 @@ impl Options {
     /// Maximum value length in bytes. Default and maximum: 512 MiB; minimum: 0.
     pub fn max_value_length(mut self, bytes: usize) -> Options {
         self.max_value_length = bytes;
+        self
+    }
+
+    /// How long compaction spares new records, so that [`changes`](crate::KvStore::changes) can read
+    /// them. The store grows by all that is written in this time. Only a disk without space for removes
+    /// ends it earlier. Default: zero.
+    ///
+    /// With any other time, `clear`, `drop_keyspace` and `remove_range` write a record for each key.
+    /// The first two use several batches if there are more than about a million keys.
+    pub fn keep_changes(mut self, time: Duration) -> Options {
+        self.keep_changes = time;
         self
     }
 

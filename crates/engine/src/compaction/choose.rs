@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::{Compactor, Effort};
 use crate::ids::{SegmentId, Sequence};
 use crate::log::{Segment, Segments};
+use crate::manifest::Role;
+use crate::options::Options;
 
 /// Percentage of stale data that an idle store keeps.
 pub(super) const IDLE_TRIGGER: u64 = 8;
@@ -116,6 +119,7 @@ impl Survey {
             !self.excluded.contains(&segment.id)
                 && segment.is_at_rest()
                 && !segment.is_compaction_paused(now)
+                && (effort == Effort::ForRemoves || !has_kept_changes(segment, &compactor.options))
                 && compactor.replicas.may_lose_states_of(segment)
                 && up_to.is_none_or(|id| segment.id <= id)
         };
@@ -181,4 +185,18 @@ impl Survey {
         let hides = |s: &&Arc<Segment>| s.id != oldest.id && s.usage().tombstones > 0;
         self.all.iter().any(|s| hides(&s)).then(|| Arc::clone(oldest))
     }
+}
+
+/// Whether a sealed segment may have records that are younger than [`Options::keep_changes`].
+fn has_kept_changes(segment: &Segment, Options { keep_changes, disk, .. }: &Options) -> bool {
+    if keep_changes.is_zero() || segment.role != Role::Log {
+        return false;
+    }
+    let now = disk.monotonic();
+    let until = segment.kept_until.get_or_init(|| {
+        let written = disk.modified(&segment.path);
+        let age = written.map_or(0, |written| disk.wall_clock().0.saturating_sub(written.0));
+        now.saturating_add(keep_changes.saturating_sub(Duration::from_millis(age)))
+    });
+    now < *until
 }

@@ -69,6 +69,10 @@ pub trait Disk: Send + Sync + Debug {
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Number of names of a file.
     fn links(&self, path: &Path) -> io::Result<u64>;
+    /// When a file was written last, by the wall clock. `None` if that is unknown.
+    fn modified(&self, _path: &Path) -> Option<UnixMillis> {
+        None
+    }
     /// Whether `path` is a symbolic link.
     ///
     /// # Errors

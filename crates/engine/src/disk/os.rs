@@ -99,6 +99,10 @@ impl Disk for OsDisk {
         fs::metadata(path).map(|metadata| metadata.nlink())
     }
 
+    fn modified(&self, path: &Path) -> Option<UnixMillis> {
+        fs::metadata(path).and_then(|metadata| metadata.modified()).ok().map(UnixMillis::from)
+    }
+
     fn is_link(&self, path: &Path) -> io::Result<bool> {
         match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

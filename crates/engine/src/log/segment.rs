@@ -12,7 +12,7 @@ mod read;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
@@ -39,6 +39,8 @@ pub struct Segment {
     pub path: PathBuf,
     /// Maximum length of the file in bytes.
     pub capacity: u64,
+    /// Until when the change stream needs the sealed segment, by the monotonic clock.
+    pub kept_until: OnceLock<Duration>,
     file: Published<Arc<dyn DiskFile>>,
     /// Held during a sync while the segment is open.
     syncing: Mutex<()>,
@@ -104,6 +106,7 @@ impl Segment {
             salt,
             path,
             capacity,
+            kept_until: OnceLock::new(),
             file: Published::new(file),
             syncing: Mutex::default(),
             end: AtomicU64::new(entry.synced),

@@ -15,6 +15,7 @@ use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::{Effect, Operation};
 use crate::store::Entry;
+use crate::store::changes::remove_each_key;
 use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::export::Export;
 use crate::store::iterate::{Iter, Keys};
@@ -207,6 +208,10 @@ impl Keyspace {
     /// As [`KvStore::keyspace`](crate::KvStore::keyspace), and [`Error::NoKeyspace`] if the
     /// keyspace was dropped.
     pub fn clear(&self) -> Result<()> {
+        if !self.core().options.keep_changes.is_zero() {
+            remove_each_key(self)?;
+            return self.core().syncer.sync();
+        }
         KeyspaceChange::removing(self.core())?.clear(&self.state)
     }
 

@@ -7,6 +7,7 @@ use crate::ids::KeyspaceNumber;
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::reclaim::pin;
+use crate::store::changes::remove_each_key;
 use crate::store::keyspace_change::{KeyspaceChange, lacks_keyspace};
 use crate::store::{Keyspace, KvStore};
 
@@ -106,6 +107,13 @@ impl KvStore {
     /// # Errors
     /// As [`keyspace`](KvStore::keyspace), and [`Error::DefaultKeyspace`].
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        if !self.core().options.keep_changes.is_zero()
+            && let Some((number, kind)) =
+                self.contents().segments.keyspaces(|catalog| catalog.find(name))
+            && number != KeyspaceNumber::DEFAULT
+        {
+            remove_each_key(&self.keyspace(name, kind)?)?;
+        }
         KeyspaceChange::removing(self.core())?.remove(name)
     }
 

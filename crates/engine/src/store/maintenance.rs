@@ -1,11 +1,13 @@
-//! The public methods that maintain, check and copy a whole store.
+//! The public methods that maintain, check, copy and follow a whole store.
 
 use std::path::Path;
 
 use crate::compaction::{Compacted, Progress};
 use crate::error::{Error, Result};
+use crate::ids::Sequence;
 use crate::store::KvStore;
 use crate::store::backup::BackupReport;
+use crate::store::changes::Changes;
 use crate::store::stats::Stats;
 use crate::store::verify::{VerifyReport, verify_open};
 
@@ -81,5 +83,39 @@ impl KvStore {
     /// [`sync`](KvStore::sync).
     pub fn backup(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
         self.core().backup(directory.as_ref())
+    }
+
+    /// Iterates over the writes to all keyspaces that follow the sequence `after`, in order. A consumer
+    /// saves the sequence of the last change that it has handled, and continues there after a restart.
+    /// [`Options::keep_changes`](crate::Options::keep_changes) says how long it may be away.
+    ///
+    /// Only durable writes are returned. With a weaker [`Durability`](crate::Durability), the iterator
+    /// syncs the log.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use aryavarth::{ChangeKind, KvStore, Options};
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// let options = Options::default().keep_changes(Duration::from_secs(3600));
+    /// let store = KvStore::open_with(directory.path(), options)?;
+    /// store.set("a", "1")?;
+    /// let mut changes = store.changes(store.last_change());
+    /// store.remove("a")?;
+    /// assert_eq!(changes.next().unwrap()?.kind, ChangeKind::Remove);
+    /// assert!(changes.next().is_none());
+    /// # Ok::<(), aryavarth::Error>(())
+    /// ```
+    #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
+    ///
+    /// # Errors
+    /// The iterator returns [`Error::ChangesLost`] for changes that are no longer kept, and continues after
+    /// them. After other errors, it tries the same change again.
+    pub fn changes(&self, after: Sequence) -> Changes {
+        Changes::new(self, after)
+    }
+
+    /// The sequence of the newest write that readers see.
+    pub fn last_change(&self) -> Sequence {
+        Sequence(self.contents().segments.applied().0 - 1)
     }
 }

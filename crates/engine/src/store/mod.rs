@@ -5,6 +5,7 @@ pub mod apply;
 pub mod background;
 pub mod backup;
 pub mod batch;
+pub mod changes;
 mod close;
 pub mod comparison;
 #[cfg(feature = "lz4")]

@@ -162,7 +162,7 @@ impl Keyspace {
     }
 
     fn remove_all(&self, range: &Owned) -> Result<u64> {
-        if self.count(range.bounds())? > FEW_KEYS {
+        if self.count(range.bounds())? > FEW_KEYS && self.core().options.keep_changes.is_zero() {
             let (tree, change) = (self.tree()?, KeyspaceChange::removing(self.core())?);
             if let Some(removed) = change.remove_range(&self.state, tree, range.bounds())? {
                 return Ok(removed);

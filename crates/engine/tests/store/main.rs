@@ -6,6 +6,7 @@
 mod async_writes;
 mod basics;
 mod beside_writer;
+mod changes;
 mod concurrency;
 mod conditions;
 mod decoders;

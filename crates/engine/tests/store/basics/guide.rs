@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use aryavarth::{
-    Error, Expected, FromKey, Keyspace, KvStore, Result, SetOptions, SetOutcome, StoredValue,
-    ToKey, TypedKeyspace, WriteBatch,
+    Error, Expected, FromKey, Keyspace, KvStore, Options, Result, SetOptions, SetOutcome,
+    StoredValue, ToKey, TypedKeyspace, WriteBatch,
 };
 
 #[path = "../../../examples/serde.rs"]
@@ -38,6 +38,23 @@ fn first_steps() -> Result<()> {
     store.set("username", "john")?; // durable on return; one sync serves all threads that wait
     let name = store.get("username")?;
     assert_eq!(name.as_deref(), Some(&b"john"[..]));
+    Ok(())
+}
+
+#[test]
+fn changes() -> Result<()> {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let options = Options::default().keep_changes(Duration::from_secs(3600));
+    let store = KvStore::open_with(directory, options)?;
+    let mut position = store.last_change();
+    store.set("username", "john")?;
+    for change in store.changes(position) {
+        let change = change?;
+        println!("{:?}: {:?}", change.key, change.kind);
+        position = change.sequence;
+    }
+    assert_eq!(position, store.last_change());
     Ok(())
 }
 
