@@ -100,6 +100,16 @@ when it has caught up; it can be interrupted and repeated. The new server follow
 finish`, and must reach the old one at the address in the URL. The variable ARYAVARTH_FROM_PASSWORD
 can contain the password of the old server.";
 
+pub const CHANGES: &str = "\
+Examples:
+  aryavarth changes --from now
+  aryavarth changes --prefix user: --json
+  aryavarth changes --addr a:6379,b:6379 --from 1798265371204-3
+
+The server needs the setting changes-keep. Each line has a position, a database, and the change as a
+command of Redis. Save the position of the last line that you have handled, and give it to --from
+next time. The command reconnects after a restart or a failover, and fails if changes are missing.";
+
 pub const EXPORT: &str = "\
 Examples:
   aryavarth export all.jsonl

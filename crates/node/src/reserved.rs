@@ -6,15 +6,17 @@
 //!  \0aryavarth\0clock\0<shard>  in each shard: its time mark
 //! ```
 //!
-//! Each shard has two more, for [splits](aryavarth_replication::split).
+//! Each shard has two more, for [splits](aryavarth_replication::split), and those of its change stream.
 //!
 //! # Invariant
 //! - No client reads or writes a key that begins with [`PREFIX`].
 
 use std::sync::Arc;
 
+use aryavarth::KvStore;
 use aryavarth_replication::{Owner, split};
-use aryavarth_topology::{META_GROUP, ShardId, Slot};
+use aryavarth_topology::reserved::{changes_head, shard_of_changes};
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
 
 pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
 
@@ -34,7 +36,7 @@ pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
     if !is_reserved(key) {
         return slots.owner_of(Slot::of(key));
     }
-    if let Some(shard) = split::shard_of(key) {
+    if let Some(shard) = shard_of_changes(key).or_else(|| split::shard_of(key)) {
         return shard;
     }
     let number = key.strip_prefix(CLOCK).and_then(|digits| std::str::from_utf8(digits).ok());
@@ -46,7 +48,18 @@ pub fn owner(slots: Arc<Slots>) -> Owner {
     Arc::new(move |key| group_of(&slots, key))
 }
 
-/// The reserved keys that a shard may have.
+/// Whether a shard has a change stream that consumers can continue.
+///
+/// # Errors
+/// If the store cannot be read.
+pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
+    let Some(known) = store.keyspaces().into_iter().find(|it| it.name == CHANGES.name) else {
+        return Ok(false);
+    };
+    store.keyspace(CHANGES.name, known.kind)?.contains(changes_head(shard))
+}
+
+/// The reserved keys that a shard may have in the default keyspace.
 pub fn keys_of(shard: ShardId) -> [Vec<u8>; 3] {
     [clock_key(shard), split::split_key(shard), split::born_key(shard)]
 }
@@ -66,6 +79,8 @@ mod tests {
             assert_eq!(group_of(&slots, &key), ShardId(12));
             assert!(is_reserved(&key));
         }
+        let head = changes_head(ShardId(12));
+        assert_eq!(group_of(&slots, &[&head[..], b"position"].concat()), ShardId(12));
         let shard = ShardCount::new(16).unwrap().range_of(Slot::of(b"user:1"));
         assert_eq!(group_of(&slots, b"user:1"), shard);
         assert!(is_reserved(TOPOLOGY));

@@ -15,6 +15,7 @@
 
 pub mod acl;
 mod admin;
+mod changes;
 pub mod clients;
 mod clock;
 pub mod command;

@@ -12,14 +12,17 @@
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
 //! | `checkpoints` | `SAVE` and `BGSAVE` |
 //! | `data_limit`, `eviction` | `maxmemory`, and the removal of keys because of it |
+//! | `consumers` | serves the clients that read the change stream |
 //! | `drain` | waits at shutdown until clients have moved to other nodes |
 
 pub(crate) mod build;
 pub mod checkpoints;
+pub(crate) mod consumers;
 pub mod data_limit;
 mod drain;
 pub(crate) mod eviction;
 mod expired_fields;
+pub(crate) mod expired_keys;
 pub(crate) mod functions;
 pub mod jobs;
 pub(crate) mod leader_client;
@@ -35,6 +38,7 @@ mod removed_groups;
 pub(crate) mod replica;
 pub(crate) mod replicated;
 pub(crate) mod scope;
+pub(crate) mod topology_settings;
 pub(crate) mod users;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,6 +50,7 @@ use aryavarth::{Durability, KvStore};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::checkpoints::Checkpoints;
+use self::consumers::Consumer;
 use self::data_limit::DataLimit;
 use self::eviction::Eviction;
 use self::functions::FunctionStore;
@@ -56,6 +61,7 @@ use self::relay::Relay;
 use self::replica::Replica;
 use self::replicated::Replicated;
 use crate::acl::AclStore;
+use crate::changes::ChangeStream;
 use crate::clients::memory::{Charge, ClientMemory};
 use crate::clients::{Client, Clients, Origin, UnblockReply};
 use crate::clock;
@@ -144,6 +150,10 @@ pub struct Server {
     pub(crate) feed: Arc<Feed>,
     /// The thread that serves all of them, once one has come.
     pub(crate) upkeep_of_replicas: Mutex<Option<JoinHandle<()>>>,
+    /// `None` unless the store has the keyspace of the change stream.
+    changes: Option<Arc<ChangeStream>>,
+    /// Clients in `CHANGES` that their thread has not taken yet.
+    consumers: Mutex<Vec<Consumer>>,
     /// Whether `SAVE` writes a dump file: not in a cluster, and not on a simulated disk.
     pub writes_dump_file: AtomicBool,
     /// Has a clone for each snapshot that is being sent to a client.
@@ -267,6 +277,11 @@ impl Server {
         self.replicated.as_ref().and(self.cluster.as_ref())?.views.newest().myself
     }
 
+    /// The change stream, if this server records its changes.
+    pub(crate) fn change_stream(&self) -> Option<&Arc<ChangeStream>> {
+        self.changes.as_ref().filter(|stream| stream.is_on())
+    }
+
     /// Whether the server is a node of a sharded cluster, whose clients know slots.
     #[inline]
     pub fn is_sharded(&self) -> bool {
@@ -300,6 +315,7 @@ impl Server {
     /// Ends long reads and scripts.
     pub(crate) fn begin_closing(&self) {
         self.closing.store(true, Ordering::Release);
+        self.changes.iter().for_each(|stream| stream.news.wake());
     }
 
     pub(crate) fn wait_for_end(&self) {

@@ -36,7 +36,7 @@ use crate::replica;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
-use crate::server::{eviction, removed_collections};
+use crate::server::{consumers, eviction, removed_collections};
 use crate::tls::{self, Tls};
 use crate::worker::{self, Worker, prepare_workers};
 use crate::write_path::{
@@ -268,6 +268,10 @@ fn launch(
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
     jobs.push(removed_collections::start(&server).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server).map_err(Error::io("start a thread"))?);
+    if server.cluster.is_some() {
+        jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
+    }
+    jobs.extend(consumers::start(&server).map_err(Error::io("start a thread"))?);
     if let Some(admin) = &admin {
         admin.set_server(&server);
     }

@@ -143,6 +143,8 @@ settings! {
         /// (volatile), those that were not used for long (lru), that are rarely used (lfu), that expire
         /// soon (ttl), or any (random); noeviction refuses commands that store something with `-OOM`
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
+        /// How long `CHANGES` can read a change; 0s records no changes. Give all nodes the same time
+        "changes-keep" changes_keep: Span = Span(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
         /// stopping the server
         "skip-unreadable" skip_unreadable: Switch = Switch::No, Restart;

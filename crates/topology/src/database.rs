@@ -12,6 +12,10 @@ pub const CLUSTERED_DATABASES: u16 = 16;
 pub const ELEMENTS: FixedKeyspace =
     FixedKeyspace { number: KeyspaceNumber((1 << 14) - 1), name: "elements" };
 
+/// The ordered keyspace with the change streams of all shards. It has only [reserved](crate::reserved) keys.
+pub const CHANGES: FixedKeyspace =
+    FixedKeyspace { number: KeyspaceNumber((1 << 14) - 2), name: "changes" };
+
 /// A keyspace with the same number and name in every store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedKeyspace {

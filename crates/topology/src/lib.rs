@@ -81,7 +81,7 @@ mod topology;
 mod value_type;
 
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
-pub use database::{CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace};
+pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace};
 pub use encoding::VERSION;
 pub use error::{Error, Result};
 pub use mode::Mode;

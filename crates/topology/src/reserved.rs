@@ -1,5 +1,7 @@
 //! The keys that belong to the nodes of a cluster, not to clients.
 
+use crate::ShardId;
+
 /// The prefix of reserved keys.
 pub const PREFIX: &[u8] = b"\0aryavarth\0";
 
@@ -7,6 +9,22 @@ pub const PREFIX: &[u8] = b"\0aryavarth\0";
 pub const FUNCTIONS: &[u8] = b"\0aryavarth\0functions";
 /// The setting of the topology with the libraries of a cluster.
 pub const FUNCTIONS_SETTING: &str = "functions";
+/// The setting of the topology with the Redis that a cluster follows.
+pub const REPLICA_OF_SETTING: &str = "replica-of";
+
+/// The prefix of all keys in [`CHANGES`](crate::CHANGES). The number of a shard follows it.
+const CHANGES: &[u8] = b"\0aryavarth\0changes\0";
+
+/// The key with the end of a shard's change stream, and the prefix of its records. Its removal shows
+/// consumers that changes are missing.
+pub fn changes_head(shard: ShardId) -> Vec<u8> {
+    [CHANGES, &shard.0.to_be_bytes()].concat()
+}
+
+/// The shard of a key of a change stream.
+pub fn shard_of_changes(key: &[u8]) -> Option<ShardId> {
+    Some(ShardId(u16::from_be_bytes(*key.strip_prefix(CHANGES)?.first_chunk()?)))
+}
 
 /// Whether a key is reserved.
 #[inline]

@@ -7,10 +7,10 @@ use clap::{Args, Subcommand};
 pub struct Migrate {
     #[command(subcommand)]
     pub command: Option<MigrateCommand>,
-    /// The Redis or Valkey, or one of its Sentinels: redis://[USER:PASSWORD@]HOST:PORT, or rediss:// with TLS
+    /// The Redis or Valkey, one of its Sentinels, or a node of its cluster: redis://[USER:PASSWORD@]HOST:PORT, or rediss:// with TLS
     #[arg(required = true, value_name = "URL")]
     pub source: Option<String>,
-    /// The server that takes over; the same as --addr [default: 127.0.0.1:6379]
+    /// The server that takes over, or one of its nodes; the same as --addr [default: 127.0.0.1:6379]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub to: Option<String>,
     /// Only check what can be taken over; change nothing

@@ -1,5 +1,6 @@
 //! The command line. The doc comments of arguments are the texts of `--help`.
 
+mod changes;
 mod cluster;
 mod console;
 mod keyspaces;
@@ -25,6 +26,7 @@ use crate::formats::{ExportFormat, Format};
 use crate::spelling::from_base64;
 use crate::units::{parse_durability, parse_size, parse_span};
 
+pub use changes::Changes;
 pub use cluster::{
     Add, Chosen, Cluster, ClusterBackup, ClusterCommand, ClusterRestore, Drain, Factor, Init,
     Remove, Start, Status, Transfer,
@@ -111,6 +113,10 @@ impl Arguments {
                     "`migrate` needs a running server: name it with --to instead of --dir";
                 return Err(command.error(ErrorKind::ArgumentConflict, message));
             }
+            (true, false) if matches!(arguments.command, Command::Changes(_)) => {
+                let message = "`changes` needs a running server: name it with --addr. `log` prints the records of a directory";
+                return Err(command.error(ErrorKind::ArgumentConflict, message));
+            }
             // An option on the command line takes precedence over an environment variable.
             (true, false) => arguments.server.addr = None,
             (false, _) => {}
@@ -188,6 +194,9 @@ pub enum Command {
     /// Take over from a running Redis without downtime
     #[command(after_help = examples::MIGRATE)]
     Migrate(Migrate),
+    /// Print the changes of a server's keys, and wait for more
+    #[command(after_help = examples::CHANGES)]
+    Changes(Changes),
     /// Open a prompt for a server, or send it commands
     #[command(after_help = examples::CLI)]
     Cli(Cli),
@@ -244,6 +253,7 @@ impl Command {
             Command::Import(_) => "import",
             Command::Export(_) => "export",
             Command::Migrate(_) => "migrate",
+            Command::Changes(_) => "changes",
             Command::Cli(_) => "cli",
             Command::Log(_) => "log",
             Command::Serve(_) => "serve",

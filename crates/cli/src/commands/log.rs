@@ -2,7 +2,7 @@
 //!
 //! A large collection of a server has a record for its root and one for each element. For the root,
 //! `log` prints the elements that the collection has now. It prints the records of elements only with
-//! `--physical` or `--keyspace elements`.
+//! `--physical` or `--keyspace elements`, and likewise those of the keyspace `changes`.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use aryavarth::{
     BatchPlace, EntryId, KeyspaceNumber, KvStore, LogOperation, LogRecord, StoreAccess, read_log,
 };
-use aryavarth_topology::{ELEMENTS, ValueType, is_root};
+use aryavarth_topology::{CHANGES, ELEMENTS, ValueType, is_root};
 use aryavarth_values::types;
 use serde::Serialize;
 
@@ -121,7 +121,10 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
     read_log(context.directory()?, &context.reading(), |mut record| {
         let is_wanted = match context.keyspace() {
             Some(wanted) => record.keyspace_name.as_deref() == Some(wanted),
-            None => view == View::Physical || record.keyspace != ELEMENTS.number,
+            None => {
+                view == View::Physical
+                    || ![ELEMENTS.number, CHANGES.number].contains(&record.keyspace)
+            }
         };
         if !is_wanted {
             return ControlFlow::Continue(());

@@ -6,6 +6,7 @@
 mod advice;
 mod backup;
 mod bench;
+mod changes;
 mod cli;
 mod cluster;
 mod compact;
@@ -41,7 +42,7 @@ use crate::output::{Output, Style};
 use crate::remote::{
     Address, ClusterIngest, Endpoint, NodeAddress, RemoteIngest, RemoteStore, warn_of_password,
 };
-use crate::store::{Directory, Ingest, Store, is_of_cluster};
+use crate::store::{Directory, Ingest, Store, interrupt_changes, is_of_cluster};
 
 pub enum Location {
     Directory(PathBuf),
@@ -138,6 +139,9 @@ impl Context {
         let options = self.reading().create(create).maintenance(maintenance);
         let store = KvStore::open_with(directory, options)?;
         self.refuse_to_write_alone(&store)?;
+        if self.may_write() {
+            interrupt_changes(&store)?;
+        }
         self.select(store)
     }
 
@@ -206,7 +210,9 @@ fn location(
 ) -> Result<Location> {
     let addresses = match (command, server.addr.as_deref().filter(|text| !text.is_empty())) {
         (command, _) if !command.may_have_server() => Vec::new(),
-        (Command::Cli(_) | Command::Migrate(_), None) => vec![Address::local()],
+        (Command::Cli(_) | Command::Migrate(_) | Command::Changes(_), None) => {
+            vec![Address::local()]
+        }
         (_, text) => text.map_or(Ok(Vec::new()), |text| addresses(text, style))?,
     };
     let mut addresses = addresses.into_iter();
@@ -255,6 +261,7 @@ fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<
         Command::Import(arguments) => import::run(arguments, context, output),
         Command::Export(arguments) => export::run(&arguments, context, output),
         Command::Migrate(arguments) => migrate::run(&arguments, context, output),
+        Command::Changes(arguments) => changes::run(&arguments, context, output),
         Command::Cli(arguments) => cli::run(&arguments, context, output),
         Command::Log(arguments) => log::run(&arguments, context, output),
         Command::Bench(arguments) => bench::run(&arguments, context, output),

@@ -31,7 +31,7 @@ mod wire;
 
 pub use address::Address;
 pub use changes::Changes;
-pub use cluster::{Moves, NodeAddress, at_each, moved_to};
+pub use cluster::{Leaders, Moves, NodeAddress, at_each, moved_to};
 pub use databases::databases;
 pub use endpoint::{Endpoint, Login, warn_of_password};
 pub use info::Info;

@@ -1,7 +1,8 @@
 //! A store in a directory, and the keyspace that the command uses.
 
 use aryavarth::{Keyspace, KeyspaceInfo, KvStore};
-use aryavarth_topology::reserved::FUNCTIONS;
+use aryavarth_topology::reserved::{FUNCTIONS, changes_head};
+use aryavarth_topology::{CHANGES, ShardId};
 use aryavarth_values::rdb;
 
 use super::large_collections::LargeCollections;
@@ -43,11 +44,29 @@ impl Directory {
         Ok(self.store.set(FUNCTIONS, payload)?)
     }
 
-    /// All keyspaces but the one that a server creates for large collections.
+    /// All keyspaces but those that a server creates for large collections and for changes.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         let all = self.store.keyspaces().into_iter();
-        all.filter(|keyspace| !self.large_collections.are_in(&keyspace.name)).collect()
+        let is_of_changes = |name: &str| name == CHANGES.name && changes(&self.store).is_some();
+        all.filter(|it| !self.large_collections.are_in(&it.name) && !is_of_changes(&it.name))
+            .collect()
     }
+}
+
+/// The keyspace with the change stream of a server.
+fn changes(store: &KvStore) -> Option<Keyspace> {
+    store.keyspaces().iter().find(|keyspace| keyspace.name == CHANGES.name)?;
+    let keyspace = store.keyspace(CHANGES.name, Keyspace::ordered()).ok()?;
+    // An application may have a keyspace with this name.
+    (keyspace.number() == CHANGES.number).then_some(keyspace)
+}
+
+/// Called before writes that no server records. The consumers of its changes then learn that some are missing.
+pub fn interrupt_changes(store: &KvStore) -> Result<()> {
+    if let Some(keyspace) = changes(store) {
+        keyspace.remove(changes_head(ShardId(1)))?;
+    }
+    Ok(())
 }
 
 pub fn no_keyspace(name: &str) -> Failure {

@@ -17,7 +17,7 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_values::types;
 
-pub use directory::{Directory, no_keyspace};
+pub use directory::{Directory, interrupt_changes, no_keyspace};
 pub use ingest::{Batch, Ingest, Outcome, Refused};
 pub use large_collections::LargeCollections;
 use large_collections::refuse;

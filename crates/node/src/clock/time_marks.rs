@@ -35,7 +35,8 @@ use std::time::Duration;
 
 use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
 use aryavarth_replication::{Basis, Group, split};
-use aryavarth_topology::{META_GROUP, ShardId, ShardMap};
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -240,6 +241,10 @@ impl TimeMarks {
                         batch.in_keyspace(entry.keyspace).remove(entry.key);
                     }
                 })?;
+                if !batch.is_empty() && reserved::has_changes_head(&self.store, shard)? {
+                    // These removals are not recorded.
+                    batch.in_keyspace(CHANGES.number).remove(changes_head(shard));
+                }
                 if !batch.is_empty() && !self.propose(shard, batch).await {
                     return Ok(());
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
 use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, split};
-use aryavarth_topology::{ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone};
+use aryavarth_topology::{CHANGES, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -169,8 +169,7 @@ impl HeartbeatSender {
         let own = self.member.node.groups().into_iter().flat_map(|group| keys_of(group.shard()));
         let own = own.filter(|key| is_here(key)).count() + usize::from(is_here(TOPOLOGY));
         let keyspaces = store.keyspaces().into_iter();
-        // The elements of large collections are no keys of clients.
-        let keyspaces = keyspaces.filter(|keyspace| keyspace.name != ELEMENTS.name);
+        let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
         let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
         keys.saturating_sub(own as u64)
     }

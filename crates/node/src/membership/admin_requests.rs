@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::reserved::FUNCTIONS_SETTING;
 use aryavarth_topology::{
     Change, META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
 };
@@ -84,13 +83,13 @@ pub(crate) async fn execute_admin_request(
             member.log(&Change::SetReplicationFactor(factor)).await
         }
         AdminRequest::EnableSharding => member.log(&Mode::Sharded.change()).await,
-        AdminRequest::Functions { old, new } => {
+        AdminRequest::SetSetting { name, old, new } => {
             let replace = |topology: &Topology| {
-                if topology.settings().get(FUNCTIONS_SETTING) != old.as_ref() {
-                    let why = "the functions have been changed meanwhile: try again";
-                    return Err(NodeError::Refused(why.to_owned()));
+                if topology.settings().get(&name) != old.as_ref() {
+                    let why = format!("the cluster's `{name}` has changed meanwhile: try again");
+                    return Err(NodeError::Refused(why));
                 }
-                Ok(Change::SetSetting { name: FUNCTIONS_SETTING.to_owned(), value: new })
+                Ok(Change::SetSetting { name: name.clone(), value: new })
             };
             member.change(replace).await.map(drop)
         }

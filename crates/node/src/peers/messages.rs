@@ -415,8 +415,8 @@ pub enum AdminRequest {
     ReplicationFactor(u8),
     /// Makes a replicated server a sharded cluster.
     EnableSharding,
-    /// Replaces the libraries of functions, if they are the old ones still.
-    Functions { old: Option<String>, new: Option<String> },
+    /// Replaces a setting of the topology, if it still has the old value.
+    SetSetting { name: String, old: Option<String>, new: Option<String> },
 }
 
 /// Encodes a request or a response.

@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Basis, Group, MemberRole, NodeId, NodeStore, Role, Term, split};
-use aryavarth_topology::{META_GROUP, ShardId, Slot};
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
 use tokio::time::Instant;
 
 use crate::Slots;
@@ -175,6 +176,10 @@ pub(crate) async fn split_group(
     let mut batch = split::effects(&member.context.store, shard, into, &voters)?;
     if let Some(mark) = member.clocks.mark(shard)? {
         batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
+    }
+    if reserved::has_changes_head(&member.context.store, shard)? {
+        // An empty head is the beginning of a change stream.
+        batch.in_keyspace(CHANGES.number).set(changes_head(into), "");
     }
     let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
     member.context.host.renew(shard);

@@ -59,7 +59,7 @@ impl UserSet {
 #[derive(Debug)]
 pub struct AclStore {
     /// The commands that rules can name.
-    pub(super) commands: CommandList,
+    pub(crate) commands: CommandList,
     users: RwLock<UserSet>,
     /// Incremented after every change of the users.
     generation: AtomicU64,

@@ -149,8 +149,7 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     cx.session.set_transaction(None);
     // It was begun before the server became a replica.
     let writes = |(spec, _): (&Command, _)| spec.flags.contains(Flags::WRITE);
-    if cx.server().replica.refuses_writes()
-        && cx.session.sender != Sender::Server
+    if cx.server().replica.refuses_writes_of(cx.session.sender)
         && commands(&transaction).any(writes)
     {
         forget_watched(cx);

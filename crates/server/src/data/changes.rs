@@ -1,7 +1,8 @@
-//! Describes each change as commands of Redis 7.0, for the [feed](crate::feed).
+//! Describes each change as commands of Redis 7.0, for the [feed](crate::feed) and the
+//! [change stream](crate::changes).
 //!
 //! ```text
-//!  Change::partial(cx, key, |it| it.push(end, items))     the commands; nothing while the feed is off
+//!  Change::partial(cx, key, |it| it.push(end, items))     the commands; nothing while both are off
 //!      .write(cx, |cx| …)                                 the writes for which they stand
 //!
 //!  any other write ─▶ its whole value: SET, RESTORE or DEL
@@ -57,7 +58,7 @@ pub(crate) struct OpenChange {
 /// Whether changes are described.
 #[inline]
 pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
-    cx.server().feed.is_on()
+    cx.server().write_queues.observed().wants_descriptions()
 }
 
 impl Change {

@@ -1,4 +1,4 @@
-//! `SWAPDB` on a replicated server: one batch moves the keys of two databases.
+//! `SWAPDB`. On a replicated server, one batch moves the keys of two databases.
 //!
 //! A single server only exchanges two names. Log entries name keyspaces by their numbers, so nodes
 //! cannot do that. Of a large collection, only the root and its owner are written.
@@ -15,7 +15,7 @@ use crate::error::{CommandError, CommandResult, LOST};
 use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::value::elements::{CollectionId, Part, owner};
-use crate::write_path::{QueueId, State};
+use crate::write_path::{Commands, Note, QueueId, State};
 
 /// Keys of one step of the scan.
 const STEP: usize = 1024;
@@ -36,7 +36,7 @@ const TOO_LARGE: CommandError = CommandError::text(
 pub(crate) fn swap_keys(
     server: &Arc<Server>,
     databases: [Database; 2],
-    description: &[Command],
+    description: &Command,
 ) -> CommandResult {
     let queue = server.write_queues.of(QueueId::FIRST);
     let led_in = |state: &mut State| server.leads(state).then(|| state.term());
@@ -59,11 +59,47 @@ pub(crate) fn swap_keys(
     if led_in(&mut state) != Some(term) {
         return Err(LOST);
     }
-    server.feed.described_as(description, || {
-        let proposed = state.propose(batch);
+    server.feed.described_as(std::slice::from_ref(description), || {
+        let notes =
+            if server.change_stream().is_some() { notes(description, &batch) } else { Vec::new() };
+        let proposed = state.propose_noted(batch, notes);
         drop(state);
         Ok(server.await_commit(proposed)?)
     })
+}
+
+/// Runs `exchange`, which exchanges the keyspaces of two databases of a single server, and describes that. The
+/// caller must have exclusive access.
+///
+/// # Errors
+/// That of `exchange`, or if the change stream cannot be written.
+pub(crate) fn swap_keyspaces(
+    server: &Server,
+    description: &Command,
+    exchange: impl FnOnce() -> CommandResult,
+) -> CommandResult {
+    let commit = |batch, notes| {
+        let proposed = server.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
+        server.await_commit(proposed)
+    };
+    server.feed.described_as(std::slice::from_ref(description), || {
+        let Some(stream) = server.change_stream() else { return exchange() };
+        let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
+        commit(before, Vec::new())?;
+        exchange()?;
+        let notes = notes(description, &after);
+        if let Err(error) = commit(after, notes) {
+            tracing::warn!(?error, "change stream interrupted: SWAPDB is not recorded");
+        }
+        Ok(())
+    })
+}
+
+/// The notes by which one command stands for all effects of a batch.
+fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
+    let (keyspace, commands) = (KeyspaceNumber::DEFAULT, Commands::of(description));
+    let covered = (0..batch.len()).map(|operation| Note::Covered { operation });
+    [Note::Described { keyspace, commands, operations: 0 }].into_iter().chain(covered).collect()
 }
 
 /// Adds a copy of each key to `batch`. Returns the keys.

@@ -84,6 +84,14 @@ enum WriteAccess {
     Full,
 }
 
+/// Whether clients may send a command while a snapshot is loaded. Operators can still manage a cluster.
+#[cold]
+fn runs_while_loading(spec: &Command) -> bool {
+    let is_about_keys =
+        spec.is_about_all_keys || spec.may_write() || spec.full_name == "cluster|backup";
+    spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
+}
+
 impl Turn<'_> {
     /// Starts a job that reads the keys of a request if some are not in memory. Returns whether it
     /// did.
@@ -208,15 +216,14 @@ impl Turn<'_> {
             return Err(Flow::Retry(Wait::Until(held)));
         }
         if self.server.loading.is_active()
-            && !spec.flags.contains(Flags::LOADING)
-            && session.sender != Sender::Server
+            && !runs_while_loading(spec)
+            && !session.sender.is_trusted()
         {
             self.reject(session, output, Some(spec), &LOADING);
             return Err(Flow::Next);
         }
-        if self.server.replica.refuses_writes()
+        if self.server.replica.refuses_writes_of(session.sender)
             && spec.flags.contains(Flags::WRITE)
-            && session.sender != Sender::Server
         {
             self.reject(session, output, Some(spec), &READ_ONLY_REPLICA);
             return Err(Flow::Next);

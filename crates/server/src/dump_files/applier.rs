@@ -12,8 +12,9 @@ use crate::value::rdb::{self, Entry, Item};
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
-/// Codes of errors that a command gets again whenever it is repeated. Others are for a full disk and the like.
-const LASTING: [&str; 3] = ["ERR ", "EXECABORT ", "WRONGTYPE "];
+/// Codes of errors that say nothing about the command: a full disk, a change of leadership and the like.
+const PASSING: &str =
+    "BUSY CLUSTERDOWN IOERR LOADING MISCONF MOVED NOREPLICAS OOM READONLY TRYAGAIN UNKNOWN";
 
 /// A command that the server has refused.
 pub(crate) struct Refused {
@@ -25,25 +26,75 @@ pub(crate) struct Refused {
 impl Refused {
     /// Whether the command would be refused again.
     pub fn is_lasting(&self) -> bool {
-        LASTING.iter().any(|code| self.error.starts_with(code))
+        !PASSING.split(' ').any(|code| code == cause_of(&self.error))
     }
 }
 
-pub(crate) struct Applier {
+/// The code of an error, or of the one for which a transaction was discarded.
+pub(crate) fn cause_of(error: &str) -> &str {
+    let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
+    cause.split(' ').next().unwrap_or(cause)
+}
+
+/// Where commands are applied.
+pub(crate) trait Destination {
+    /// Sends commands. `offsets` says where each is in its file or stream.
+    ///
+    /// # Errors
+    /// If it is unknown which of them were applied.
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
+
+    /// Waits until at most `in_flight` batches are not applied. Returns the commands that were refused.
+    ///
+    /// # Errors
+    /// As [`send`](Destination::send).
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
+}
+
+/// This server, or the replicated server that it leads.
+struct ThisServer {
     connection: OwnConnection,
-    batch: Vec<u8>,
-    /// Where each command of the batch is.
-    offsets: Vec<u64>,
-    /// The same of the batches whose replies were not read yet.
+    /// The offsets of the batches whose replies were not read yet.
     sent: VecDeque<Vec<u64>>,
 }
 
-impl Applier {
+impl Destination for ThisServer {
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
+        self.sent.push_back(offsets);
+        self.connection.send(batch)
+    }
+
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        let mut refused = Vec::new();
+        while self.sent.len() > in_flight {
+            for offset in self.sent.pop_front().unwrap_or_default() {
+                let error = first_error(&self.connection.reply()?);
+                refused.extend(error.map(|error| Refused { offset, error }));
+            }
+        }
+        Ok(refused)
+    }
+}
+
+pub(crate) struct Applier<'d> {
+    destination: Box<dyn Destination + 'd>,
+    batch: Vec<u8>,
+    /// Where each command of the batch is.
+    offsets: Vec<u64>,
+}
+
+impl<'d> Applier<'d> {
+    /// Applies commands on this server.
+    ///
     /// # Errors
     /// If there are too many open files.
-    pub fn open(server: &Arc<Server>) -> io::Result<Applier> {
+    pub fn open(server: &Arc<Server>) -> io::Result<Applier<'d>> {
         let connection = OwnConnection::open(server)?;
-        Ok(Applier { connection, batch: Vec::new(), offsets: Vec::new(), sent: VecDeque::new() })
+        Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
+    }
+
+    pub fn to(destination: impl Destination + 'd) -> Applier<'d> {
+        Applier { destination: Box::new(destination), batch: Vec::new(), offsets: Vec::new() }
     }
 
     pub fn add(&mut self, command: &Command, offset: u64) {
@@ -74,21 +125,14 @@ impl Applier {
     /// were refused.
     ///
     /// # Errors
-    /// If the server stops.
+    /// If it is unknown which commands were applied.
     pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
         if !self.batch.is_empty() {
-            self.connection.send(&self.batch)?;
+            let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
             self.batch.clear();
-            self.sent.push_back(std::mem::take(&mut self.offsets));
+            sent?;
         }
-        let mut refused = Vec::new();
-        while self.sent.len() > in_flight {
-            for offset in self.sent.pop_front().unwrap_or_default() {
-                let error = first_error(&self.connection.reply()?);
-                refused.extend(error.map(|error| Refused { offset, error }));
-            }
-        }
-        Ok(refused)
+        self.destination.refusals(in_flight)
     }
 }
 
@@ -117,7 +161,7 @@ fn restore(entry: Entry) -> Result<Command, String> {
 }
 
 /// The error in a reply, which may be that of a transaction.
-fn first_error(reply: &Value) -> Option<String> {
+pub(crate) fn first_error(reply: &Value) -> Option<String> {
     match reply {
         Value::Error(error) => Some(error.to_string()),
         Value::Array(replies) => replies.iter().find_map(first_error),

@@ -88,7 +88,7 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
 
 struct Loader<'s> {
     server: &'s Server,
-    applier: Applier,
+    applier: Applier<'static>,
     /// The current file.
     path: PathBuf,
     /// Length of the files before it.

@@ -17,7 +17,7 @@
 mod backlog;
 mod progress;
 pub(crate) mod records;
-mod translate;
+pub(crate) mod translate;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -158,10 +158,10 @@ impl Feed {
         self.history.lock().settings
     }
 
-    /// Whether changes must be described.
+    /// Whether a replica follows, or may come back.
     #[inline]
     pub fn is_on(&self) -> bool {
-        self.observed.wants_descriptions()
+        self.observed.is_feed_on()
     }
 
     /// Number of replicas that are missing for `min-replicas-to-write`.
@@ -209,7 +209,7 @@ impl Feed {
     pub fn set_term(&self, term: Option<Term>) {
         let mut history = self.history.lock();
         if std::mem::replace(&mut history.term, term) != term && self.is_on() {
-            self.observed.want_descriptions(false);
+            self.observed.switch_feed(false);
             history.restart("the leader has changed");
             self.grown.notify_all();
         }
@@ -297,8 +297,12 @@ impl Feed {
     /// its snapshot. The caller must have exclusive access.
     pub fn begin(&self, client: ClientId) -> (String, u64) {
         let mut history = self.history.lock();
-        self.observed.want_descriptions(true);
+        self.observed.switch_feed(true);
         history.selected = None;
+        if history.backlog.end() == 0 {
+            // RedisShake does not acknowledge the offset 0, so it would get no stream.
+            history.backlog.append(&cmd("PING").packed());
+        }
         let offset = history.backlog.end();
         if let Some(replica) = history.replica(client) {
             (replica.phase, replica.sent) = (Phase::Snapshot, offset);

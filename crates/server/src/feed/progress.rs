@@ -149,7 +149,7 @@ impl Feed {
         let alone_for = clock::monotonic().saturating_sub(history.last_followed);
         let is_unused = !settings.backlog_time.is_zero() && alone_for > settings.backlog_time;
         if is_unused && !has_replicas && self.is_on() {
-            self.observed.want_descriptions(false);
+            self.observed.switch_feed(false);
             history.restart("the feed is off");
         }
         let excess = history.backlog.len().saturating_sub(settings.backlog_size) as usize;

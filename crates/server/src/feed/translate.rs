@@ -25,7 +25,7 @@ use crate::write_path::{Commands, Note};
 type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, Commands>);
 
 /// All changes of a batch, in order. `None` if one cannot be described.
-pub(super) fn changes<'n>(
+pub(crate) fn changes<'n>(
     store: &KvStore,
     batch: &WriteBatch,
     notes: &'n [Note],

@@ -20,6 +20,7 @@ use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, Operation, ScanPosition, UnixMillis,
     WriteBatch,
 };
+use aryavarth_topology::CHANGES;
 use parking_lot::Mutex;
 
 use super::expiry::{Expired, Expiry, has_expired_fields};
@@ -142,7 +143,8 @@ impl Deadlines {
         let fields_after = self.fields_after(now);
         let mut table = self.table.lock();
         let mut expired = Vec::new();
-        for Operation { keyspace, key, effect } in batch.operations() {
+        let operations = batch.operations().filter(|it| it.keyspace != CHANGES.number);
+        for Operation { keyspace, key, effect } in operations {
             if let Some(expiry) = table.remove(keyspace, key).filter(|it| it.next() <= now) {
                 expired.push(((keyspace, key.into()), expiry.advance(now).0));
             }

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
-use aryavarth_topology::{ELEMENTS, ShardId};
+use aryavarth_topology::{CHANGES, ELEMENTS, ShardId};
 use parking_lot::Mutex;
 
 use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
@@ -73,7 +73,7 @@ pub struct Notifier {
     switching: Mutex<()>,
     /// The shards that this node led when it was last checked, and since when.
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
-    /// While the feed is on: keys that have expired, or whose fields have, and that it does not know yet.
+    /// While changes are described: keys that have expired, or whose fields have, without a description yet.
     expired_keys: Mutex<Vec<KeyOfKeyspace>>,
 }
 
@@ -129,10 +129,10 @@ impl Notifier {
         let events = self.events();
         // A hash whose last field expires has events of the other two classes.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
-        let has_feed = self.observed.wants_descriptions();
+        let describes = self.observed.wants_descriptions();
         let is_on =
-            has_feed || self.tracking.is_on() || classes.iter().any(|class| events.wants(*class));
-        self.deadlines.switch(is_on, has_feed || events.wants(KeyEvents::HASH), self.store.now());
+            describes || self.tracking.is_on() || classes.iter().any(|class| events.wants(*class));
+        self.deadlines.switch(is_on, describes || events.wants(KeyEvents::HASH), self.store.now());
         self.observed.want_all(is_on);
     }
 
@@ -215,7 +215,7 @@ impl Notifier {
         !self.expired_keys.lock().is_empty()
     }
 
-    /// Takes up to `most` keys of which something has expired while the feed was on.
+    /// Takes up to `most` keys of which something has expired while changes were described.
     pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<KeyOfKeyspace> {
         let mut keys = self.expired_keys.lock();
         match keys.len().checked_sub(most) {
@@ -236,8 +236,8 @@ impl Notifier {
         self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
     }
 
-    /// Keeps a key of which something has expired for the feed, if that is on.
-    fn note_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
+    /// Keeps a key of which something has expired, if changes are described.
+    pub(crate) fn note_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
         if self.observed.wants_descriptions() {
             self.expired_keys.lock().push((keyspace, key.into()));
         }
@@ -290,8 +290,8 @@ impl Observer for Notifier {
         }
         self.send(publication);
         if self.tracking.is_on() {
-            let of_clients =
-                batch.operations().filter(|operation| operation.keyspace != ELEMENTS.number);
+            let internal = [ELEMENTS.number, CHANGES.number];
+            let of_clients = batch.operations().filter(|it| !internal.contains(&it.keyspace));
             let changed = notes.iter().filter_map(|note| match note {
                 Note::Changed { key, .. } => Some(&**key),
                 _ => None,

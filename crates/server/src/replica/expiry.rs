@@ -6,12 +6,18 @@
 
 use aryavarth::{KvStore, UnixMillis};
 
+use super::{Following, Master};
+
 /// Milliseconds without a backlog after which the clock runs.
 const CAUGHT_UP_AFTER: u64 = 1_000;
 /// Milliseconds by which the clock stays behind: for commands on their way, and the clocks' difference.
 const MARGIN: u64 = 500;
+/// The clock counts as stopped when it is this many milliseconds behind.
+const STOPPED_AT: u64 = 1_000;
+/// Milliseconds by which the clocks of the other nodes of a cluster stay behind. They learn late of a stop.
+const MARGIN_OF_OTHERS: u64 = 2_000;
 
-/// Lets the clock follow one connection to the source.
+/// Finds out whether one connection to a master has a backlog.
 pub(super) struct Pace {
     store: KvStore,
     /// Since when each read has found all that had arrived.
@@ -20,12 +26,29 @@ pub(super) struct Pace {
 
 /// Stops the clock.
 pub(super) fn hold(store: &KvStore) {
-    store.clock().set_ceiling(Some(store.now()));
+    store.clock().set_hold(Some(store.now()));
+}
+
+/// Lets the clock advance as far as the slowest master allows.
+pub(super) fn advance(store: &KvStore, following: &Following) {
+    store.clock().set_hold(following.least(|master| master.caught_up_to).max(Some(store.now())));
+}
+
+/// Advances the clock of a node while another node keeps up with the source.
+pub(super) fn advance_behind_others(store: &KvStore) {
+    let behind = UnixMillis(store.clock().running().0.saturating_sub(MARGIN_OF_OTHERS));
+    store.clock().set_hold(Some(behind));
+}
+
+/// Whether this server keeps up with all masters.
+pub(super) fn has_caught_up(store: &KvStore, following: &Following) -> bool {
+    let slowest = following.least(|master| master.caught_up_to).unwrap_or_default();
+    store.clock().running().0.saturating_sub(slowest.0) < STOPPED_AT
 }
 
 /// Lets the clock run, as no more commands follow.
 pub(super) fn release(store: &KvStore) {
-    store.clock().set_ceiling(None);
+    store.clock().set_hold(None);
 }
 
 impl Pace {
@@ -39,10 +62,10 @@ impl Pace {
     }
 
     /// Records that all commands that have arrived are applied.
-    pub fn note_applied(&mut self) {
+    pub fn note_applied(&mut self, master: &Master) {
         let now = self.store.clock().running();
         if now.0.saturating_sub(self.drained_since.get_or_insert(now).0) >= CAUGHT_UP_AFTER {
-            self.store.clock().set_ceiling(Some(UnixMillis(now.0.saturating_sub(MARGIN))));
+            master.status.lock().caught_up_to = UnixMillis(now.0.saturating_sub(MARGIN));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Loads the snapshot of the source, and applies its stream of commands.
+//! Loads the snapshot of a master, and applies its stream of commands.
 //!
 //! After a broken connection, the stream goes on where it ended. If this server has refused a command, its data
 //! differs from that of the source, and only a new snapshot helps.
@@ -8,23 +8,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth::Term;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::cmd;
 
 use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Length, Link};
-use super::mark::{Mark, MarkError, Standing};
-use super::{Following, LinkState};
+use super::mark::MarkError;
+use super::round::Round;
+use super::shards::Shards;
+use super::{EndSignal, LinkState, Master};
 use crate::config::Switch;
 use crate::dump_files::{Applier, Refused, command_for};
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
 use crate::value::rdb::{Snapshot, SnapshotError};
+use crate::write_path;
 
 /// Time between two attempts to connect.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Longest time between two snapshots after the data was refused. It begins with [`PAUSE`] and doubles.
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// How `REPLCONF GETACK *` begins, with which the source asks for the offset.
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n";
@@ -38,6 +40,9 @@ pub(super) enum Failure {
     /// The data here differs from that of the source, so the next connection needs a snapshot.
     #[error("{0}")]
     Differs(String),
+    /// New snapshots are needed, although nothing was refused.
+    #[error("{0}")]
+    Outdated(&'static str),
 }
 
 impl From<io::Error> for Failure {
@@ -77,67 +82,62 @@ impl From<MarkError> for Failure {
 }
 
 /// The place in the stream up to which all is applied, or on its way.
-struct Position {
-    /// The id of the source's history.
+struct Position<'r> {
+    /// The id of the master's history.
     id: String,
     offset: u64,
     /// Has the selected database.
-    applier: Applier,
+    applier: Applier<'r>,
 }
 
-struct Follower<'s> {
-    server: &'s Arc<Server>,
-    following: &'s Arc<Following>,
-    position: Option<Position>,
-}
-
-/// Follows the source until the thread must end. `standing` says what the data is now.
-pub(super) fn run(server: &Arc<Server>, following: &Arc<Following>, standing: Standing) {
-    let mut follower = Follower { server, following, position: None };
-    let mut pause = PAUSE;
-    if standing == Standing::Partial {
-        tracing::warn!(source = %following.source, "a snapshot was interrupted: it begins again");
-    }
-    // Jobs that began before may still write.
-    server.jobs.writers().await_end();
-    while !following.must_end() {
-        let outcome = follower.connect();
-        following.set_link(LinkState::Broken);
-        if following.must_end() {
-            break;
-        }
-        match outcome {
-            Ok(()) | Err(Failure::Broken(_)) => pause = PAUSE,
-            Err(Failure::Differs(_)) => {
-                follower.position = None;
-                pause = (pause * 2).min(LONGEST_PAUSE);
-            }
-        }
-        if let Err(error) = outcome {
-            let again_after = pause.as_secs();
-            tracing::warn!(source = %following.source, %error, again_after, "source lost");
-            following.status.lock().failure = Some(error.to_string());
-        }
-        following.pause(pause);
-    }
+/// Follows one master.
+pub(super) struct Follower<'r> {
+    round: &'r Round<'r>,
+    master: &'r Arc<Master>,
+    /// The number of the master in its round, from 0.
+    number: usize,
+    has_had_snapshot: bool,
+    position: Option<Position<'r>>,
 }
 
 /// Removes all data.
 ///
 /// # Errors
 /// If the server stops, or refuses it.
-pub(super) fn remove_all(server: &Arc<Server>) -> Result<(), Failure> {
-    let mut applier = Applier::open(server)?;
-    add_removal(&mut applier);
-    check(server, &applier.flush(0)?)
-}
-
-fn add_removal(applier: &mut Applier) {
+pub(super) fn remove_all(
+    server: &Arc<Server>,
+    end: &EndSignal,
+    term: Option<Term>,
+) -> Result<(), Failure> {
+    let mut applier = open_applier(server, end, term)?;
     applier.add(&cmd("FUNCTION").arg("FLUSH"), 0);
     applier.add(&cmd("FLUSHALL"), 0);
+    let refused = applier.flush(0)?.pop();
+    refused.map_or(Ok(()), |it| Err(Failure::Broken(format!("old data not removed: {}", it.error))))
 }
 
-/// Fails if a command was refused, unless the operator skips such commands.
+fn open_applier<'s>(
+    server: &'s Arc<Server>,
+    end: &'s EndSignal,
+    term: Option<Term>,
+) -> io::Result<Applier<'s>> {
+    match server.cluster.as_ref().filter(|_| server.is_sharded()) {
+        Some(cluster) => Ok(Applier::to(Shards::open(server, cluster, end, term)?)),
+        None => Applier::open(server),
+    }
+}
+
+/// Sends the batch, and waits until at most `in_flight` batches are not applied. Fails if a command was
+/// refused, unless the operator skips such commands.
+fn flush(server: &Server, applier: &mut Applier<'_>, in_flight: usize) -> Result<(), Failure> {
+    let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
+    let refused = applier.flush(in_flight).map_err(unknown)?;
+    match refused.iter().find(|refused| !refused.is_lasting()) {
+        Some(refused) => Err(unknown(io::Error::other(refused.error.clone()))),
+        None => check(server, &refused),
+    }
+}
+
 fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
     for Refused { offset, error } in refused {
         if server.config.current().skip_unreadable == Switch::No {
@@ -150,15 +150,48 @@ fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Follower<'_> {
-    /// Follows the source until the connection breaks.
+impl<'r> Follower<'r> {
+    pub fn new(round: &'r Round<'r>, master: &'r Arc<Master>, number: usize) -> Follower<'r> {
+        Follower { round, master, number, has_had_snapshot: false, position: None }
+    }
+
+    /// Follows the master until the thread must end.
+    ///
+    /// # Errors
+    /// Why another round is needed.
+    pub fn run(mut self) -> Result<(), Failure> {
+        loop {
+            let outcome = self.connect();
+            self.master.set_link(LinkState::Broken);
+            match outcome {
+                _ if self.master.end.is_given() => return Ok(()),
+                Err(Failure::Broken(error)) => {
+                    let (source, again_after) = (self.master.address(), PAUSE.as_secs());
+                    tracing::warn!(%source, error, again_after, "source lost");
+                    *self.round.following.failure.lock() = Some(error);
+                }
+                outcome => outcome?,
+            }
+            if self.master.end.pause(PAUSE) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Follows the master until the connection breaks.
     fn connect(&mut self) -> Result<(), Failure> {
-        let pace = Pace::new(self.server.store.clone());
-        let mut input = Link::open(self.following, &self.server.config.current(), pace)?;
+        let Round { server, following, .. } = self.round;
+        let mut input =
+            Link::open(self.master, &server.config.current(), Pace::new(server.store.clone()))?;
         // Redis waits for some seconds before it begins a snapshot.
-        self.following.status.lock().failure = None;
+        *following.failure.lock() = None;
         let position = self.position.as_ref().map(|it| (it.id.as_str(), it.offset));
         match input.request_stream(position)? {
+            Answer::Snapshot { .. } if self.has_had_snapshot && self.round.masters > 1 => {
+                return Err(Failure::Outdated(
+                    "a master of its cluster cannot continue its stream",
+                ));
+            }
             Answer::Snapshot { id, offset } => {
                 self.position = None;
                 let applier = self.load(&mut input)?;
@@ -171,32 +204,29 @@ impl Follower<'_> {
                     ));
                 };
                 position.id = id.unwrap_or_else(|| position.id.clone());
-                tracing::info!(source = %self.following.source, offset = position.offset, "following again");
+                tracing::info!(source = %self.master.address(), offset = position.offset, "following again");
             }
         }
-        let mut status = self.following.status.lock();
+        let mut status = self.master.status.lock();
         status.history = self.position.as_ref().map(|position| position.id.clone());
         status.offset = self.position.as_ref().map(|position| position.offset);
         drop(status);
-        self.following.set_link(LinkState::Connected);
+        self.master.set_link(LinkState::Connected);
         self.stream(input)
     }
 
-    /// Replaces all data by the snapshot.
-    fn load(&mut self, input: &mut Input) -> Result<Applier, Failure> {
-        let (server, source) = (self.server, &self.following.source);
-        let directory = server.config.current().dir.clone();
-        let mark = |standing| Mark { source: source.clone(), standing }.write(&directory);
+    /// Applies the snapshot.
+    fn load(&mut self, input: &mut Input) -> Result<Applier<'r>, Failure> {
+        let (server, master) = (self.round.server, self.master);
         let length = input.snapshot_length()?;
-        self.following.set_link(LinkState::Loading);
+        master.set_link(LinkState::Loading);
         let bytes = if let Length::Bytes(bytes) = length { Some(bytes) } else { None };
-        tracing::info!(%source, bytes, "loading the snapshot of a Redis");
-        mark(Standing::Partial)?;
-        server.loading.begin(bytes.unwrap_or(0));
-        server.feed.restart("this server loads a snapshot");
+        tracing::info!(source = %master.address(), bytes, "loading the snapshot of a Redis");
+        self.has_had_snapshot = true;
+        self.round.begin_snapshot(master, bytes.unwrap_or(0))?;
         input.get_mut().set_beat(Beat::Line);
-        let mut applier = Applier::open(server)?;
-        add_removal(&mut applier);
+        let (mut applier, mut counted) =
+            (open_applier(server, &master.end, self.round.following.term)?, 0);
         let mut snapshot = Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?;
         while let Some(item) = snapshot.read()? {
             let offset = snapshot.offset();
@@ -205,13 +235,14 @@ impl Follower<'_> {
                 Err(error) => check(server, &[Refused { offset, error }])?,
             }
             if applier.is_full() {
-                check(server, &applier.flush(1)?)?;
-                server.loading.loaded_bytes.store(offset, Ordering::Relaxed);
+                flush(server, &mut applier, 1)?;
+                let added = offset - std::mem::replace(&mut counted, offset);
+                server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
             }
         }
         applier.add(&cmd("SELECT").number(0), snapshot.offset());
         drop(snapshot);
-        check(server, &applier.flush(0)?)?;
+        flush(server, &mut applier, 0)?;
         if let Length::Until(end) = length {
             let mut found = vec![0; end.len()];
             input.read_exact(&mut found)?;
@@ -219,46 +250,64 @@ impl Follower<'_> {
                 return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
             }
         }
-        server.store.sync().map_err(|error| Failure::Broken(error.to_string()))?;
-        mark(Standing::Whole)?;
-        let (keys, seconds) = (server.databases.key_count(), server.loading.seconds());
-        tracing::info!(%source, keys, seconds, "snapshot loaded: following");
-        server.loading.end();
+        self.round.end_snapshot(master)?;
         Ok(applier)
     }
 
-    /// Applies the commands of the source.
+    /// Applies the commands of the master.
     fn stream(&mut self, input: Input) -> Result<(), Failure> {
         let Some(position) = &mut self.position else { return Ok(()) };
         let mut stream = Stream {
-            server: self.server,
-            following: self.following,
+            server: self.round.server,
+            master: self.master,
+            number_in_cluster: (self.round.masters > 1).then_some(self.number),
             sent: position.offset,
             commands: Commands::new(input, position.offset),
             position,
         };
         stream.note_applied(stream.sent);
-        // The source sends commands only after the first one.
+        // The master sends commands only after the first one.
         stream.commands.source().get_mut().send_beat()?;
-        let outcome = stream.receive();
-        // What arrived before the connection broke counts.
-        match (outcome, stream.flush(0)) {
-            (Err(Failure::Broken(_)), Err(Failure::Differs(why))) => Err(Failure::Differs(why)),
-            (outcome, flushed) => outcome.and(flushed),
+        match stream.receive() {
+            // What arrived before the connection broke counts.
+            Err(Failure::Broken(why)) => stream.flush(0).and(Err(Failure::Broken(why))),
+            outcome => outcome,
         }
     }
 }
 
-struct Stream<'s> {
+/// Checks the commands that one of several masters has sent, from `start` of `batch` on. Returns their number.
+///
+/// Each master has the same functions, so only those of the first one are kept.
+fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
+    let (mut kept, mut count, mut outdated) = (Vec::new(), 0, None);
+    write_path::Commands::each(&batch[start..], |words, packed| {
+        if words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB") {
+            outdated = Some("a master of its cluster has removed all its keys");
+        } else if words.is(0, "RESTORE-ASKING") {
+            // The removal at the old master could arrive later.
+            outdated = Some("slots of its cluster are moving");
+        } else if master == 0 || !words.is(0, "FUNCTION") {
+            kept.extend_from_slice(packed);
+            count += 1;
+        }
+    });
+    batch.splice(start.., kept);
+    outdated.map_or(Ok(count), |why| Err(Failure::Outdated(why)))
+}
+
+struct Stream<'s, 'r> {
     server: &'s Server,
-    following: &'s Following,
+    master: &'s Master,
+    /// The number of the master, if there are several.
+    number_in_cluster: Option<usize>,
     commands: Commands<Input>,
-    position: &'s mut Position,
-    /// The offset up to which commands were sent to the own connection.
+    position: &'s mut Position<'r>,
+    /// The offset up to which commands were sent to the applier's destination.
     sent: u64,
 }
 
-impl Stream<'_> {
+impl Stream<'_, '_> {
     fn receive(&mut self) -> Result<(), Failure> {
         loop {
             if self.commands.source().buffer().is_empty() {
@@ -278,7 +327,10 @@ impl Stream<'_> {
                     batch.truncate(start);
                     return Ok(0);
                 }
-                Ok::<u64, CommandsError>(count)
+                match self.number_in_cluster {
+                    Some(number) => filter_of_cluster(batch, start, number),
+                    None => Ok(count),
+                }
             })?;
             if self.commands.offset() == offset {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -294,7 +346,7 @@ impl Stream<'_> {
 
     /// Sends the batch, and waits until at most `in_flight` batches are not applied.
     fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
-        check(self.server, &self.position.applier.flush(in_flight)?)?;
+        flush(self.server, &mut self.position.applier, in_flight)?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
         self.note_applied(applied);
@@ -302,7 +354,7 @@ impl Stream<'_> {
     }
 
     fn note_applied(&mut self, offset: u64) {
-        self.following.status.lock().offset = Some(offset);
+        self.master.status.lock().offset = Some(offset);
         self.commands.source().get_mut().set_beat(Beat::Offset(offset));
     }
 }

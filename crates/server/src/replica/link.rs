@@ -1,4 +1,4 @@
-//! The connection to the source, as a replica of Redis has it.
+//! The connection to a master, as a replica of Redis has it.
 //!
 //! ```text
 //!  PING, AUTH, REPLCONF …    ─▶
@@ -17,7 +17,7 @@ use aryavarth_resp::{Command, cmd};
 use super::expiry::Pace;
 use super::follow::Failure;
 use super::transport::{self, Transport};
-use super::{Following, LinkState};
+use super::{LinkState, Master};
 use crate::clock;
 use crate::config::Config;
 
@@ -43,7 +43,7 @@ pub(super) type Input = BufReader<Link>;
 
 pub(super) struct Link {
     stream: Box<dyn Transport>,
-    following: Arc<Following>,
+    master: Arc<Master>,
     /// Time after which a silent source counts as unreachable.
     patience: Duration,
     last_read: Duration,
@@ -73,14 +73,19 @@ pub(super) enum Length {
 
 impl Link {
     /// Connects and logs in.
-    pub fn open(following: &Arc<Following>, config: &Config, pace: Pace) -> Result<Input, Failure> {
-        following.set_link(LinkState::Connecting);
+    pub fn open(master: &Arc<Master>, config: &Config, pace: Pace) -> Result<Input, Failure> {
+        master.set_link(LinkState::Connecting);
         let option = |name| config.redis.named(name);
-        let stream = transport::connect(following, config, READ_TIMEOUT)?;
+        let keep = |socket| master.status.lock().socket = Some(socket);
+        let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
+        if master.end.is_given() {
+            // The signal may have come before there was a socket to shut down.
+            return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
+        }
         let now = clock::monotonic();
         let link = Link {
             stream,
-            following: Arc::clone(following),
+            master: Arc::clone(master),
             patience: Duration::from_secs(option("repl-timeout").parse().unwrap_or(60)),
             last_read: now,
             last_beat: now,
@@ -90,7 +95,7 @@ impl Link {
         };
         let mut input = BufReader::with_capacity(BUFFER, link);
         let port = if config.port == 0 { config.tls_port } else { config.port };
-        input.greet(option("masteruser"), option("masterauth"), port)?;
+        input.greet(login(config), port)?;
         Ok(input)
     }
 
@@ -124,13 +129,13 @@ impl Read for Link {
                 self.send_beat()?;
             }
             if self.is_applied {
-                self.pace.note_applied();
+                self.pace.note_applied(&self.master);
             }
             match self.stream.read(into) {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
                 {
-                    if self.following.must_end() {
+                    if self.master.end.is_given() {
                         return Ok(0);
                     }
                     if clock::monotonic().saturating_sub(self.last_read) > self.patience {
@@ -144,7 +149,7 @@ impl Read for Link {
                         self.pace.note_backlog();
                     }
                     self.last_read = clock::monotonic();
-                    self.following.status.lock().last_read = self.last_read;
+                    self.master.status.lock().last_read = self.last_read;
                     return read;
                 }
             }
@@ -154,7 +159,7 @@ impl Read for Link {
 
 /// The conversation before the stream.
 pub(super) trait Conversation {
-    fn greet(&mut self, user: &str, password: &str, port: u16) -> Result<(), Failure>;
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure>;
 
     /// Asks for the stream behind `position`: the source's id and the number of bytes that are here.
     fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
@@ -164,16 +169,15 @@ pub(super) trait Conversation {
 }
 
 impl Conversation for Input {
-    fn greet(&mut self, user: &str, password: &str, port: u16) -> Result<(), Failure> {
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure> {
         let pong = ask(self, &cmd("PING"))?;
-        if !password.is_empty() {
-            let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
-            let reply = ask(self, &login.arg(password))?;
+        if let Some(login) = login {
+            let reply = ask(self, &login)?;
             if reply.starts_with('-') {
                 return Err(refused(&reply));
             }
         } else if pong.starts_with("-NOAUTH") {
-            return Err(Failure::Broken("it needs a password: set `masterauth`".to_owned()));
+            return Err(needs_password());
         } else if pong.starts_with('-') {
             return Err(refused(&pong));
         }
@@ -218,7 +222,18 @@ fn length(header: &str) -> Option<Length> {
     }
 }
 
-fn refused(reply: &str) -> Failure {
+/// The command that logs in at the source, if there is a password.
+pub(super) fn login(config: &Config) -> Option<Command> {
+    let [user, password] = ["masteruser", "masterauth"].map(|name| config.redis.named(name));
+    let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
+    (!password.is_empty()).then(|| login.arg(password))
+}
+
+pub(super) fn needs_password() -> Failure {
+    Failure::Broken("it needs a password: set `masterauth`".to_owned())
+}
+
+pub(super) fn refused(reply: &str) -> Failure {
     Failure::Broken(format!("it answers: {}", reply.trim_start_matches('-')))
 }
 

@@ -29,6 +29,7 @@ const WORDS: [(Standing, &str); 3] = [
     (Standing::Independent, "independent"),
 ];
 
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub source: Source,
     pub standing: Standing,
@@ -58,17 +59,17 @@ impl Mark {
         }
     }
 
-    fn parse(text: &str) -> Option<Mark> {
+    pub fn parse(text: &str) -> Option<Mark> {
         let line = |name| text.lines().find_map(|line| line.strip_prefix(name));
         let state = line("state ")?;
         let (standing, _) = WORDS.into_iter().find(|(_, word)| *word == state)?;
         Some(Mark { source: Source::parse(line("source ")?)?, standing })
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let Mark { source: Source { host, port }, standing } = self;
         let word = WORDS.iter().find(|(of, _)| of == standing).map_or("", |(_, word)| word);
-        format!("{EXPLANATION}source {host} {port}\nstate {word}\n")
+        format!("source {host} {port}\nstate {word}\n")
     }
 
     /// Replaces the mark. Durable on return.
@@ -79,7 +80,7 @@ impl Mark {
         let (path, new) = (directory.join(NAME), directory.join("replica-of.new"));
         let write = || {
             let mut file = File::create(&new)?;
-            file.write_all(self.text().as_bytes())?;
+            file.write_all([EXPLANATION, &self.text()].concat().as_bytes())?;
             file.sync_all()?;
             fs::rename(&new, &path)?;
             File::open(directory)?.sync_all()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
-use super::Following;
+use super::Source;
 use crate::config::Config;
 use crate::tls;
 
@@ -20,22 +20,24 @@ pub(super) trait Transport: Read + Write {}
 
 impl<T: Read + Write> Transport for T {}
 
-/// Connects to the source. Reads fail after `read_timeout` without a byte, and can be repeated.
+/// Connects to a Redis. Reads fail after `read_timeout` without a byte, and can be repeated. `keep` gets a
+/// handle with which another thread can end the connection.
 pub(super) fn connect(
-    following: &Following,
+    address: &Source,
     config: &Config,
     read_timeout: Duration,
+    keep: impl FnOnce(TcpStream),
 ) -> io::Result<Box<dyn Transport>> {
     let tls = tls::source::load(config);
     let tls = tls.map_err(|problem| io::Error::other(format!("{}: {problem}", problem.setting)))?;
-    let mut socket = connect_socket(following)?;
+    let mut socket = connect_socket(address)?;
     socket.set_nodelay(true)?;
-    following.status.lock().socket = Some(socket.try_clone()?);
+    keep(socket.try_clone()?);
     let Some(tls) = tls else {
         socket.set_read_timeout(Some(read_timeout))?;
         return Ok(Box::new(socket));
     };
-    let name = ServerName::try_from(following.source.host.clone()).map_err(io::Error::other)?;
+    let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
     let mut connection = ClientConnection::new(tls, name).map_err(io::Error::other)?;
     socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     while connection.is_handshaking() {
@@ -45,11 +47,11 @@ pub(super) fn connect(
     Ok(Box::new(StreamOwned::new(connection, socket)))
 }
 
-fn connect_socket(following: &Following) -> io::Result<TcpStream> {
+fn connect_socket(source: &Source) -> io::Result<TcpStream> {
     let mut connected = Err(io::Error::new(ErrorKind::NotFound, "the host has no address"));
-    for address in (following.source.host.as_str(), following.source.port).to_socket_addrs()? {
+    for address in (source.host.as_str(), source.port).to_socket_addrs()? {
         connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-        if connected.is_ok() || following.must_end() {
+        if connected.is_ok() {
             break;
         }
     }

@@ -13,7 +13,6 @@
 //! - No writer waits for a replica.
 //! - Only the leader of a replicated server has replicas, and each of them gets the changes of one term.
 
-mod expiry;
 mod snapshot;
 mod upkeep;
 

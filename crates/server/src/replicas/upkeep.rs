@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use aryavarth_resp::cmd;
 
-use super::{TICK, expiry, led_term};
+use super::{TICK, led_term};
 use crate::clock;
 use crate::feed::Wait;
 use crate::net::{JobDone, Message};
-use crate::server::Server;
+use crate::server::{Server, expired_keys};
 use crate::write_path::BatchId;
 
 /// Interval between checks of what sends no notification: commits, and further expired keys.
@@ -37,7 +37,7 @@ fn run(server: &Server) {
         waits.extend(server.feed.await_news(patience));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
-        let (has_more, now) = (expiry::describe_some(server), clock::monotonic());
+        let (has_more, now) = (expired_keys::describe_some(server), clock::monotonic());
         let pauses = waits.iter().map(|wait| match wait.offset {
             None => POLL_INTERVAL,
             Some(_) => wait.until.map_or(TICK, |until| until.saturating_sub(now)),

@@ -20,11 +20,12 @@ use super::replica::Replica;
 use super::replicated::Replicated;
 use super::users;
 use crate::acl::AclStore;
+use crate::changes::ChangeStream;
 use crate::clients::Clients;
 use crate::clients::memory::ClientMemory;
 use crate::clock;
 use crate::cluster::Clustered;
-use crate::config::{Config, LiveConfig, Sources};
+use crate::config::{Config, LiveConfig, Sources, Switch};
 use crate::databases::Databases;
 use crate::error::{Error, Result};
 use crate::feed::Feed;
@@ -36,7 +37,7 @@ use crate::spec::CommandList;
 use crate::stats::Stats;
 use crate::stats::latency::{Latency, SlowLog};
 use crate::tls::Tls;
-use crate::write_path::{DurabilityPolicy, SyncQueue, WriteQueues};
+use crate::write_path::{DurabilityPolicy, Observed, Recorder, SyncQueue, WriteQueues};
 
 /// Most workers when their number is left to the server.
 const MAX_WORKERS: usize = 8;
@@ -74,6 +75,7 @@ pub(crate) fn build(
         Some(_) => Databases::open_in_cluster(&store, config.databases)?,
         None => Databases::open(&store, config.databases)?,
     });
+    let changes = open_changes(&store, &databases, &config, write_queues.observed())?;
     let notifier = Notifier::new(store.clone(), Arc::clone(&databases), write_queues.observed());
     notifier.set_events(config.notify_keyspace_events);
     let eviction = Eviction::default();
@@ -114,6 +116,8 @@ pub(crate) fn build(
         replica: Replica::default(),
         feed,
         upkeep_of_replicas: Mutex::new(None),
+        changes,
+        consumers: Mutex::default(),
         writes_dump_file: AtomicBool::new(false),
         transfers: Arc::default(),
         checkpoints: Checkpoints::default(),
@@ -130,6 +134,26 @@ pub(crate) fn build(
     });
     server.configure_feed(&server.config.current());
     Ok(server)
+}
+
+/// Lets the change stream see each batch, if the store has one or needs one.
+fn open_changes(
+    store: &KvStore,
+    databases: &Arc<Databases>,
+    config: &Config,
+    observed: &Observed,
+) -> Result<Option<Arc<ChangeStream>>> {
+    let keep = config.changes_keep.0;
+    // Each node of a cluster needs the keyspace, as another node may record changes.
+    if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
+        return Ok(None);
+    }
+    let stream = Arc::new(ChangeStream::open(store, databases, keep)?);
+    observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
+    if stream.is_on() {
+        observed.begin_recording();
+    }
+    Ok(Some(stream))
 }
 
 pub(crate) fn worker_count(config: &Config) -> usize {

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use super::Server;
 use crate::clock;
 use crate::config::{Bytes, EvictionPolicy};
+use crate::write_path::QueueId;
 
 /// What happens to commands that store something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +107,13 @@ impl DataLimit {
 }
 
 impl Server {
+    /// The size of the current keys and values. The change stream does not count: evictions would add to it.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        let shards = self.write_queues.queue_ids().map(QueueId::shard);
+        let changes = self.changes.as_ref().map_or(0, |stream| stream.bytes(shards));
+        self.store.live_bytes().saturating_sub(changes)
+    }
+
     /// Compares the size of the data with `maxmemory`. Does nothing if keys are evicted: the eviction
     /// compares it more often.
     pub(crate) fn check_data_size(&self) {
@@ -118,7 +126,7 @@ impl Server {
     /// Compares the size of the data with a limit, 0 for none. If keys can be evicted, commands wait for
     /// that.
     pub(crate) fn limit_data(&self, limit: Bytes, policy: EvictionPolicy) {
-        let is_exceeded = limit.0 > 0 && self.store.live_bytes() > limit.0;
+        let is_exceeded = limit.0 > 0 && self.data_bytes() > limit.0;
         self.data_limit.note_excess(is_exceeded, clock::monotonic());
         self.data_limit.set_storing(match policy {
             _ if !is_exceeded => Storing::Allowed,

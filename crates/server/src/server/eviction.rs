@@ -202,7 +202,7 @@ impl Evictor {
 
     /// Number of bytes to evict now. Lets commands that store something wait, if necessary.
     fn excess(&mut self, server: &Server, limit: u64) -> u64 {
-        let excess = server.store.live_bytes().saturating_sub(limit);
+        let excess = server.data_bytes().saturating_sub(limit);
         server.data_limit.note_excess(excess > 0, clock::monotonic());
         if excess > 0 && server.data_limit.storing() == Storing::Refused {
             // Nothing could be evicted. Only a write can change that.

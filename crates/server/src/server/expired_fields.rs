@@ -52,7 +52,7 @@ pub(super) fn remove_some(
     if state.has_much_gathered() {
         state.propose_gathered();
     }
-    if server.feed.is_on() {
+    if server.write_queues.observed().wants_descriptions() {
         describe(server, &mut state, id, &removed)?;
     }
     removed.iter().for_each(|key| state.stage_element(key, None));

@@ -9,7 +9,6 @@
 //! Both have the bytes of `FUNCTION DUMP`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_topology::Topology;
@@ -18,17 +17,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
 
-use super::Server;
-use crate::clock;
-use crate::cluster::{AdminRequest, Clustered, reserved};
-use crate::error::{CommandError, CommandResult, LOADING};
+use super::{Server, topology_settings};
+use crate::cluster::{Clustered, reserved};
+use crate::error::{CommandError, CommandResult};
 use crate::feed::records;
 use crate::scripting::functions::Libraries;
 use crate::write_path::{Access, QueueId};
-
-/// How long to wait until this node knows the new libraries of its cluster.
-const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub struct FunctionStore {
@@ -97,7 +91,9 @@ impl FunctionStore {
         let payload = libraries.dump();
         if let Some(cluster) = &server.cluster {
             let has_any = libraries.iter().len() > 0;
-            let outcome = store_in_cluster(cluster, has_any.then(|| BASE64.encode(payload)));
+            let new = has_any.then(|| BASE64.encode(payload));
+            let outcome =
+                topology_settings::replace(cluster, FUNCTIONS_SETTING, setting(cluster), new);
             self.describe(server);
             return outcome;
         }
@@ -155,8 +151,7 @@ fn epoch_of(cluster: &Clustered) -> u64 {
 }
 
 fn setting(cluster: &Clustered) -> Option<String> {
-    let view = cluster.views.newest();
-    view.topology.as_ref()?.settings().get(FUNCTIONS_SETTING).cloned()
+    topology_settings::get(cluster, FUNCTIONS_SETTING)
 }
 
 /// Writes the libraries to the store of a single server.
@@ -166,20 +161,4 @@ fn store_alone(server: &Server, payload: &[u8]) -> CommandResult {
     let queue = server.write_queues.of(QueueId::FIRST);
     let proposed = queue.lock_when(|state| state.access() == Access::Everyone).propose(batch);
     Ok(server.await_commit(proposed)?)
-}
-
-/// Has the leader of the meta group store the libraries, and waits until this node knows them.
-fn store_in_cluster(cluster: &Clustered, new: Option<String>) -> CommandResult {
-    let old = setting(cluster);
-    if old == new {
-        return Ok(());
-    }
-    let node = cluster.node.get().ok_or(LOADING)?;
-    let request = AdminRequest::Functions { old, new: new.clone() };
-    node.request(request).map_err(CommandError::of_node)?;
-    let begun = clock::monotonic();
-    while setting(cluster) != new && clock::monotonic().saturating_sub(begun) < NEWS_TIMEOUT {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
 }

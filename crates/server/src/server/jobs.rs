@@ -36,22 +36,25 @@ pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + S
 /// Background work.
 pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
-struct Task {
+/// The client that gets the reply of a job.
+pub(crate) struct Recipient {
     worker: usize,
-    client: ClientId,
+    pub client: ClientId,
     protocol: Protocol,
     sender: Sender,
     /// Whether the client gets a reply.
     is_awaited: bool,
+}
+
+struct Task {
+    recipient: Recipient,
     job: Job,
     unfinished: Option<Unfinished>,
 }
 
 impl Task {
     fn new(worker: usize, session: &Session, job: Job, unfinished: Option<Unfinished>) -> Task {
-        let (client, protocol) = (session.client.id, session.protocol);
-        let (sender, is_awaited) = (session.sender, session.replies == ReplyMode::On);
-        Task { worker, client, protocol, sender, is_awaited, job, unfinished }
+        Task { recipient: Recipient::new(worker, session), job, unfinished }
     }
 }
 
@@ -281,35 +284,53 @@ impl Jobs {
     }
 }
 
-fn perform(mut task: Task, server: &Arc<Server>) {
-    let (mut bytes, mut may_retry) = (Vec::new(), false);
-    let mut reply =
-        server.reply(&mut bytes, task.protocol).up_to(server.longest_reply(task.sender));
-    let mut outcome = (task.job)(server, &mut reply);
-    let is_cut = reply.is_cut();
-    // The worker counts the buffer as soon as it has it.
-    server.memory.hand_over(&reply);
-    let mut reply = bytes;
-    if is_cut {
-        outcome = Err(LONG_REPLY);
-        if task.sender == Sender::Client && task.is_awaited {
-            // The effects of the command stay, so this is no error of the command.
-            tracing::warn!(client = task.client.0, "closed: output buffer limit (long reply)");
-            server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
-            server.clients.get(task.client).iter().for_each(|client| server.kill(client));
-        }
+fn perform(Task { recipient, job, unfinished }: Task, server: &Arc<Server>) {
+    recipient.answer(server, job, unfinished);
+}
+
+impl Recipient {
+    pub fn new(worker: usize, session: &Session) -> Recipient {
+        let (client, protocol) = (session.client.id, session.protocol);
+        let (sender, is_awaited) = (session.sender, session.replies == ReplyMode::On);
+        Recipient { worker, client, protocol, sender, is_awaited }
     }
-    if let Err(error) = outcome {
-        may_retry = error.may_retry();
-        let text = error.to_string();
-        server.stats.worker(task.worker).error(&text);
-        if let Some(unfinished) = &mut task.unfinished {
-            unfinished.outcome = Outcome::Failed;
+
+    /// Runs `job` on this thread, and sends the client its reply or its error.
+    pub fn answer(
+        &self,
+        server: &Arc<Server>,
+        job: impl FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult,
+        mut unfinished: Option<Unfinished>,
+    ) {
+        let (mut bytes, mut may_retry) = (Vec::new(), false);
+        let mut reply =
+            server.reply(&mut bytes, self.protocol).up_to(server.longest_reply(self.sender));
+        let mut outcome = job(server, &mut reply);
+        let is_cut = reply.is_cut();
+        // The worker counts the buffer as soon as it has it.
+        server.memory.hand_over(&reply);
+        let mut reply = bytes;
+        if is_cut {
+            outcome = Err(LONG_REPLY);
+            if self.sender == Sender::Client && self.is_awaited {
+                // The effects of the command stay, so this is no error of the command.
+                tracing::warn!(client = self.client.0, "closed: output buffer limit (long reply)");
+                server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
+                server.clients.get(self.client).iter().for_each(|client| server.kill(client));
+            }
         }
-        reply.clear();
-        Reply::new(&mut reply, task.protocol).error(&text);
+        if let Err(error) = outcome {
+            may_retry = error.may_retry();
+            let text = error.to_string();
+            server.stats.worker(self.worker).error(&text);
+            if let Some(unfinished) = &mut unfinished {
+                unfinished.outcome = Outcome::Failed;
+            }
+            reply.clear();
+            Reply::new(&mut reply, self.protocol).error(&text);
+        }
+        let client = self.client;
+        let done = JobDone { client, reply, depends: None, unfinished, may_retry };
+        server.workers()[self.worker].send(Message::Done(done));
     }
-    let (client, unfinished) = (task.client, task.unfinished);
-    let done = JobDone { client, reply, depends: None, unfinished, may_retry };
-    server.workers()[task.worker].send(Message::Done(done));
 }

@@ -31,6 +31,11 @@ impl Loading {
         self.is_active.store(true, Ordering::Relaxed);
     }
 
+    /// Counts the bytes of a further file.
+    pub fn add_total(&self, bytes: u64) {
+        self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Serves clients from now on.
     pub fn end(&self) {
         let mut at_end = self.at_end.lock();

@@ -1,4 +1,4 @@
-//! The state of this server as a replica of a Redis. `crate::replica` has the thread that follows it.
+//! The state of this server as a replica of a Redis. `crate::replica` has the threads that follow it.
 
 use std::fmt::{self, Display};
 use std::net::{Shutdown, TcpStream};
@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth::{Term, UnixMillis};
 use parking_lot::{Condvar, Mutex};
 
 use crate::clock;
+use crate::session::Sender;
 
-/// The address of a Redis.
+/// The address of a Redis. That of a Sentinel may name one of its masters: `name@host`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub host: String,
@@ -33,8 +35,8 @@ impl Display for Source {
     }
 }
 
-/// The state of the connection to the source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The state of the connection to a master, from the worst to the best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
     /// There is none.
     Broken,
@@ -44,68 +46,133 @@ pub(crate) enum LinkState {
     Connected,
 }
 
-/// What the thread that follows a source shares with others.
+/// Asks a thread to end.
+#[derive(Default)]
+pub(crate) struct EndSignal {
+    is_given: Mutex<bool>,
+    given: Condvar,
+}
+
+impl EndSignal {
+    pub fn give(&self) {
+        *self.is_given.lock() = true;
+        self.given.notify_all();
+    }
+
+    pub fn is_given(&self) -> bool {
+        *self.is_given.lock()
+    }
+
+    /// Waits, unless the thread must end. Returns whether it must.
+    pub fn pause(&self, span: Duration) -> bool {
+        let mut is_given = self.is_given.lock();
+        self.given.wait_while_for(&mut is_given, |is_given| !*is_given, span);
+        *is_given
+    }
+}
+
+/// What the threads that follow a source share with others.
 pub(crate) struct Following {
     pub source: Source,
+    /// One for a single Redis or a Sentinel, and several for a cluster. Empty until the source has answered.
+    pub masters: Mutex<Vec<Arc<Master>>>,
+    /// Why the last attempt has ended; `None` once a new one works.
+    pub failure: Mutex<Option<String>>,
+    pub end: EndSignal,
+    /// In a cluster: the term in which this node leads shard 1. It must write nothing in another one.
+    pub term: Option<Term>,
+    /// When it began, by the monotonic clock.
+    began: Duration,
+}
+
+/// A master whose stream this server applies.
+pub(crate) struct Master {
+    /// Its slots, as `CLUSTER NODES` shows them. Empty unless it is a node of a cluster.
+    pub slots: String,
     pub status: Mutex<Status>,
-    ended: Condvar,
+    pub end: EndSignal,
 }
 
 #[derive(Debug)]
 pub(crate) struct Status {
-    must_end: bool,
-    link: LinkState,
+    /// Changes after a failover.
+    pub address: Source,
+    pub link: LinkState,
     /// When the link changed, by the monotonic clock.
-    since: Duration,
-    /// When the source sent something last, by the monotonic clock.
+    pub since: Duration,
+    /// When the master sent something last, by the monotonic clock.
     pub last_read: Duration,
     /// Number of bytes of its stream that were applied here.
     pub offset: Option<u64>,
-    /// The replication id of the source, to which `offset` refers.
+    /// The replication id of the master, to which `offset` refers.
     pub history: Option<String>,
-    /// Why the last connection has ended; `None` once a new one works.
-    pub failure: Option<String>,
+    /// No command that is still on its way extends a lifetime that has ended by this time of the expiry clock.
+    pub caught_up_to: UnixMillis,
     /// Shut down to end a read that waits.
     pub socket: Option<TcpStream>,
 }
 
 impl Following {
-    pub fn new(source: Source) -> Following {
+    pub fn new(source: Source, term: Option<Term>) -> Following {
+        let (masters, failure, end) = Default::default();
+        Following { source, masters, failure, end, term, began: clock::monotonic() }
+    }
+
+    /// Ends the threads of all masters.
+    pub fn end_masters(&self) {
+        for master in self.masters.lock().iter() {
+            master.end.give();
+            master.disconnect();
+        }
+    }
+
+    /// The least of a value of all masters.
+    pub fn least<T: Ord>(&self, value: impl Fn(&Status) -> T) -> Option<T> {
+        self.masters.lock().iter().map(|master| value(&master.status.lock())).min()
+    }
+
+    /// The state of the worst link.
+    pub fn link(&self) -> LinkState {
+        self.least(|status| status.link).unwrap_or(LinkState::Broken)
+    }
+
+    /// Time since the worst link changed.
+    pub fn link_age(&self) -> Duration {
+        let worst = self.least(|status| (status.link, status.since));
+        clock::monotonic().saturating_sub(worst.map_or(self.began, |(_, since)| since))
+    }
+
+    /// The longest time since a master sent something.
+    pub fn silence(&self) -> Duration {
+        clock::monotonic().saturating_sub(self.least(|it| it.last_read).unwrap_or(self.began))
+    }
+
+    /// Number of bytes of all streams that were applied here.
+    pub fn offset(&self) -> Option<u64> {
+        let masters = self.masters.lock();
+        let offsets = masters.iter().map(|master| master.status.lock().offset);
+        offsets.sum::<Option<u64>>().filter(|_| !masters.is_empty())
+    }
+}
+
+impl Master {
+    pub fn new(address: Source, slots: String) -> Master {
         let now = clock::monotonic();
         let status = Status {
-            must_end: false,
+            address,
             link: LinkState::Broken,
             since: now,
             last_read: now,
             offset: None,
             history: None,
-            failure: None,
+            caught_up_to: UnixMillis(0),
             socket: None,
         };
-        Following { source, status: Mutex::new(status), ended: Condvar::new() }
+        Master { slots, status: Mutex::new(status), end: EndSignal::default() }
     }
 
-    pub fn link(&self) -> LinkState {
-        self.status.lock().link
-    }
-
-    /// Time since the link changed.
-    pub fn link_age(&self) -> Duration {
-        clock::monotonic().saturating_sub(self.status.lock().since)
-    }
-
-    /// Time since the source sent something.
-    pub fn silence(&self) -> Duration {
-        clock::monotonic().saturating_sub(self.status.lock().last_read)
-    }
-
-    /// Number of bytes of the source's stream that were applied here.
-    pub fn offset(&self) -> Option<u64> {
-        self.status.lock().offset
-    }
-
-    pub fn must_end(&self) -> bool {
-        self.status.lock().must_end
+    pub fn address(&self) -> Source {
+        self.status.lock().address.clone()
     }
 
     pub fn set_link(&self, link: LinkState) {
@@ -115,27 +182,19 @@ impl Following {
         }
     }
 
-    /// Ends the thread after it has applied what has arrived.
-    pub fn end(&self) {
-        let mut status = self.status.lock();
-        status.must_end = true;
-        if let Some(socket) = status.socket.take() {
+    /// Ends the connection. Its thread applies what has arrived.
+    pub fn disconnect(&self) {
+        if let Some(socket) = self.status.lock().socket.take() {
             // It may be closed already.
             let _ = socket.shutdown(Shutdown::Both);
         }
-        self.ended.notify_all();
-    }
-
-    /// Waits, unless the thread must end.
-    pub fn pause(&self, span: Duration) {
-        let mut status = self.status.lock();
-        self.ended.wait_while_for(&mut status, |status| !status.must_end, span);
     }
 }
 
 #[derive(Default)]
 pub(crate) struct Replica {
     pub refuses_writes: AtomicBool,
+    /// In a cluster, only set on the node that follows the source.
     pub following: Mutex<Option<Arc<Following>>>,
     /// Locked while the source changes, which may take seconds.
     pub thread: Mutex<Option<JoinHandle<()>>>,
@@ -148,6 +207,12 @@ impl Replica {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
+    /// Whether the writes of a session are refused. Those of the source come from this server or another node.
+    #[inline]
+    pub fn refuses_writes_of(&self, sender: Sender) -> bool {
+        self.refuses_writes() && !sender.is_trusted()
+    }
+
     /// What the server follows.
     pub fn following(&self) -> Option<Arc<Following>> {
         self.following.lock().clone()
@@ -155,9 +220,14 @@ impl Replica {
 
     /// Ends the thread. The next start of the server goes on.
     pub fn stop(&self) {
-        let mut thread = self.thread.lock();
-        if let Some(following) = &*self.following.lock() {
-            following.end();
+        self.stop_locked(&mut self.thread.lock());
+    }
+
+    /// As [`stop`](Replica::stop), for the holder of the lock.
+    pub fn stop_locked(&self, thread: &mut Option<JoinHandle<()>>) {
+        if let Some(following) = self.following() {
+            following.end.give();
+            following.end_masters();
         }
         if let Some(thread) = thread.take() {
             thread.join().expect("the thread does not panic");

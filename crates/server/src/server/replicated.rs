@@ -44,7 +44,7 @@ pub(crate) struct Replicated {
     pub to_leader: ToLeader,
 }
 
-/// Which node leads, as far as this one knows.
+/// Which node leads the first shard, as far as this one knows.
 pub(crate) struct Leadership {
     shards: Arc<LocalShards>,
     views: Arc<Views>,
@@ -62,9 +62,8 @@ pub(crate) struct Followed {
 
 impl Replicated {
     pub fn new(cluster: &Clustered) -> Replicated {
-        let (shards, views) = (Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         Replicated {
-            leadership: Arc::new(Leadership { shards, views, last_lease: Mutex::default() }),
+            leadership: Arc::new(Leadership::new(cluster)),
             to_leader: ToLeader::default(),
         }
     }
@@ -101,6 +100,11 @@ impl Followed {
 }
 
 impl Leadership {
+    pub fn new(cluster: &Clustered) -> Leadership {
+        let (shards, views) = (Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        Leadership { shards, views, last_lease: Mutex::default() }
+    }
+
     /// The term in which this node serves clients as the leader. A short time without a lease, as
     /// during a slow sync, does not end it.
     pub fn term(&self) -> Option<Term> {

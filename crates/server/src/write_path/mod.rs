@@ -60,7 +60,7 @@ use self::elements::UncommittedElements;
 pub use self::elements::{ElementChange, ElementOrder, Summary};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::log::{Accepted, Log, Order, Proposed};
-pub use self::observer::{Commands, Note, Observed, Observer};
+pub use self::observer::{Commands, Note, Observed, Observer, Recorder};
 pub use self::open_batch::{Savepoint, Staged};
 pub use self::outcomes::{BatchError, BatchNumber, Outcomes};
 use self::overlay::Overlay;
@@ -186,6 +186,8 @@ struct InFlight {
     proposed: Arc<Proposed>,
     overlay: Overlay,
     notes: Vec<Note>,
+    /// Number of its effects, without those of the change stream.
+    operations: usize,
     /// By the monotonic clock.
     proposed_at: Duration,
 }

@@ -1,13 +1,14 @@
-//! Notifies observers of committed writes, for keyspace events, client-side caching and replicas.
+//! Notifies observers of committed writes, for keyspace events, client-side caching and replicas. Also
+//! lets the change stream add its records to each batch.
 //!
 //! Usually there is no observer. Then a batch costs two relaxed loads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use aryavarth::{KeyspaceNumber, WriteBatch};
-use aryavarth_resp::Command;
-use aryavarth_topology::Database;
+use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
+use aryavarth_resp::{Args, Caller, Command, Decoded, Decoder, Limits};
+use aryavarth_topology::{Database, ShardId};
 
 use crate::clients::ClientId;
 use crate::config::KeyEvents;
@@ -48,6 +49,17 @@ impl Commands {
         command.pack_into(&mut self.packed);
         self.count += 1;
     }
+
+    /// Calls `visit` with the words and the bytes of each command in `packed`, up to a malformed one.
+    pub fn each<'p>(mut packed: &'p [u8], mut visit: impl FnMut(Args<'_>, &'p [u8])) {
+        let most = packed.len();
+        let limits = Limits { arguments: most, bulk: most, inline: most, caller: Caller::Known };
+        let mut decoder = Decoder::default();
+        while let Ok(Decoded::Request(length)) = decoder.decode(packed, &limits) {
+            visit(decoder.args(packed), &packed[..length]);
+            packed = &packed[length..];
+        }
+    }
 }
 
 impl Note {
@@ -71,6 +83,22 @@ pub trait Observer: Send + Sync {
     fn committed(&self, batch: &WriteBatch, notes: &[Note]);
 }
 
+/// Stores the changes of a batch in the batch itself.
+pub trait Recorder: Send + Sync {
+    /// Called before a batch is proposed, while its queue is locked. `in_flight` is the newest uncommitted
+    /// effect on the head of the shard's stream.
+    fn record(
+        &self,
+        shard: ShardId,
+        in_flight: Option<Effect<'_>>,
+        batch: &mut WriteBatch,
+        notes: &[Note],
+    );
+
+    /// Called after a batch was committed.
+    fn committed(&self);
+}
+
 /// The observer of all write queues, if there is one.
 #[derive(Default)]
 pub struct Observed {
@@ -78,9 +106,12 @@ pub struct Observed {
     wants_all: AtomicBool,
     observer: OnceLock<Weak<dyn Observer>>,
     /// Whether the feed is on. It is switched on only while no write is in flight.
-    wants_descriptions: AtomicBool,
+    is_feed_on: AtomicBool,
     /// Gets each batch while its queue is locked.
     feed: OnceLock<Weak<dyn Observer>>,
+    pub(super) recorder: OnceLock<Arc<dyn Recorder>>,
+    /// Whether the recorder needs descriptions.
+    is_recording: AtomicBool,
 }
 
 impl Observed {
@@ -112,18 +143,42 @@ impl Observed {
         let _ = self.feed.set(feed);
     }
 
-    pub fn want_descriptions(&self, yes: bool) {
-        self.wants_descriptions.store(yes, Ordering::Release);
+    pub fn switch_feed(&self, yes: bool) {
+        self.is_feed_on.store(yes, Ordering::Release);
+    }
+
+    #[inline]
+    pub fn is_feed_on(&self) -> bool {
+        self.is_feed_on.load(Ordering::Relaxed)
+    }
+
+    /// Called once, before the first write.
+    pub fn set_recorder(&self, recorder: Arc<dyn Recorder>) {
+        // Only the first one is kept.
+        let _ = self.recorder.set(recorder);
+    }
+
+    /// From now on, changes are described for the recorder. Called before the first write.
+    pub fn begin_recording(&self) {
+        self.is_recording.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(super) fn is_recording(&self) -> bool {
+        self.is_recording.load(Ordering::Relaxed)
     }
 
     #[inline]
     pub fn wants_descriptions(&self) -> bool {
-        self.wants_descriptions.load(Ordering::Relaxed)
+        self.is_feed_on() || self.is_recording()
     }
 
-    /// Passes a committed batch to the feed. The queue must be locked.
+    /// Passes a committed batch to the feed, and wakes the consumers of changes. The queue must be locked.
     pub(super) fn feed(&self, batch: &WriteBatch, notes: &[Note]) {
-        if self.wants_descriptions()
+        if self.is_recording() {
+            self.recorder.get().iter().for_each(|recorder| recorder.committed());
+        }
+        if self.is_feed_on()
             && let Some(feed) = self.feed.get().and_then(Weak::upgrade)
         {
             feed.committed(batch, notes);

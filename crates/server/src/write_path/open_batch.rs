@@ -1,6 +1,8 @@
 //! The open batch: adds effects, replaces earlier ones, and takes them back.
 
 use aryavarth::{Effect, KeyspaceNumber, Operation, WriteBatch};
+use aryavarth_topology::CHANGES;
+use aryavarth_topology::reserved::changes_head;
 
 use super::elements::UncommittedElements;
 use super::{BatchId, Change, Commands, Note, Open, State};
@@ -142,7 +144,12 @@ impl State {
     }
 
     /// Adds commands for a change that has no effect, such as an expiry. They follow all uncommitted changes.
+    /// The caller must flush the queue.
     pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: Commands) {
+        if self.open.batch.is_empty() && self.observed.is_recording() {
+            // The record needs a batch.
+            self.stage_head();
+        }
         if !self.open.batch.is_empty() {
             return self.describe(keyspace, Some(commands));
         }
@@ -152,6 +159,14 @@ impl State {
             Some(last) => last.notes.push(note),
             None => self.observed.feed(&self.open.batch, &[note]),
         }
+    }
+
+    /// Begins the open batch, which must be empty, with a placeholder for the head of the change stream. The
+    /// recorder adds the head itself, and begins a new stream if there is none.
+    pub fn stage_head(&mut self) {
+        debug_assert!(self.open.batch.is_empty());
+        let head = changes_head(self.queue_id.shard());
+        self.open.batch.in_keyspace(CHANGES.number).remove(head);
     }
 
     /// The end of the open batch.

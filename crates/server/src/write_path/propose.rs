@@ -1,9 +1,12 @@
 //! Proposes the open batch to the log, or waits for more writes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Operation, WriteBatch, gathering_time};
+use aryavarth::{Effect, Operation, WriteBatch, gathering_time};
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, ShardId};
 
 use super::{
     Accepted, BatchError, BatchId, ChainState, Change, CompletedBatches, Gathering, InFlight, Note,
@@ -55,7 +58,7 @@ impl State {
         let gathered = self.open.batch.len();
         match self.in_flight.back() {
             // A small batch waits for the one before it, and grows meanwhile.
-            Some(last) => self.in_flight.len() < window && gathered >= last.proposed.batch.len(),
+            Some(last) => self.in_flight.len() < window && gathered >= last.operations,
             None => {
                 let Gathering { expected, until } = self.gathering;
                 gathered >= expected || clock::monotonic() >= until
@@ -136,8 +139,9 @@ impl State {
 
     pub(super) fn propose_open(&mut self) {
         let number = self.open.number;
-        let batch = std::mem::replace(&mut self.open.batch, self.spare.pop().unwrap_or_default());
-        let overlay = std::mem::take(&mut self.open.overlay);
+        let spare = self.spare.pop().unwrap_or_default();
+        let mut batch = std::mem::replace(&mut self.open.batch, spare);
+        let mut overlay = std::mem::take(&mut self.open.overlay);
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
         (self.open.fixed, self.open.described) = (0, 0);
@@ -145,8 +149,29 @@ impl State {
             self.take_back(&batch);
             return self.refused(number, BatchError::NotLed);
         }
-        let proposed = Arc::new(Proposed { number, batch: Arc::new(batch), chain: self.chain });
-        match self.log.propose(&proposed) {
+        let (operations, shard) = (batch.len(), self.queue_id.shard());
+        if let Some(recorder) = self.observed.recorder.get() {
+            let in_flight = head_in_flight(&self.in_flight);
+            recorder.record(shard, in_flight, &mut batch, &notes);
+            if batch.len() > operations
+                && batch.operation(batch.len() - 1).keyspace != CHANGES.number
+            {
+                // The last effect has moved.
+                overlay.truncate(operations - 1);
+            }
+        }
+        let chain = self.chain;
+        let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain });
+        let mut proposed = wrap(batch);
+        let mut accepted = self.log.propose(&proposed);
+        if accepted == Err(BatchError::DiskFull)
+            && let Some(removals) = without_records(&proposed.batch, operations, shard)
+        {
+            tracing::warn!(%shard, "change stream interrupted: disk full");
+            proposed = wrap(removals);
+            accepted = self.log.propose(&proposed);
+        }
+        match accepted {
             Ok(Accepted::Committed) => {
                 self.trouble = Trouble::None;
                 self.observed.feed(&proposed.batch, &notes);
@@ -161,7 +186,8 @@ impl State {
                 self.trouble = Trouble::None;
                 let proposed_at = clock::monotonic();
                 self.bytes_in_flight += proposed.batch.bytes();
-                self.in_flight.push_back(InFlight { proposed, overlay, notes, proposed_at });
+                let flying = InFlight { proposed, overlay, notes, operations, proposed_at };
+                self.in_flight.push_back(flying);
             }
             Err(error) => {
                 if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
@@ -178,4 +204,27 @@ impl State {
         let touched = |it: Operation<'_>| self.touched(it.keyspace, it.key, Change::Any);
         batch.operations().for_each(touched);
     }
+}
+
+/// The newest effect in flight on the head of the change stream. At most one value follows a head in its batch.
+fn head_in_flight(in_flight: &VecDeque<InFlight>) -> Option<Effect<'_>> {
+    in_flight.iter().rev().find_map(|flying| {
+        let batch = &flying.proposed.batch;
+        let mut last = (0..batch.len()).rev().take(2).map(|number| batch.operation(number));
+        last.find(|it| it.keyspace == CHANGES.number).map(|it| it.effect)
+    })
+}
+
+/// The first `operations` of a batch and the removal of the stream's head, if these only remove keys. A full
+/// disk still accepts them.
+fn without_records(batch: &WriteBatch, operations: usize, shard: ShardId) -> Option<WriteBatch> {
+    let own = || batch.operations().take(operations);
+    let only_removes = own().all(|it| it.effect == Effect::Remove);
+    let has_keys = own().any(|it| it.keyspace != CHANGES.number);
+    (batch.len() > operations && only_removes && has_keys).then(|| {
+        let mut removals = batch.clone();
+        removals.truncate(operations);
+        removals.in_keyspace(CHANGES.number).remove(changes_head(shard));
+        removals
+    })
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use aryavarth::{Effect, Operation, WriteBatch};
 use aryavarth_replication::{Basis, in_place};
-use aryavarth_topology::Slot;
+use aryavarth_topology::{CHANGES, Slot};
 use tokio::sync::mpsc;
 
 use super::{
@@ -80,7 +80,8 @@ impl RaftLog {
 
     fn has_own_keys(&self, batch: &WriteBatch) -> bool {
         let slots = self.shards.slots();
-        let mut keys = batch.operations().map(|operation| operation.key);
+        let of_slots = batch.operations().filter(|it| it.keyspace != CHANGES.number);
+        let mut keys = of_slots.map(|operation| operation.key);
         keys.all(|key| slots.shard_of(Slot::of(key)) == Some(self.queue_id.shard()))
     }
 }

@@ -13,11 +13,13 @@
 
 mod backups;
 mod certificates;
+mod changes;
 mod channels;
 mod client;
 mod client_libraries;
 mod command_line;
 mod corrupt_disks;
+mod following;
 mod full_and_slow_disks;
 mod growth;
 mod killed_and_frozen_nodes;

@@ -21,15 +21,19 @@ pub struct Machine {
 
 impl Machine {
     pub fn start(disk: &SimDisk, durability: Durability) -> Machine {
+        Machine::start_with(disk, |config| config.durability = durability)
+    }
+
+    pub fn start_with(disk: &SimDisk, configure: impl FnOnce(&mut Config)) -> Machine {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("socket");
         let mut config = Config::default();
         config.port = 0;
         config.unixsocket = Some(socket.clone());
         config.dir = PathBuf::from(DIRECTORY);
-        config.durability = durability;
         config.segment_size = Bytes(64 << 10);
         config.admin_address = None;
+        configure(&mut config);
         let running = start_on(Arc::new(disk.clone()), config, &Sources::default()).unwrap();
         Machine { running: Some(running), socket, _directory: directory }
     }

@@ -20,9 +20,15 @@ struct Replica(BufReader<TcpStream>);
 impl Replica {
     /// Waits for a connection, and for the `PSYNC` that ends the greeting. Returns its arguments.
     fn accept(listener: &TcpListener) -> (Replica, String) {
-        let mut replica = Replica(BufReader::new(listener.accept().unwrap().0));
+        let accept = || Replica(BufReader::new(listener.accept().unwrap().0));
+        let mut replica = accept();
         loop {
             let request = replica.request();
+            if request == "INFO" {
+                replica.send("$21\r\nredis_mode:standalone\r\n");
+                replica = accept();
+                continue;
+            }
             if let Some(arguments) = request.strip_prefix("PSYNC ") {
                 return (replica, arguments.to_owned());
             }
@@ -161,6 +167,7 @@ fn a_snapshot_that_was_interrupted_is_never_served() {
     replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
     replica.send(&snapshot[..snapshot.len() / 2]);
     eventually("the snapshot begins", || service.server().loading.is_active());
+    assert!(run(&mut user, "REPLICAOF KEEP DATA").unwrap_err().contains("snapshot"));
     run(&mut user, "REPLICAOF NO ONE").unwrap();
     assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(0)");
     run(&mut user, "SET a 1").unwrap();

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Sends the random commands of compare.py to aryavarth-server while a Redis follows it, and compares their data.
 
-    follow.py target/debug/aryavarth-server [--redis PROGRAM] [--inward | --replicated]
+    follow.py target/debug/aryavarth-server [--redis PROGRAM] [--inward | --replicated] [--changes]
 
 Some sequences end with a cut connection, or with a new snapshot. The exit code is 1 if the data differs, if the replica
 has refused a command, or if it has needed a snapshot that was not asked for.
@@ -69,6 +69,21 @@ def contents(server):
     return found
 
 
+def copy_changes(source, copy, position):
+    """Applies the change stream to a Redis that follows nothing. Returns the next position."""
+    while True:
+        page = ask(source, "CHANGES ?", position)
+        if not isinstance(page, list):
+            sys.exit(f"CHANGES {position}: {page}")
+        for change in page[5]:
+            kind, reply = copy.call([b"SELECT", change[5]], change[9])[1]
+            if kind == "-":
+                sys.exit(f"{change[9]}: {reply}")
+        position = page[1]
+        if page[3] == b"0":
+            return position
+
+
 def await_writes(source, replica):
     while b"master_link_status:up" not in ask(replica, "INFO replication") or ask(source, "WAIT 1 1000") != b"1":
         time.sleep(0.05)
@@ -80,17 +95,22 @@ def start(options, directory, at_end):
     theirs = [options.redis, "--save", "", "--repl-diskless-sync-delay", "0"]
     if options.replicated:
         ours += ["--replicated", "--init", "--peer-addr", f"127.0.0.1:{free_port()}"]
+    if options.changes:
+        ours += ["--changes-keep", "1h"]
     first, second = (theirs, ours) if options.inward else (ours, theirs)
     source = Server(directory / "source", *first)
     at_end.callback(source.stop)
     replica = Server(directory / "replica", *second)
     at_end.callback(replica.stop)
     ask(replica, f"REPLICAOF 127.0.0.1 {source.port}")
-    return source, replica
+    copy = Server(directory / "copy", *theirs)
+    at_end.callback(copy.stop)
+    return source, replica, copy
 
 
-def compare(options, source, replica):
+def compare(options, source, replica, copy):
     end, snapshots, sent, keys = time.time() + options.seconds, 1, 0, 0
+    position = b"0"
     await_writes(source, replica)
     for seed in itertools.count(options.first):
         if time.time() > end:
@@ -112,10 +132,14 @@ def compare(options, source, replica):
         wanted = contents(source)
         ask(source, "PUBLISH compared 1")  # `WAIT` is only for what its client has sent to replicas
         await_writes(source, replica)
-        found = contents(replica)
-        for key in wanted.keys() | found.keys():
-            if wanted.get(key) != found.get(key):
-                sys.exit(f"seed {seed}: {key}\n  source:  {wanted.get(key)}\n  replica: {found.get(key)}")
+        copies = {"replica": contents(replica)}
+        if options.changes:
+            position = copy_changes(replica if options.inward else source, copy, position)
+            copies["changes"] = contents(copy)
+        for name, found in copies.items():
+            for key in wanted.keys() | found.keys():
+                if wanted.get(key) != found.get(key):
+                    sys.exit(f"seed {seed}: {key}\n  source:  {wanted.get(key)}\n  {name}: {found.get(key)}")
         log = replica.log.read_text(errors="replace")
         if "CRITICAL" in log or len(re.findall(SNAPSHOT, log)) > snapshots:
             sys.exit(f"seed {seed}:\n" + "\n".join(line for line in log.splitlines() if re.search(f"CRITICAL|{SNAPSHOT}", line)))
@@ -130,6 +154,7 @@ def main():
     parser.add_argument("--redis", default="redis-server", help="its program, or that of Valkey")
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--changes", action="store_true", help="another Redis gets the change stream, and is compared too")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--inward", action="store_true", help="the Redis gets the commands, and this server follows it")
     mode.add_argument("--replicated", action="store_true", help="this server is a replicated one, with one node")

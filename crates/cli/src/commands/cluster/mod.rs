@@ -12,6 +12,7 @@ mod tables;
 
 use aryavarth_topology::status::ClusterStatus;
 
+pub(super) use self::report::look;
 pub(super) use self::restore::restore_to_directory;
 use super::{Context, Location};
 use crate::arguments::{Cluster, ClusterCommand};

@@ -76,7 +76,7 @@ pub(super) fn ask(link: &mut Link) -> Result<String> {
     }
 }
 
-pub(super) fn look(link: &mut Link) -> Result<ClusterStatus> {
+pub fn look(link: &mut Link) -> Result<ClusterStatus> {
     parse(&ask(link)?)
 }
 

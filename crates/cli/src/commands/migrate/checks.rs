@@ -1,21 +1,22 @@
 //! Finds what the new server cannot take over, before anything is changed.
 
 use aryavarth_resp::{Value, cmd};
+use aryavarth_topology::Mode;
 use indicatif::HumanBytes;
 
-use super::servers::{Source, Target, setting};
+use super::servers::{Master, Source, Target, setting};
 use crate::arguments::Migrate;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Link, Pages, Selection, unexpected};
+use crate::remote::{Effect, Info, Link, Pages, Selection, unexpected};
 
 /// Number of keys that an error names.
 const EXAMPLES: usize = 5;
 /// Number of bytes of a key that an error shows.
 const SHOWN: usize = 60;
-/// The replies to `TYPE` that belong to no module.
+/// The replies to `TYPE` that the new server has.
 const TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
 /// Returns the number of keys of the source.
@@ -27,13 +28,18 @@ pub(super) fn run(
 ) -> Result<u64> {
     check_target(source, target, arguments)?;
     warn_of_size(source, target, style);
+    if target.mode == Some(Mode::Sharded) && !source.is_cluster() {
+        let text = "the new server has shards: it cannot follow commands with keys in several, such as RENAME";
+        warn(style, Exit::Refused, text);
+    }
     let databases = setting(&mut target.link, "databases")?.unwrap_or(u64::MAX);
-    if let Some((number, _)) = source.info.databases().find(|(number, _)| *number >= databases) {
+    let used = || source.masters.iter().flat_map(|master| master.info.databases());
+    if let Some((number, _)) = used().find(|(number, _)| *number >= databases) {
         let text =
             format!("the old server uses database {number}, and the new one has {databases}");
         return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, "raise `databases`"));
     }
-    let total = source.info.databases().map(|(_, keys)| keys).sum();
+    let total = used().map(|(_, keys)| keys).sum();
     let mut search = KeySearch {
         longest_key: setting(&mut target.link, "max-key-length")?.unwrap_or(u64::MAX),
         progress: Progress::new("checking", Unit::Entries),
@@ -42,9 +48,11 @@ pub(super) fn run(
         refused: 0,
         examples: Vec::new(),
     };
-    for (database, _) in source.info.databases() {
-        source.link.select(database)?;
-        search.check_database(&mut source.link, database)?;
+    for Master { link, info } in &mut source.masters {
+        for (database, _) in info.databases() {
+            link.select(database)?;
+            search.check_database(link, database)?;
+        }
     }
     if search.refused == 0 {
         return Ok(total);
@@ -55,13 +63,16 @@ pub(super) fn run(
 }
 
 /// Fails if data of the target would be lost.
-fn check_target(source: &Source, target: &Target, arguments: &Migrate) -> Result<()> {
+fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
+    let nodes = target.at_each_node(|link| Info::ask(link, "default"))?;
     let name = target.link.name();
-    if source.info.get("run_id") == target.info.get("run_id") {
+    if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
         let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));
         return Err(failure.hinted(Exit::Usage, "name the server that takes over with --to"));
     }
-    let keys: u64 = target.info.databases().map(|(_, keys)| keys).sum();
+    let keys = nodes.iter().map(|node| node.databases().map(|(_, keys)| keys).sum::<u64>());
+    let keys =
+        if target.mode == Some(Mode::Sharded) { keys.sum() } else { keys.max().unwrap_or(0) };
     if keys > 0 && !arguments.replace && !target.follows(source) {
         let failure = Failure::new(Exit::NotEmpty, format!("{name} has {}", counted(keys, "key")));
         return Err(failure.hinted(Exit::NotEmpty, "--replace erases all its data"));
@@ -71,7 +82,12 @@ fn check_target(source: &Source, target: &Target, arguments: &Migrate) -> Result
 
 /// Only warns, because most data is smaller here than in the memory of Redis.
 fn warn_of_size(source: &Source, target: &Target, style: Style) {
-    let size = source.info.number("used_memory_dataset").unwrap_or(0);
+    let size: u64 =
+        source.masters.iter().filter_map(|it| it.info.number("used_memory_dataset")).sum();
+    if target.mode == Some(Mode::Sharded) {
+        // One node does not show the room of all.
+        return;
+    }
     for (field, what) in [("aryavarth_disk_free_bytes", "free disk"), ("maxmemory", "maxmemory")] {
         if let Some(room) = target.info.number(field).filter(|room| (1..size).contains(room)) {
             let (size, room) = (HumanBytes(size), HumanBytes(room));
@@ -103,7 +119,11 @@ impl KeySearch {
             types.resize(keys.len(), TYPES[0].to_owned());
             for (key, type_name) in keys.iter().zip(types) {
                 if !TYPES.contains(&type_name.as_str()) {
-                    self.refuse(database, key, &format!("has the type {type_name} of a module"));
+                    self.refuse(
+                        database,
+                        key,
+                        &format!("has the type {type_name}, which the new server lacks"),
+                    );
                 } else if key.is_empty() {
                     self.refuse(database, key, "is empty");
                 } else if key.len() as u64 > self.longest_key {

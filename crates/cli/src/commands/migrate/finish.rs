@@ -13,7 +13,7 @@ use aryavarth_resp::{Value, cmd};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::servers::{Source, Target, setting};
+use super::servers::{Master, Source, Target, setting};
 use crate::arguments::Finish;
 use crate::commands::Context;
 use crate::exit::Exit;
@@ -68,7 +68,7 @@ pub(super) fn run(
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
-    let mut source = connect_source(arguments, &target, context, output)?;
+    let mut source = connect_source(arguments, &mut target, context, output)?;
     check_writable(&mut target)?;
     super::await_catching_up(&mut source, &mut target)?;
     if arguments.writers_stopped {
@@ -81,11 +81,13 @@ pub(super) fn run(
     } else {
         stop_writes(&mut source, &mut target, output)?;
     }
-    let end = cmd("REPLICAOF").arg("NO").arg("ONE");
+    // Unlike `NO ONE`, this is refused if a new snapshot has just begun.
+    let end = cmd("REPLICAOF").arg("KEEP").arg("DATA");
     let advice = "the old server may refuse writes now: repeat this command";
     target.link.ask(&end, Effect::Writes).map_err(|failure| failure.after_part(advice))?;
+    target.await_independence()?;
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
-    let (old, new) = (source.link.name(), target.link.name());
+    let (old, new) = (source.name(), target.link.name());
     let mut text =
         format!("{new} has all writes, and accepts new ones after a pause of {pause} ms.");
     if !arguments.writers_stopped {
@@ -101,21 +103,22 @@ pub(super) fn run(
 
 fn connect_source(
     arguments: &Finish,
-    target: &Target,
+    target: &mut Target,
     context: &Context,
     output: &Output,
 ) -> Result<Source> {
-    let followed = target.followed().ok_or_else(|| target.follows_nothing())?;
+    let followed = target.first_master()?;
     let url = arguments.source.clone().unwrap_or_else(|| match followed.host.contains(':') {
         true => format!("[{}]:{}", followed.host, followed.port),
         false => format!("{}:{}", followed.host, followed.port),
     });
-    Source::connect(&url, None, context, output)
+    let name = target.followed.as_ref().and_then(|named| named.host.rsplit_once('@'));
+    Source::connect(&url, name.map(|(name, _)| name), context, output)
 }
 
 /// Fails if the target would refuse writes after the move, as after an earlier way back.
 fn check_writable(target: &mut Target) -> Result<()> {
-    let replicas = target.info.number("connected_slaves").unwrap_or(0);
+    let replicas = target.replication()?.and_then(|it| it.number("connected_slaves")).unwrap_or(0);
     match Requirement::of(&mut target.link)? {
         Some(required) if required.max_lag > 0 && required.replicas > replicas => {
             let text =
@@ -128,37 +131,42 @@ fn check_writable(target: &mut Target) -> Result<()> {
 
 /// Fails if a client writes to the source. Keys that expire do not count.
 fn check_quiet(source: &mut Source) -> Result<()> {
-    let mut changes = || -> Result<Option<u64>> {
-        Ok(Info::ask(&mut source.link, "persistence")?.number("rdb_changes_since_last_save"))
+    let of_master = |master: &mut Master| {
+        Ok(Info::ask(&mut master.link, "persistence")?.number("rdb_changes_since_last_save"))
     };
+    let mut changes = || source.masters.iter_mut().map(of_master).collect::<Result<Vec<_>>>();
     let before = changes()?;
     std::thread::sleep(QUIET);
     if changes()? == before {
         return Ok(());
     }
-    let text = format!("{} still gets writes", source.link.name());
+    let text = format!("{} still gets writes", source.name());
     Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "CLIENT LIST shows its clients"))
 }
 
 /// Makes the source refuse writes, and waits for the last ones. Undoes that if it fails.
 fn stop_writes(source: &mut Source, target: &mut Target, output: &Output) -> Result<()> {
-    let mut before =
-        Requirement::of(&mut source.link)?.ok_or_else(|| cannot_stop_writes(&source.link))?;
-    if before.replicas == Requirement::IMPOSSIBLE.replicas {
-        // An earlier run was killed.
-        before.replicas = 0;
+    let mut before = Vec::new();
+    for Master { link, .. } in &mut source.masters {
+        let required = Requirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
+        // Otherwise an earlier run was killed.
+        let is_own = required.replicas != Requirement::IMPOSSIBLE.replicas;
+        before.push(if is_own { required } else { Requirement { replicas: 0, ..required } });
     }
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&interrupted))
             .map_err(|error| Failure::new(Exit::Io, format!("cannot handle signals: {error}")))?;
     }
-    let stopped = Requirement::IMPOSSIBLE.apply(&mut source.link);
+    let stopped =
+        source.masters.iter_mut().try_for_each(|it| Requirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
-    // The first connection may be broken, or have a reply on its way.
-    if outcome.is_err() && source.link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
-        let text = format!("the old server may refuse writes: check its {REQUIRED_REPLICAS}");
-        warn(output.style(), Exit::OutcomeUnknown, &text);
+    for (Master { link, .. }, before) in source.masters.iter().zip(before) {
+        // The first connection may be broken, or have a reply on its way.
+        if outcome.is_err() && link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
+            let text = format!("{} may refuse writes: check its {REQUIRED_REPLICAS}", link.name());
+            warn(output.style(), Exit::OutcomeUnknown, &text);
+        }
     }
     outcome
 }
@@ -178,10 +186,12 @@ fn await_last_writes(
     let deadline = clock.monotonic() + LONGEST_PAUSE;
     // If the source is an Aryavarth, its last writes reach the stream only after their commit.
     let wait = cmd("WAIT").number(1).number(LONGEST_PAUSE.as_millis() as u64);
-    source.link.try_ask(&wait, Effect::Reads)?;
-    let end = source.position()?;
+    for master in &mut source.masters {
+        master.link.try_ask(&wait, Effect::Reads)?;
+    }
+    let ends = source.positions()?;
     while clock.monotonic() < deadline && !interrupted.load(Ordering::Relaxed) {
-        if target.applied_of(&end)? >= end.offset {
+        if target.lag(&ends)? == 0 {
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);

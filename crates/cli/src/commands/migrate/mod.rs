@@ -40,11 +40,11 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     }
     let url = arguments.source.as_deref().unwrap_or_default();
     let mut source = Source::connect(url, arguments.master_name.as_deref(), context, output)?;
-    let is_following =
-        target.follows(&source) && target.info.get("master_link_status") == Some("up");
+    let is_up = |info: Info| info.get("master_link_status") == Some("up");
+    let is_following = target.follows(&source) && target.replication()?.is_some_and(is_up);
     if arguments.check || !is_following {
         let keys = checks::run(&mut source, &mut target, arguments, output.style())?;
-        let text = format!("{}: {} can be taken over", source.link.name(), counted(keys, "key"));
+        let text = format!("{}: {} can be taken over", source.name(), counted(keys, "key"));
         output.result(&json!({"step": "checked", "keys": keys}), &text)?;
         output.flush()?;
     }
@@ -59,14 +59,14 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
         "{} has caught up with {}, and follows it. Clients can read from both.\n\
          Next, when the application is ready to change its address: {finish}",
         target.link.name(),
-        source.link.name()
+        source.name()
     );
     output.result(&json!({"step": "following", "lag_bytes": lag}), &text)
 }
 
 /// Makes the target a replica of the source.
 fn follow(source: &Source, target: &mut Target) -> Result<()> {
-    let endpoint = source.link.endpoint();
+    let endpoint = &source.endpoint;
     let login = endpoint.login.as_ref();
     let settings = cmd("CONFIG")
         .arg("SET")
@@ -76,8 +76,9 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
         .arg(login.map_or(&[][..], |login| &login.password))
         .arg("tls-replication")
         .arg(if endpoint.tls.is_some() { "yes" } else { "no" });
-    target.link.ask(&settings, Effect::Writes)?;
-    let address = &endpoint.address;
+    // Any node may become the one that follows.
+    target.configure(&settings)?;
+    let address = &source.named;
     let replica_of = cmd("REPLICAOF").arg(&address.host).number(address.port.into());
     target.link.ask(&replica_of, Effect::Writes).map(drop)
 }
@@ -87,20 +88,24 @@ fn await_snapshot(target: &mut Target) -> Result<()> {
     let (mut progress, clock) = (Progress::new("loading", Unit::Bytes), OsDisk::new());
     let mut failing_since = None;
     loop {
-        let info = Info::ask(&mut target.link, "replication")?;
+        let now = clock.monotonic();
+        let mut has_failed =
+            || now.saturating_sub(*failing_since.get_or_insert(now)) >= FAILED_AFTER;
+        let Some(info) = target.replication()? else {
+            // The nodes of a cluster learn of `REPLICAOF` one after the other.
+            if target.mode.is_none() || has_failed() {
+                return Err(target.follows_nothing());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            continue;
+        };
         if info.get("master_link_status") == Some("up") {
             return Ok(());
         }
-        if info.get("role") != Some("slave") {
-            return Err(target.follows_nothing());
-        }
-        let now = clock.monotonic();
         if let Some(read) = info.number("master_sync_read_bytes") {
             progress.update(read, info.number("master_sync_total_bytes").filter(|it| *it > 0));
             failing_since = None;
-        } else if now.saturating_sub(*failing_since.get_or_insert(now)) >= FAILED_AFTER
-            && info.get("aryavarth_source_error").is_some()
-        {
+        } else if has_failed() && info.get("aryavarth_source_error").is_some() {
             return Err(target.has_no_link(&info));
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -110,16 +115,17 @@ fn await_snapshot(target: &mut Target) -> Result<()> {
 /// Returns when the target has all that the source had a moment ago, with the bytes written since.
 fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
     let mut progress = Progress::new("catching up", Unit::Bytes);
-    let (mut wanted, mut first) = (source.position()?, None);
+    let (mut wanted, mut most) = (source.positions()?, 0);
     loop {
         std::thread::sleep(POLL_INTERVAL);
         await_snapshot(target)?;
-        let (applied, newest) = (target.applied_of(&wanted)?, source.position()?);
-        if applied >= wanted.offset {
-            return Ok(newest.offset.saturating_sub(applied));
+        let (missing, newest) = (target.lag(&wanted)?, source.positions()?);
+        let lag = target.lag(&newest)?;
+        if missing == 0 {
+            return Ok(lag);
         }
-        let first = *first.get_or_insert(applied);
-        progress.update(applied.saturating_sub(first), Some(newest.offset.saturating_sub(first)));
+        most = lag.max(most);
+        progress.update(most - lag, Some(most));
         wanted = newest;
     }
 }

@@ -1,15 +1,31 @@
 //! The old server and the new one.
 
-use aryavarth_resp::{Value, cmd};
+use std::time::Duration;
 
-use crate::commands::{Context, address};
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Mode;
+
+use crate::commands::{Context, address, cluster};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{Effect, Endpoint, Info, Link, NodeAddress, ServerKind};
+use crate::remote::{Address, Effect, Endpoint, Info, Leaders, Link, NodeAddress, ServerKind};
+
+/// How often and how long to wait for a node of the target to begin to follow.
+const ATTEMPTS: usize = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The Redis whose data moves.
 pub(super) struct Source {
+    /// The server that the user has named.
+    pub endpoint: Endpoint,
+    /// What `REPLICAOF` gets. The host of a Sentinel begins with the name of its master.
+    pub named: NodeAddress,
+    /// Several in a cluster.
+    pub masters: Vec<Master>,
+}
+
+pub(super) struct Master {
     pub link: Link,
     /// As it was at the start.
     pub info: Info,
@@ -17,20 +33,29 @@ pub(super) struct Source {
 
 /// The server that takes over.
 pub(super) struct Target {
+    /// In a cluster, to the node that follows the source, once there is one.
     pub link: Link,
     /// As it was at the start.
     pub info: Info,
+    /// The Redis that it followed at the start.
+    pub followed: Option<NodeAddress>,
+    /// `None` for a single server.
+    pub mode: Option<Mode>,
+    /// The nodes of its cluster.
+    nodes: Vec<NodeAddress>,
 }
 
-/// A place in the replication stream of the source.
+/// A place in the replication stream of a master.
 pub(super) struct Position {
     history: String,
     /// In bytes.
-    pub offset: u64,
+    offset: u64,
+    /// The slots of a master in a cluster, with those that are moving.
+    slots: Option<String>,
 }
 
 impl Source {
-    /// Connects to a Redis, or to the master that a Sentinel names.
+    /// Connects to a Redis, to the master that a Sentinel names, or to all masters of a cluster.
     pub fn connect(
         url: &str,
         master_name: Option<&str>,
@@ -38,33 +63,86 @@ impl Source {
         output: &Output,
     ) -> Result<Source> {
         let address = address("the old server", url, output.style())?;
-        let mut link = Endpoint::of_url(context.server(), address)?.connect()?;
-        let mut info = Info::ask(&mut link, "default")?;
-        if mode(&info) == Some("sentinel") {
-            link = link.beside(&master_of_sentinel(&info, master_name)?)?;
-            info = Info::ask(&mut link, "default")?;
+        let mut named = NodeAddress { host: address.host.clone(), port: address.port };
+        let endpoint = Endpoint::of_url(context.server(), address)?;
+        let mut link = endpoint.connect()?;
+        let info = Info::ask(&mut link, "default")?;
+        let places = match mode(&info) {
+            Some("sentinel") => {
+                let (name, place) = master_of_sentinel(&info, master_name)?;
+                named.host = format!("{name}@{}", named.host);
+                vec![place]
+            }
+            Some("cluster") if ServerKind::from_info(&info) == ServerKind::Redis => {
+                Leaders::of(&mut link)?.map_or(Vec::new(), |leaders| leaders.places().to_vec())
+            }
+            Some("cluster") => {
+                let text = format!(
+                    "{} belongs to a sharded Aryavarth, which has no replicas",
+                    link.name()
+                );
+                let advice = "stop its writers, and copy it with `aryavarth import --from`";
+                return Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, advice));
+            }
+            _ => vec![named.clone()],
+        };
+        let masters = places.iter().map(|place| Master::connect(link.beside(place)?));
+        let masters: Vec<Master> = masters.collect::<Result<_>>()?;
+        if masters.is_empty() {
+            return Err(Failure::new(Exit::Refused, format!("{} names no masters", link.name())));
         }
-        if mode(&info) == Some("cluster") {
-            let text = format!("{} is a node of a cluster, which cannot be followed", link.name());
-            let advice = "stop its writers, and copy it with `aryavarth import --from`";
-            return Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, advice));
+        Ok(Source { endpoint, named, masters })
+    }
+
+    /// Its name in messages.
+    pub fn name(&self) -> String {
+        match &self.masters[..] {
+            [only] => only.link.name().to_owned(),
+            _ => format!("the cluster of {}", self.endpoint.address),
         }
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        mode(&self.masters[0].info) == Some("cluster")
+    }
+
+    /// The ends of the streams of all masters.
+    pub fn positions(&mut self) -> Result<Vec<Position>> {
+        self.masters.iter_mut().map(Master::position).collect()
+    }
+}
+
+impl Master {
+    fn connect(mut link: Link) -> Result<Master> {
+        let info = Info::ask(&mut link, "default")?;
         if info.get("role") != Some("master") {
             // It may lack writes, and those to its master could not be stopped.
             let failure = Failure::new(Exit::Refused, format!("{} is a replica", link.name()));
             return Err(failure.hinted(Exit::Refused, "name its master in the URL"));
         }
-        Ok(Source { link, info })
+        Ok(Master { link, info })
     }
 
-    /// The end of its stream.
-    pub fn position(&mut self) -> Result<Position> {
+    fn position(&mut self) -> Result<Position> {
         let info = Info::ask(&mut self.link, "replication")?;
         let position = info.get("master_replid").zip(info.number("master_repl_offset"));
+        let position = position.filter(|_| info.get("role") == Some("master"));
         let (history, offset) = position.ok_or_else(|| {
-            Failure::new(Exit::Refused, format!("{} has no replication stream", self.link.name()))
+            let text = format!("{} is no master any more", self.link.name());
+            Failure::new(Exit::Refused, text).hinted(Exit::Refused, "repeat this command")
         })?;
-        Ok(Position { history: history.to_owned(), offset })
+        let slots = (mode(&self.info) == Some("cluster")).then(|| self.slots()).transpose()?;
+        Ok(Position { history: history.to_owned(), offset, slots })
+    }
+
+    fn slots(&mut self) -> Result<String> {
+        /// Number of fields of a node before its slots.
+        const FIELDS: usize = 8;
+        let reply = self.link.ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
+        let nodes = if let Value::Bulk(nodes) = &reply { &nodes[..] } else { &[] };
+        let nodes = String::from_utf8_lossy(nodes);
+        let own = nodes.lines().find(|line| line.contains(" myself,")).unwrap_or_default();
+        Ok(own.split(' ').skip(FIELDS).collect::<Vec<_>>().join(" "))
     }
 }
 
@@ -73,7 +151,7 @@ fn mode(info: &Info) -> Option<&str> {
     info.get("redis_mode").or_else(|| info.get("server_mode"))
 }
 
-fn master_of_sentinel(info: &Info, wanted: Option<&str>) -> Result<NodeAddress> {
+fn master_of_sentinel<'i>(info: &'i Info, wanted: Option<&str>) -> Result<(&'i str, NodeAddress)> {
     let masters = info.fields().filter_map(|(_, value)| {
         let (host, port) = Info::part(value, "address")?.rsplit_once(':')?;
         let address = NodeAddress { host: host.to_owned(), port: port.parse().ok()? };
@@ -83,7 +161,7 @@ fn master_of_sentinel(info: &Info, wanted: Option<&str>) -> Result<NodeAddress> 
     let names = masters.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
     masters.retain(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
     match <[_; 1]>::try_from(masters) {
-        Ok([(_, address)]) => Ok(address),
+        Ok([master]) => Ok(master),
         Err(_) => {
             let text = format!("choose a master of the Sentinel with --master-name: {names}");
             Err(Failure::new(Exit::Usage, text))
@@ -95,40 +173,119 @@ impl Target {
     pub fn connect(endpoint: &Endpoint) -> Result<Target> {
         let mut link = endpoint.connect()?;
         let info = Info::ask(&mut link, "default")?;
-        let (what, advice) = match ServerKind::from_info(&info) {
-            ServerKind::Standalone => return Ok(Target { link, info }),
-            ServerKind::Redis => ("is no Aryavarth", "name the server that takes over with --to"),
-            ServerKind::Cluster => (
-                "is a node of a cluster, and only a single server can follow a Redis",
-                "migrate to a single server, and then start it with --replicated --init",
-            ),
+        let status = match ServerKind::from_info(&info) {
+            ServerKind::Standalone => None,
+            ServerKind::Cluster => Some(cluster::look(&mut link.again()?)?),
+            ServerKind::Redis => {
+                let failure =
+                    Failure::new(Exit::Refused, format!("{} is no Aryavarth", link.name()));
+                return Err(
+                    failure.hinted(Exit::Refused, "name the server that takes over with --to")
+                );
+            }
         };
-        let failure = Failure::new(Exit::Refused, format!("{} {what}", link.name()));
-        Err(failure.hinted(Exit::Refused, advice))
+        let nodes = status.iter().flat_map(|status| &status.nodes);
+        let nodes = nodes.filter_map(|node| Address::parse(&node.client).ok());
+        let nodes = nodes.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
+        let mode = status.map(|status| status.mode);
+        let mut target = Target { link, info, followed: None, mode, nodes };
+        target.followed = target.replication()?.and_then(|info| {
+            let port = info.get("master_port")?.parse().ok()?;
+            Some(NodeAddress { host: info.get("master_host")?.to_owned(), port })
+        });
+        Ok(target)
     }
 
-    /// The server that it followed at the start.
-    pub fn followed(&self) -> Option<NodeAddress> {
-        let port = self.info.get("master_port")?.parse().ok()?;
-        Some(NodeAddress { host: self.info.get("master_host")?.to_owned(), port })
+    /// `INFO replication` of the node that follows a Redis. `None` if the target follows none.
+    pub fn replication(&mut self) -> Result<Option<Info>> {
+        for attempt in 0..ATTEMPTS {
+            let info = Info::ask(&mut self.link, "replication")?;
+            let Some(node) = info.get("aryavarth_following_node") else {
+                // The other nodes of a replicated server are replicas too, but pass writes on.
+                return Ok((info.number("slave_read_only") == Some(1)).then_some(info));
+            };
+            if let Some(node) = address_in(node).filter(|node| node.port > 0) {
+                self.link.go_to(&node)?;
+            }
+            if attempt > 0 {
+                std::thread::sleep(RETRY_DELAY);
+            }
+        }
+        Err(Failure::new(Exit::Unreachable, format!("{}: no node leads shard 1", self.link.name())))
+    }
+
+    /// Calls `visit` with a connection that only concerns one node, for each node.
+    pub fn at_each_node<T>(
+        &mut self,
+        mut visit: impl FnMut(&mut Link) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        if self.mode.is_none() {
+            return Ok(vec![visit(&mut self.link)?]);
+        }
+        let at_node = |node| {
+            let mut link = self.link.beside(node)?;
+            link.ask(&cmd("READONLY"), Effect::Reads)?;
+            visit(&mut link)
+        };
+        self.nodes.iter().map(at_node).collect()
+    }
+
+    /// Sends a command to each node.
+    pub fn configure(&mut self, command: &Command) -> Result<()> {
+        self.at_each_node(|link| link.ask(command, Effect::Writes)).map(drop)
+    }
+
+    /// Waits until all nodes that answer accept writes.
+    pub fn await_independence(&mut self) -> Result<()> {
+        for mut link in self.nodes.iter().filter_map(|node| self.link.beside(node).ok()) {
+            for _ in 0..ATTEMPTS {
+                if Info::ask(&mut link, "replication")?.get("aryavarth_following_node").is_none() {
+                    break;
+                }
+                std::thread::sleep(RETRY_DELAY / 10);
+            }
+        }
+        Ok(())
     }
 
     pub fn follows(&self, source: &Source) -> bool {
-        let address = &source.link.endpoint().address;
-        self.followed().is_some_and(|it| it.host == address.host && it.port == address.port)
+        self.followed.as_ref() == Some(&source.named)
     }
 
-    /// The offset up to which it has applied the stream in which `position` is.
-    pub fn applied_of(&mut self, position: &Position) -> Result<u64> {
-        let info = Info::ask(&mut self.link, "replication")?;
+    /// The first master that it follows.
+    pub fn first_master(&mut self) -> Result<NodeAddress> {
+        let info = self.replication()?.ok_or_else(|| self.follows_nothing())?;
+        info.get("aryavarth_master0").and_then(address_in).ok_or_else(|| self.has_no_link(&info))
+    }
+
+    /// Number of bytes before these positions that it has not applied yet.
+    pub fn lag(&mut self, positions: &[Position]) -> Result<u64> {
+        let info = self.replication()?.ok_or_else(|| self.follows_nothing())?;
         if info.get("master_link_status") != Some("up") {
             return Err(self.has_no_link(&info));
         }
-        if info.get("aryavarth_source_replid") != Some(&position.history) {
-            let text = format!("{} follows another server than the one named", self.link.name());
-            return Err(Failure::new(Exit::Refused, text));
-        }
-        Ok(info.number("slave_repl_offset").unwrap_or(0))
+        let lag = |position: &Position| {
+            let masters = info.fields().filter(|(name, _)| name.starts_with("aryavarth_master"));
+            let mut masters = masters.map(|(_, master)| master);
+            let Some(master) =
+                masters.find(|it| Info::part(it, "replid") == Some(&position.history))
+            else {
+                let text =
+                    format!("{} follows another server than the one named", self.link.name());
+                return Err(Failure::new(Exit::Refused, text));
+            };
+            if position
+                .slots
+                .as_deref()
+                .is_some_and(|slots| Info::part(master, "slots") != Some(slots))
+            {
+                let failure = Failure::new(Exit::Refused, "slots of the old cluster are moving");
+                return Err(failure.hinted(Exit::Refused, "try again when they have moved"));
+            }
+            let applied = Info::part(master, "offset").and_then(|offset| offset.parse().ok());
+            Ok(position.offset.saturating_sub(applied.unwrap_or(0)))
+        };
+        positions.iter().map(lag).sum()
     }
 
     pub fn follows_nothing(&self) -> Failure {
@@ -145,6 +302,12 @@ impl Target {
             format!("it tries again, so remove the cause; or give up with {end}"),
         )
     }
+}
+
+/// The address in `host=…,port=…`.
+fn address_in(value: &str) -> Option<NodeAddress> {
+    let port = Info::part(value, "port")?.parse().ok()?;
+    Some(NodeAddress { host: Info::part(value, "host")?.to_owned(), port })
 }
 
 /// The value of a setting; `None` if the server does not show it.

@@ -135,10 +135,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if self.rights.is_readonly && (writes || spec.flags.contains(Flags::PUBSUB)) {
             return Err(READ_ONLY);
         }
-        if writes
-            && self.cx.server().replica.refuses_writes()
-            && self.cx.session.sender != Sender::Server
-        {
+        if writes && self.cx.server().replica.refuses_writes_of(self.cx.session.sender) {
             return Err(READ_ONLY_REPLICA);
         }
         if writes && !self.has_written {

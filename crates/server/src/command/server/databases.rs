@@ -7,7 +7,7 @@ use aryavarth_topology::Database;
 
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::swap::swap_keys;
+use crate::data::swap::{swap_keys, swap_keyspaces};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -58,10 +58,10 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if one != other {
             // Clients that cache keys forget them.
             server.exclusively(server.write_queues.queue_ids(), || {
-                let command = [cmd("SWAPDB").number(one.0.into()).number(other.0.into())];
+                let command = cmd("SWAPDB").number(one.0.into()).number(other.0.into());
                 server.notifier.flush(|| match server.replicated {
                     Some(_) => swap_keys(server, [one, other], &command),
-                    None => server.feed.described_as(&command, || exchange(server, one, other)),
+                    None => swap_keyspaces(server, &command, || exchange(server, one, other)),
                 })
             })?;
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use aryavarth::{EntryRef, Fullness, KvStore, ScanPosition, WriteBatch};
 use aryavarth_resp::cmd;
-use aryavarth_topology::{Database, ELEMENTS};
+use aryavarth_topology::{CHANGES, Database, ELEMENTS, ShardId};
 
 use crate::command::definition::Command;
 use crate::config::MAX_CLUSTERED_VALUE;
@@ -28,6 +28,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::server::scope::Scope;
+use crate::session::Sender;
 use crate::spec::arg;
 use crate::write_path::QueueId;
 
@@ -109,6 +110,9 @@ fn flush(
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    if cx.session.sender == Sender::Node && args.is(1, "SHARDS") {
+        return flush_shards(cx, args.from(2), databases, reply);
+    }
     let is_known = args.len() == 1 || args.is(1, "ASYNC") || args.is(1, "SYNC");
     if args.len() > 2 || !is_known {
         return Err(CommandError::Syntax);
@@ -134,6 +138,39 @@ fn flush(
     }
 }
 
+/// `FLUSHALL SHARDS LOADING|FOLLOWING shard …` of the node that follows a Redis. Fails unless this node leads
+/// these shards, and knows that the cluster is in this state.
+fn flush_shards(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    databases: Vec<Database>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let shard = |word| Some(ShardId(str::from_utf8(word).ok()?.parse().ok()?));
+    let shards: Vec<ShardId> = args.iter().skip(1).map(shard).collect::<Option<_>>().ok_or(LOST)?;
+    let server = cx.server();
+    if !server.replica.refuses_writes() || server.loading.is_active() != args.is(0, "LOADING") {
+        return Err(CommandError::text(
+            "TRYAGAIN This node does not know yet what the cluster follows",
+        ));
+    }
+    cx.offload(reply, move |server, reply| {
+        let terms = || {
+            let local = &server.cluster.as_ref()?.shards;
+            let term =
+                |shard| local.led().find(|led| led == shard).and_then(|it| local.of(it).lease());
+            shards.iter().map(|shard| Some(term(shard)?.term)).collect::<Option<Vec<_>>>()
+        };
+        server.exclusively(server.write_queues.queue_ids(), || {
+            let before = terms().ok_or(LOST)?;
+            server.notifier.flush(|| remove_all(server, &databases))?;
+            if terms() == Some(before) { Ok(()) } else { Err(LOST) }
+        })?;
+        reply.ok();
+        Ok(())
+    })
+}
+
 /// Removes all keys of these databases. The caller must have exclusive access.
 fn remove_all(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
     let scope = Scope::led(server);
@@ -141,7 +178,8 @@ fn remove_all(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
         return Err(LOST);
     }
     let write_queues = &server.write_queues;
-    let most = most_at_once(&server.store);
+    // The change stream has a `DEL` for each key, which needs room in the same batch.
+    let most = most_at_once(&server.store) / if server.change_stream().is_some() { 4 } else { 1 };
     let mut gathered: Vec<Gathered> =
         write_queues.queue_ids().map(|_| Gathered::default()).collect();
     let mut damage = None;
@@ -179,7 +217,9 @@ fn remove_all(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
 fn have_all_keys(server: &Server, databases: &[Database]) -> bool {
     let names = databases.iter().map(|database| server.databases.keyspace(*database).name());
     let names: Vec<Option<String>> = names.collect();
-    let mut others = server.store.keyspaces().into_iter().filter(|it| it.name != ELEMENTS.name);
+    let internal = [ELEMENTS.name, CHANGES.name];
+    let mut others =
+        server.store.keyspaces().into_iter().filter(|it| !internal.contains(&&*it.name));
     others.all(|it| it.len == 0 || names.contains(&Some(it.name)))
 }
 

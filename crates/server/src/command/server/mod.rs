@@ -1,6 +1,7 @@
 //! Operation of the server: settings, users, statistics, snapshots, shutdown.
 
 pub(crate) mod acl;
+pub(super) mod changes;
 pub(super) mod config;
 pub(super) mod databases;
 pub(super) mod debug;

@@ -3,7 +3,7 @@
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
-use crate::replica::{self, Source};
+use crate::replica::{self, Order, Source};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 
@@ -25,19 +25,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("host"), arg::integer("port")]),
 ];
 
-/// `REPLICAOF host port` or `REPLICAOF NO ONE`
+/// `REPLICAOF host port`, `REPLICAOF NO ONE` or `REPLICAOF KEEP DATA`
 fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    if server.replicated.is_some() {
-        return Err(CommandError::text(
-            "ERR a replicated server follows no Redis: move to a single server, and replicate that",
-        ));
-    }
-    if server.cluster.is_some() {
-        return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
-    }
     let is_end = args.is(1, "NO") && args.is(2, "ONE");
-    if is_end && server.replica.following().is_none() {
+    if is_end
+        && !server.replica.refuses_writes()
+        && (server.cluster.is_none() || cx.mode == Mode::Transaction)
+    {
         reply.ok();
         return Ok(());
     }
@@ -46,19 +41,21 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         // old Redis from erasing this server after the move: they send `REPLICAOF` inside `MULTI`.
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
     }
-    let source = if is_end { None } else { Some(parse(&args)?) };
+    let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
+        true => Order::EndIfWhole,
+        false if is_end => Order::End,
+        false => Order::Follow(parse(&args)?),
+    };
     cx.offload(reply, move |server, reply| {
-        match source {
-            Some(source) => replica::follow(server, source)?,
-            None => replica::make_independent(server)?,
-        }
+        replica::replica_of(server, order)?;
         reply.ok();
         Ok(())
     })
 }
 
 fn parse(args: &Args<'_>) -> Result<Source, CommandError> {
-    let host = std::str::from_utf8(&args[1]).ok().filter(|host| !host.contains([' ', '\n']));
+    let host =
+        std::str::from_utf8(&args[1]).ok().filter(|host| !host.contains(char::is_whitespace));
     let port = std::str::from_utf8(&args[2]).ok();
     let source = host.zip(port).and_then(|(host, port)| Source::parse(&format!("{host} {port}")));
     source.ok_or(CommandError::text("ERR Invalid master port"))

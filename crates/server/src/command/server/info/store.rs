@@ -8,9 +8,9 @@ use super::Page;
 use super::process::percentile;
 use crate::cluster::Standings;
 use crate::command::server::followers::{Follower, Following};
-use crate::replica::{self, LinkState};
+use crate::replica::{self, LinkState, Source};
 use crate::server::Server;
-use crate::server::replicated::Followed;
+use crate::server::replicated::{Followed, SHARD};
 use crate::server::scope::Scope;
 
 /// `# Persistence`
@@ -84,13 +84,21 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 pub(super) fn replication(page: &mut Page, server: &Server) {
     let mut following = Following::of(server);
     page.heading("Replication");
-    match (server.replica.following(), page.followed.take()) {
+    let source_here = server.replica.following();
+    let is_followed_elsewhere = server.replica.refuses_writes() && source_here.is_none();
+    match (source_here, page.followed.take()) {
         (None, None) => page.line("role", "master"),
         (Some(followed), _) => source(page, server, &followed),
         (None, Some(followed)) => {
             leader(page, &followed);
             following = Following { offset: followed.offset, ..Following::default() };
         }
+    }
+    if let Some(cluster) = server.cluster.as_ref().filter(|_| is_followed_elsewhere) {
+        let view = cluster.views.newest();
+        let node = view.leaders.get(&SHARD).and_then(|node| view.client_address(*node));
+        let (host, port) = node.map_or(("?", 0), |node| (node.host(), node.port()));
+        page.line("aryavarth_following_node", format_args!("host={host},port={port}"));
     }
     let Following { offset, followers, feed } = following;
     page.line("connected_slaves", followers.len());
@@ -156,11 +164,19 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line("slave_priority", 0);
     page.line("slave_read_only", 1);
     page.line("replica_announced", 1);
-    let status = followed.status.lock();
-    if let Some(history) = &status.history {
-        page.line("aryavarth_source_replid", history);
+    for (number, master) in followed.masters.lock().iter().enumerate() {
+        let status = master.status.lock();
+        let (Source { host, port }, slots) = (&status.address, &master.slots);
+        let state = if status.link == LinkState::Connected { "up" } else { "down" };
+        let (offset, id) = (status.offset.unwrap_or(0), status.history.as_deref().unwrap_or("?"));
+        page.line(
+            &format!("aryavarth_master{number}"),
+            format_args!(
+                "host={host},port={port},link={state},offset={offset},replid={id},slots={slots}"
+            ),
+        );
     }
-    if let Some(failure) = &status.failure {
+    if let Some(failure) = &*followed.failure.lock() {
         page.line("aryavarth_source_error", failure.replace(['\r', '\n'], " "));
     }
 }

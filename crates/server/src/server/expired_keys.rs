@@ -1,44 +1,56 @@
 //! `DEL` for keys that have expired, and `HDEL` for such fields of small hashes.
 //!
 //! Nothing is written when a key expires, and a Redis replica hides such a key but never removes it. These
-//! commands free its memory. No later change depends on them: one that creates a key begins with `DEL`.
+//! commands free its memory, and notify the consumers of the change stream.
+//! No later change depends on them: one that creates a key begins with `DEL`.
 
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_resp::{Command, cmd};
 
+use super::Server;
 use crate::feed::records;
-use crate::server::Server;
 use crate::value::rdb::Object;
 use crate::value::types::{self, ValueType};
-use crate::write_path::{Access, Commands, QueueId};
+use crate::write_path::{Access, Commands, QueueGuard, TouchedQueues};
 
 /// Maximum number of keys that are checked while the queue is locked.
 const AT_ONCE: usize = 256;
 
 /// Describes the expiry of some keys. Returns whether there may be more.
-pub(super) fn describe_some(server: &Server) -> bool {
+pub(crate) fn describe_some(server: &Server) -> bool {
     if !server.notifier.has_expired_keys() {
         return false;
     }
-    let mut state = server.write_queues.of(QueueId::FIRST).lock();
-    // A script may still change a key that it has seen before its deadline.
-    if state.access() != Access::Everyone {
-        return false;
-    }
-    let (keys, now) = (server.notifier.take_expired_keys(AT_ONCE), server.store.now());
+    let (mut keys, now) = (server.notifier.take_expired_keys(AT_ONCE), server.store.now());
+    let (mut has_more, queues) = (keys.len() == AT_ONCE, &server.write_queues);
+    keys.sort_by_cached_key(|(_, key)| queues.queue_of(key));
+    let (mut guard, touched) = (QueueGuard::new(queues), TouchedQueues::default());
     for (number, key) in &keys {
+        let state = guard.lock(queues.queue_of(key));
+        // A script may still change a key that it has seen before its deadline.
+        if state.access() != Access::Everyone {
+            server.notifier.note_expired(*number, key);
+            has_more = false;
+            continue;
+        }
+        if !server.leads(state) {
+            continue;
+        }
         let Some(database) = server.databases.of_keyspace(*number) else { continue };
         let place = (server.databases.keyspace(database), &key[..]);
         let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
         // The key may have been written again.
-        let removal = match records::newest(&mut state, place, now, of_fields) {
+        let removal = match records::newest(state, place, now, of_fields) {
             Ok(None) => cmd("DEL").arg(key),
             Ok(Some(Some(removal))) => removal,
             Ok(Some(None)) | Err(_) => continue,
         };
         state.describe_unwritten(*number, Commands::of(&removal));
+        touched.add(state.queue_id());
     }
-    keys.len() == AT_ONCE
+    guard.release();
+    queues.flush_touched(&touched);
+    has_more
 }
 
 /// The command that removes the expired fields of a small hash, if there are any.

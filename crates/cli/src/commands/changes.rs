@@ -1,0 +1,241 @@
+//! `changes`: prints the change stream of a server, and waits for more.
+//!
+//! Each shard of a cluster has its own stream, so a position there names all shards: `1:17…-3,33:17…-1`.
+//!
+//! # Invariant
+//! - A shard is split off one with a lower number. The shards are listed, and then read to their ends in
+//!   ascending order. So the changes of a key stay in order across a split.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use aryavarth_resp::{Command, Value, cmd};
+use serde::Serialize;
+
+use super::{Context, Location, cluster};
+use crate::arguments::Changes;
+use crate::console::words;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::output::{Output, Style};
+use crate::remote::{Effect, Endpoint, Info, Link, unexpected};
+use crate::spelling::{spell, to_base64};
+
+/// Pause after a round over all shards, and before a new connection.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Number of rounds after which the shards are listed again.
+const ROUNDS_PER_LIST: u64 = 40;
+/// How long a server with one stream waits for a change, in milliseconds. Less than the default of `--timeout`.
+const BLOCK: u64 = 500;
+/// The position at which the stream of a shard begins after a split.
+const BEGINNING: &str = "0-1";
+
+struct Consumer<'c> {
+    arguments: &'c Changes,
+    endpoint: &'c Endpoint,
+    is_sharded: bool,
+    /// Where to continue, by shard.
+    positions: BTreeMap<u16, String>,
+    /// The connections to the leaders, by shard.
+    links: BTreeMap<u16, Link>,
+    /// Number of changes that `--limit` still allows.
+    left: u64,
+    rounds: u64,
+}
+
+/// A line of the output.
+#[derive(Serialize)]
+struct Line<'l> {
+    position: &'l str,
+    batch: &'l str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u16>,
+    db: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'l str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<Vec<&'l str>>,
+    /// Replaces `command` if one of its words is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command_base64: Option<Vec<String>>,
+}
+
+pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Result<()> {
+    let Location::Server(endpoint) = context.location() else { return Ok(()) };
+    let mut link = endpoint.connect()?;
+    // A user may be allowed nothing but `CHANGES`. A sharded cluster then refuses that without a shard.
+    let info = Info::ask(&mut link, "cluster").ok();
+    let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
+    let (positions, links, left) =
+        (BTreeMap::new(), BTreeMap::new(), arguments.limit.unwrap_or(u64::MAX));
+    let mut consumer =
+        Consumer { arguments, endpoint, is_sharded, positions, links, left, rounds: 0 };
+    consumer.begin(&mut link)?;
+    drop(link);
+    let mut has_warned = false;
+    while consumer.left > 0 {
+        match consumer.round(output) {
+            Ok(()) if arguments.no_wait => break,
+            Ok(()) => has_warned = false,
+            Err(failure) if failure.is(Exit::Unreachable) && !arguments.no_wait => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn(output.style(), Exit::Unreachable, "the server is unreachable: retrying");
+                }
+                consumer.links.clear();
+            }
+            Err(failure) => return Err(failure),
+        }
+        if is_sharded || has_warned {
+            std::thread::sleep(PAUSE);
+        }
+    }
+    Ok(())
+}
+
+impl Consumer<'_> {
+    /// Finds the position of each shard.
+    fn begin(&mut self, link: &mut Link) -> Result<()> {
+        let from = self.arguments.from.as_str();
+        if self.is_sharded && from.contains(':') {
+            let part = |part: &str| {
+                let (shard, position) = part.split_once(':')?;
+                Some((shard.parse().ok()?, position.to_owned()))
+            };
+            let wrong =
+                || Failure::new(Exit::Usage, "--from: use a position that `changes` has printed");
+            self.positions = from.split(',').map(part).collect::<Option<_>>().ok_or_else(wrong)?;
+            return Ok(());
+        }
+        for shard in self.shards(link)? {
+            let position = match from {
+                "now" | "$" => {
+                    text(field(&self.ask(shard, cmd("CHANGES").arg("$"))?, "position")).to_owned()
+                }
+                // The position of a replicated server that has become this cluster.
+                exact if exact.contains('-') && !exact.ends_with("-0") && shard > 1 => {
+                    BEGINNING.to_owned()
+                }
+                from => from.to_owned(),
+            };
+            self.positions.insert(shard, position);
+        }
+        Ok(())
+    }
+
+    fn shards(&self, link: &mut Link) -> Result<Vec<u16>> {
+        if !self.is_sharded {
+            return Ok(vec![1]);
+        }
+        let shards = cluster::look(link)?.shards.into_iter();
+        Ok(shards.filter(|it| it.slots.is_some()).map(|it| it.shard).collect())
+    }
+
+    /// Prints the changes of all shards up to their ends.
+    fn round(&mut self, output: &mut Output) -> Result<()> {
+        if self.is_sharded && self.rounds.is_multiple_of(ROUNDS_PER_LIST) {
+            for shard in self.shards(&mut self.endpoint.connect()?)? {
+                self.positions.entry(shard).or_insert_with(|| BEGINNING.to_owned());
+            }
+        }
+        for shard in self.positions.keys().copied().collect::<Vec<_>>() {
+            while self.left > 0 && self.print_page(shard, output)? {}
+        }
+        self.rounds += 1;
+        Ok(())
+    }
+
+    /// Returns whether more changes follow.
+    fn print_page(&mut self, shard: u16, output: &mut Output) -> Result<bool> {
+        let mut request = cmd("CHANGES").arg(&self.positions[&shard]);
+        if let Some(prefix) = &self.arguments.prefix {
+            request = request.arg("PREFIX").arg(prefix.as_bytes());
+        }
+        if !self.is_sharded && !self.arguments.no_wait {
+            request = request.arg("BLOCK").number(BLOCK);
+        }
+        let page = self.ask(shard, request)?;
+        for change in elements(field(&page, "changes"))
+            .iter()
+            .take(self.left.try_into().unwrap_or(usize::MAX))
+        {
+            self.positions.insert(shard, text(field(change, "position")).to_owned());
+            self.print(shard, change, output)?;
+            self.left -= 1;
+        }
+        output.flush()?;
+        self.positions.insert(shard, text(field(&page, "position")).to_owned());
+        Ok(*field(&page, "more") == Value::Integer(1))
+    }
+
+    fn ask(&mut self, shard: u16, request: Command) -> Result<Value> {
+        let link = match self.links.entry(shard) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(missing) => missing.insert(self.endpoint.connect()?),
+        };
+        let request =
+            if self.is_sharded { request.arg("SHARD").number(shard.into()) } else { request };
+        let page = link.ask(&request, Effect::Reads)?;
+        match text(field(&page, "position")) {
+            "" => Err(unexpected("CHANGES", &page, link.name())),
+            _ => Ok(page),
+        }
+    }
+
+    fn print(&self, shard: u16, change: &Value, output: &mut Output) -> Result<()> {
+        let of_shard = |(shard, position)| format!("{shard}:{position}");
+        let position = match self.is_sharded {
+            true => &self.positions.iter().map(of_shard).collect::<Vec<_>>().join(","),
+            false => &self.positions[&shard],
+        };
+        let db = if let Value::Integer(db) = field(change, "db") { *db } else { 0 };
+        let command = || elements(field(change, "command")).iter().filter_map(bytes);
+        if output.style() == Style::Text {
+            let mut line = format!("{position}\t{db}\t");
+            for word in command() {
+                let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
+                match !word.is_empty() && word.iter().all(is_plain) {
+                    true => line.push_str(&String::from_utf8_lossy(word)),
+                    false => words::quote(word, &mut line),
+                }
+                line.push(' ');
+            }
+            return output.line(line.trim_end());
+        }
+        let (key, key_base64) = bytes(field(change, "key")).map_or((None, None), spell);
+        let words: Option<Vec<&str>> = command().map(|word| str::from_utf8(word).ok()).collect();
+        let command_base64 = words.is_none().then(|| command().map(to_base64).collect());
+        let (batch, shard) = (text(field(change, "batch")), self.is_sharded.then_some(shard));
+        output.json(&Line {
+            position,
+            batch,
+            shard,
+            db,
+            key,
+            key_base64,
+            command: words,
+            command_base64,
+        })
+    }
+}
+
+/// The value of a name in a list of names and values.
+fn field<'v>(map: &'v Value, name: &str) -> &'v Value {
+    let pair = elements(map).chunks_exact(2).find(|pair| text(&pair[0]) == name);
+    pair.map_or(&Value::Null, |pair| &pair[1])
+}
+
+fn elements(value: &Value) -> &[Value] {
+    if let Value::Array(elements) = value { elements } else { &[] }
+}
+
+fn bytes(value: &Value) -> Option<&[u8]> {
+    if let Value::Bulk(bytes) = value { Some(bytes) } else { None }
+}
+
+fn text(value: &Value) -> &str {
+    bytes(value).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
+}

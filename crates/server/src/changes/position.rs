@@ -1,0 +1,44 @@
+//! Positions in a change stream.
+
+use std::fmt::{self, Display};
+
+/// The position of a change, written like the id of an entry of a Redis stream: `1798265371204-3`.
+///
+/// Changes are numbered from 1. The number 0 stands for the moment before all changes of a millisecond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    /// Milliseconds since 1970.
+    pub time: u64,
+    pub number: u64,
+}
+
+impl Position {
+    pub const ZERO: Position = Position { time: 0, number: 0 };
+
+    /// `time-number`, or only `time`.
+    pub fn parse(text: &[u8]) -> Option<Position> {
+        let text = str::from_utf8(text).ok()?;
+        let (time, number) = text.split_once('-').unwrap_or((text, "0"));
+        Some(Position { time: time.parse().ok()?, number: number.parse().ok()? })
+    }
+
+    pub fn is_moment(self) -> bool {
+        self.number == 0
+    }
+
+    /// Bytes with the order of the positions.
+    pub(super) fn encode(self) -> [u8; 16] {
+        (u128::from(self.time) << 64 | u128::from(self.number)).to_be_bytes()
+    }
+
+    pub(super) fn decode(bytes: [u8; 16]) -> Position {
+        let both = u128::from_be_bytes(bytes);
+        Position { time: (both >> 64) as u64, number: both as u64 }
+    }
+}
+
+impl Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.time, self.number)
+    }
+}

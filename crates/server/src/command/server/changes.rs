@@ -1,0 +1,135 @@
+//! `CHANGES`: reads the change stream.
+
+use aryavarth_topology::ShardId;
+
+use crate::changes::{Page, Position, Query, Start, keys_of};
+use crate::clock;
+use crate::cluster::{Authority, Clustered};
+use crate::command::definition::Command;
+use crate::data::context::{After, Context};
+use crate::error::{CommandError, CommandResult};
+use crate::resp::{Args, Reply};
+use crate::run::waiting::BlockTimeout;
+use crate::server::consumers::{self, Consumer};
+use crate::server::jobs::Recipient;
+use crate::spec::arg;
+use crate::value::integer;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
+    .arity(-2)
+    .flags("admin noscript no_multi")
+    .docs(
+        "Return the committed changes of keys after a position, or wait for them",
+        "7.0.0",
+        "O(N) where N is the number of changes that are read",
+    )
+    .arguments(&[
+        arg::string("position"),
+        arg::string("prefix").token("PREFIX").optional(),
+        arg::integer("count").token("COUNT").optional(),
+        arg::integer("milliseconds").token("BLOCK").optional(),
+        arg::integer("shard").token("SHARD").optional(),
+    ])];
+
+/// Number of changes in a reply without `COUNT`.
+const COUNT: usize = 1000;
+
+const OFF: CommandError = CommandError::text(
+    "ERR this server records no changes: start it with a time for changes-keep, such as --changes-keep 1h",
+);
+
+/// `CHANGES position|0|$ [PREFIX prefix] [COUNT count] [BLOCK milliseconds] [SHARD shard]`
+fn changes(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+    let start = start(&args[1])?;
+    let mut query = Query { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
+    let (mut until, mut shard) = (Some(clock::monotonic()), None);
+    for at in (2..args.len()).step_by(2) {
+        let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
+        match args[at].to_ascii_uppercase().as_slice() {
+            b"PREFIX" => query.prefix = value.to_vec(),
+            b"COUNT" => query.count = positive(value)?,
+            b"BLOCK" => {
+                until = BlockTimeout::millis(value)?.span().map(|it| clock::monotonic() + it)
+            }
+            b"SHARD" => shard = Some(ShardId(positive(value)?)),
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    let server = cx.server();
+    let stream = server.change_stream().ok_or(OFF)?;
+    match (&server.cluster, shard) {
+        (Some(cluster), Some(shard)) if server.is_sharded() => query.shard = led(cluster, shard)?,
+        (_, None) if server.is_sharded() => {
+            return Err(CommandError::text(
+                "ERR each shard has its own changes: name one with SHARD",
+            ));
+        }
+        (_, None | Some(ShardId(1))) => {}
+        (_, Some(_)) => return Err(NO_SHARD),
+    }
+    let recipient = Recipient::new(cx.session.client.worker, cx.session);
+    consumers::add(server, stream, Consumer { recipient, query, until, reply: write_page });
+    cx.after = After::Task;
+    Ok(())
+}
+
+fn start(word: &[u8]) -> Result<Start, CommandError> {
+    match Position::parse(word) {
+        _ if word == b"$" => Ok(Start::Newest),
+        Some(Position::ZERO) => Ok(Start::Oldest),
+        Some(position) => Ok(Start::After(position)),
+        None => Err(CommandError::text(
+            "ERR invalid position: use one of a reply, 0 for the oldest change, or $ for new ones",
+        )),
+    }
+}
+
+fn positive<N: TryFrom<i64>>(word: &[u8]) -> Result<N, CommandError> {
+    let number = integer::parse_i64(word).filter(|number| *number > 0);
+    let wrong = CommandError::text("ERR value is out of range, must be positive");
+    number.and_then(|number| N::try_from(number).ok()).ok_or(wrong)
+}
+
+const NO_SHARD: CommandError = CommandError::text("ERR no such shard");
+
+/// Redirects the client if another node leads the shard.
+fn led(cluster: &Clustered, shard: ShardId) -> Result<ShardId, CommandError> {
+    let map = cluster.shards.slots().map().filter(|map| map.shards().any(|open| open == shard));
+    let slots = map.and_then(|map| map.slots_of(shard)).ok_or(NO_SHARD)?;
+    let view = cluster.views.newest();
+    let leader = match cluster.shards.of(shard).authority() {
+        Authority::Elsewhere(node) => Some(node),
+        Authority::Absent => view.leaders.get(&shard).copied(),
+        Authority::Leads(_) | Authority::Unsure => None,
+    };
+    let other = leader.filter(|node| Some(*node) != view.myself);
+    let Some(address) = other.and_then(|node| view.client_address(node)) else { return Ok(shard) };
+    let moved = format!("MOVED {} {}:{}", slots.start(), address.host(), address.port());
+    Err(CommandError::Retry(moved.into()))
+}
+
+fn write_page(page: &Page, reply: &mut Reply<'_>) {
+    let position = |reply: &mut Reply<'_>, name: &[u8], position: Position| {
+        reply.bulk(name);
+        reply.bulk(position.to_string().as_bytes());
+    };
+    reply.map(3);
+    position(reply, b"position", page.position);
+    reply.bulk(b"more");
+    reply.boolean(page.has_more);
+    reply.bulk(b"changes");
+    reply.array(page.changes.len());
+    for change in &page.changes {
+        let command = change.command.args();
+        reply.map(5);
+        position(reply, b"position", change.position);
+        position(reply, b"batch", change.batch);
+        reply.bulk(b"db");
+        reply.integer(change.database.0.into());
+        reply.bulk(b"key");
+        reply.bulk_or_null(keys_of(command).next());
+        reply.bulk(b"command");
+        reply.array(command.len());
+        command.iter().for_each(|word| reply.bulk(word));
+    }
+}

@@ -1,0 +1,187 @@
+//! A replicated server or a sharded cluster follows a Redis. On each node, a thread acts on the
+//! [mark of the cluster](super::cluster_mark).
+//!
+//! ```text
+//!  all nodes               refuse writes; answer -LOADING while the data is partial; hold the expiry clock
+//!  the leader of shard 1   follows the source, and writes to all shards
+//! ```
+//!
+//! Offsets in the source's stream are not replicated, so a new leader begins with a snapshot.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth::Term;
+
+use super::cluster_mark::{self, ClusterMark, Pace};
+use super::follow::remove_all;
+use super::mark::{Mark, Standing};
+use super::{EndSignal, INCOMPLETE, Order, Source, expiry};
+use crate::clock;
+use crate::cluster::Clustered;
+use crate::error::{CommandError, CommandResult};
+use crate::server::Server;
+use crate::server::replicated::Leadership;
+
+/// Interval between checks while the cluster follows a source,
+const TICK: Duration = Duration::from_millis(5);
+/// and while it does not.
+const IDLE_TICK: Duration = Duration::from_millis(100);
+/// Other nodes must learn within this time that this one is behind the source.
+const LATE_REPORT: Duration = Duration::from_millis(900);
+/// How long `REPLICAOF` waits for its effect on this node.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+const PENDING: CommandError = CommandError::text(
+    "TRYAGAIN The cluster has noted this REPLICAOF, but it has no effect yet: repeat the command",
+);
+
+struct Supervisor<'s> {
+    server: &'s Arc<Server>,
+    cluster: &'s Clustered,
+    leadership: Leadership,
+    /// What this node follows, and the term in which it leads shard 1.
+    duty: Option<(Source, Term)>,
+}
+
+/// Starts the thread of a node. It ends with the server.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-source".to_owned()).spawn(move || {
+        let Some(cluster) = &server.cluster else { return };
+        let leadership = Leadership::new(cluster);
+        let mut supervisor = Supervisor { server: &server, cluster, leadership, duty: None };
+        while !server.ends_within(supervisor.step()) {}
+        server.replica.stop();
+    })
+}
+
+/// Returns once the order has its effect on this node.
+///
+/// # Errors
+/// If the cluster has no majority, or the node that follows takes long to end.
+pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
+    cluster_mark::update(cluster, |old| match (old, order.clone()) {
+        (Some(old), Order::EndIfWhole) if old.mark.standing == Standing::Partial => Err(INCOMPLETE),
+        (old, Order::End | Order::EndIfWhole) => {
+            Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
+        }
+        (Some(old), _) if old.pace == Pace::Ending => Err(CommandError::text(
+            "TRYAGAIN An earlier REPLICAOF NO ONE has not ended yet; nothing was done",
+        )),
+        (Some(old), Order::Follow(source)) if old.mark.source == source => Ok(Some(old)),
+        (old, Order::Follow(source)) => {
+            let standing = old.map_or(Standing::Whole, |old| old.mark.standing);
+            Ok(Some(ClusterMark { mark: Mark { source, standing }, pace: Pace::Behind }))
+        }
+    })?;
+    let deadline = clock::monotonic() + PATIENCE;
+    let has_effect = || match order {
+        Order::Follow(source) => {
+            let following = server.replica.following();
+            server.replica.refuses_writes() && following.is_none_or(|it| it.source == *source)
+        }
+        Order::End | Order::EndIfWhole => {
+            !server.replica.refuses_writes() && ClusterMark::of(cluster).is_none()
+        }
+    };
+    while !has_effect() {
+        if clock::monotonic() >= deadline || server.ends_within(TICK) {
+            return Err(PENDING);
+        }
+    }
+    Ok(())
+}
+
+impl Supervisor<'_> {
+    /// Returns the time until the next step.
+    fn step(&mut self) -> Duration {
+        let server = self.server;
+        let Some(shared) = ClusterMark::of(self.cluster) else {
+            if server.replica.refuses_writes() {
+                self.assign(None);
+                server.loading.end();
+                super::accept_writes(server);
+                tracing::info!("independent: clients can write");
+            }
+            return IDLE_TICK;
+        };
+        match (shared.mark.standing, server.loading.is_active()) {
+            (Standing::Partial, false) => server.loading.begin(0),
+            (Standing::Whole, true) => server.loading.end(),
+            _ => {}
+        }
+        let term = self.leadership.term();
+        let duty = term.filter(|_| shared.pace != Pace::Ending);
+        self.assign(duty.map(|term| (shared.mark.source.clone(), term)));
+        if !server.replica.refuses_writes() {
+            expiry::hold(&server.store);
+            super::refuse_writes(server, &shared.mark.source);
+        }
+        let outcome = match (term, shared.pace) {
+            (Some(term), Pace::Ending) => self.end(&shared, term),
+            (Some(_), _) => self.report_pace(&shared),
+            (None, Pace::CaughtUp) => {
+                expiry::advance_behind_others(&server.store);
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        };
+        let Err(error) = outcome else { return TICK };
+        tracing::warn!(%error, "state of the replica not recorded; retrying");
+        IDLE_TICK
+    }
+
+    /// Starts or ends the thread that follows the source.
+    fn assign(&mut self, duty: Option<(Source, Term)>) {
+        if duty == self.duty {
+            return;
+        }
+        let (replica, server) = (&self.server.replica, self.server);
+        let mut thread = replica.thread.lock();
+        replica.stop_locked(&mut thread);
+        *replica.following.lock() = None;
+        self.duty = duty.filter(|(source, term)| {
+            let started = super::start(server, &mut thread, source.clone(), Some(*term));
+            started.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).is_ok()
+        });
+    }
+
+    /// Lets the other nodes know whether keys may expire.
+    fn report_pace(&mut self, shared: &ClusterMark) -> CommandResult {
+        let following = self.server.replica.following();
+        let has_caught_up =
+            following.is_some_and(|it| expiry::has_caught_up(&self.server.store, &it));
+        let pace = if has_caught_up { Pace::CaughtUp } else { Pace::Behind };
+        if pace == shared.pace || shared.mark.standing == Standing::Partial {
+            return Ok(());
+        }
+        let begun = clock::monotonic();
+        let reported = cluster_mark::update(self.cluster, |old| {
+            Ok(old.map(|old| if old == *shared { ClusterMark { pace, ..old } } else { old }))
+        });
+        let is_late = reported.is_err() || clock::monotonic().saturating_sub(begun) > LATE_REPORT;
+        if is_late && pace == Pace::Behind && self.server.is_sharded() {
+            tracing::warn!(
+                "other nodes may have let keys expire too early: loading a new snapshot"
+            );
+            self.assign(None);
+        }
+        reported
+    }
+
+    /// Makes the cluster independent. No thread follows the source any more.
+    fn end(&self, shared: &ClusterMark, term: Term) -> CommandResult {
+        if shared.mark.standing == Standing::Partial {
+            tracing::warn!(source = %shared.mark.source, "its snapshot was not complete: removed");
+            remove_all(self.server, &EndSignal::default(), Some(term))
+                .map_err(CommandError::because)?;
+        }
+        cluster_mark::update(self.cluster, |old| Ok(old.filter(|old| old != shared)))
+    }
+}

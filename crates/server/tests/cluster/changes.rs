@@ -1,0 +1,176 @@
+//! The change stream, as `CHANGES` and `aryavarth changes` show it.
+
+use std::io::{BufRead, BufReader, Lines};
+use std::process::{Child, ChildStdout, Stdio};
+
+use serde_json::Value;
+
+use crate::client::{Client, Outcome, Reply};
+use crate::nodes::Cluster;
+use crate::replicated::{ask, connect, expect, roles, shown};
+
+const KEEP: &[&str] = &["--changes-keep", "1h"];
+
+/// A running `aryavarth changes --json`.
+struct Consumer {
+    process: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Consumer {
+    fn start(cluster: &Cluster, options: &[&str]) -> Consumer {
+        let words = [&["changes", "--json"], options].concat();
+        let mut command = Cluster::command_at(&cluster.addresses().join(","), &words);
+        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        Consumer { process, lines }
+    }
+
+    /// The next position and command.
+    fn next(&mut self) -> Option<(String, String)> {
+        let line: Value = serde_json::from_str(&self.lines.next()?.unwrap()).unwrap();
+        let words = line["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
+        Some((line["position"].as_str().unwrap().to_owned(), words.collect::<Vec<_>>().join(" ")))
+    }
+
+    fn commands(mut self) -> Vec<String> {
+        std::iter::from_fn(|| self.next()).map(|(_, command)| command).collect()
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        self.process.wait().unwrap();
+    }
+}
+
+#[test]
+fn a_consumer_continues_after_a_restart() {
+    let site = Cluster::plan(1, None);
+    let server = site.start_single(0, KEEP);
+    let mut client = connect(&site, 0);
+    expect(&mut client, &[("SET user:1 a", "OK"), ("SET other 1", "OK"), ("HSET user:2 f 1", "1")]);
+    let mut consumer = Consumer::start(&site, &["--prefix", "user:"]);
+    let (position, first) = consumer.next().unwrap();
+    assert_eq!(first, "SET user:1 a");
+    drop(server);
+    let server = site.start_single(0, KEEP);
+    let mut client = connect(&site, 0);
+    expect(&mut client, &[("HINCRBY user:2 f 2", "3"), ("SET user:3 c PX 50", "OK")]);
+    let later = [(); 5].map(|()| consumer.next().unwrap().1);
+    assert_eq!(later[..3], ["DEL user:2", "HSET user:2 f 1", "HSET user:2 f 3"]);
+    assert!(later[3].starts_with("SET user:3 c PXAT ") && later[4] == "DEL user:3", "{later:?}");
+    let options = ["--from", &position, "--limit", "2"];
+    assert_eq!(Consumer::start(&site, &options).commands(), ["SET other 1", "DEL user:2"]);
+
+    // Writes to the directory are not recorded.
+    drop((server, consumer));
+    let mut set = std::process::Command::new(crate::program());
+    assert!(
+        set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]).status().unwrap().success()
+    );
+    let _server = site.start_single(0, KEEP);
+    let output = site.command(0, &["changes", "--from", &position]).output().unwrap();
+    assert!(String::from_utf8(output.stderr).unwrap().contains("CHANGESLOST"));
+    assert_eq!(output.status.code(), Some(14));
+}
+
+#[test]
+fn a_client_waits_for_a_change_of_its_keys() {
+    let site = Cluster::plan(1, None);
+    let _server = site.start_single(0, KEEP);
+    let (mut writer, mut reader) = (connect(&site, 0), connect(&site, 0));
+    let page = ask(&mut reader, "CHANGES $ BLOCK 20");
+    let position =
+        page.strip_prefix("[position ").unwrap().strip_suffix(" more 0 changes []]").unwrap();
+    reader.send(&["CHANGES", position, "PREFIX", "b", "BLOCK", "0"]).unwrap();
+    expect(&mut writer, &[("SET a 1", "OK"), ("MSET b1 1 a 2 b2 2", "OK")]);
+    let page = shown(&reader.reply().unwrap());
+    assert!(
+        page.contains("[SET b1 1]") && page.contains("[SET b2 2]") && !page.contains("SET a"),
+        "{page}"
+    );
+    for wrong in ["CHANGES x", "CHANGES 0 COUNT 0", "CHANGES 0 BLOCK", "CHANGES 0 SHARD 2"] {
+        assert!(ask(&mut reader, wrong).starts_with("ERR"), "{wrong}");
+    }
+}
+
+/// The batch has no room for the value a second time.
+#[test]
+#[ignore = "long; `.ci/run` runs it"]
+fn a_very_long_value_is_reported_by_its_key() {
+    let site = Cluster::plan(1, None);
+    let _server = site.start_single(0, KEEP);
+    let mut client = connect(&site, 0);
+    for length in [40 << 20, 130 << 20] {
+        assert_eq!(shown(&client.ask(&["SET", "long", &"x".repeat(length)]).unwrap()), "OK");
+        expect(&mut client, &[("STRLEN long", &length.to_string()), ("SET a 1", "OK")]);
+    }
+    let expected = ["CHANGED long", "SET a 1"].repeat(2);
+    assert_eq!(Consumer::start(&site, &["--no-wait"]).commands(), expected);
+}
+
+/// Increments some counters in turn. Writes with an unknown outcome may count.
+fn count(cluster: &Cluster, writes: usize) {
+    let mut client = Client::new(cluster.running());
+    (0..writes).for_each(|number| _ = client.ask(&["INCR", &format!("counter:{}", number % 10)]));
+}
+
+/// Each counter must have had each value once, and in order.
+fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
+    let mut client = Client::new(cluster.running());
+    let last = std::array::from_fn::<u64, 10, _>(|key| {
+        match client.ask(&["GET", &format!("counter:{key}")]) {
+            Outcome::Answered(reply @ Reply::Bytes(_)) => reply.value().unwrap(),
+            other => panic!("{other:?}"),
+        }
+    });
+    let (mut seen, mut position) = ([0; 10], String::new());
+    while seen != last {
+        let (after, command) = consumer.next().unwrap();
+        let (key, value) = command.strip_prefix("SET counter:").unwrap().split_once(' ').unwrap();
+        let seen = &mut seen[key.parse::<usize>().unwrap()];
+        (*seen, position) = (*seen + 1, after);
+        assert_eq!(value, seen.to_string(), "{command}");
+    }
+    position
+}
+
+#[test]
+fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
+    let mut cluster =
+        Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
+    let mut consumer = Consumer::start(&cluster, &[]);
+    for _ in 0..2 {
+        let [leader, ..] = roles(&cluster);
+        count(&cluster, 100);
+        cluster.kill(leader);
+        count(&cluster, 100);
+        cluster.run(leader);
+    }
+    assert_counted(&cluster, &mut consumer);
+    expect(&mut connect(&cluster, 0), &[("SWAPDB 0 1", "OK"), ("DBSIZE", "0")]);
+    assert_eq!(consumer.next().unwrap().1, "SWAPDB 0 1");
+}
+
+#[test]
+fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
+    let mut cluster = Cluster::plan(3, None).with(KEEP).begun();
+    let mut live = Consumer::start(&cluster, &[]);
+    count(&cluster, 100);
+    cluster.add();
+    let has_split =
+        |cluster: &Cluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len() > 4;
+    while !has_split(&cluster) {
+        count(&cluster, 20);
+    }
+    count(&cluster, 100);
+    assert_counted(&cluster, &mut live);
+    let position = assert_counted(&cluster, &mut Consumer::start(&cluster, &[]));
+    count(&cluster, 10);
+    assert_eq!(
+        Consumer::start(&cluster, &["--from", &position, "--limit", "10"]).commands().len(),
+        10
+    );
+}

@@ -1,0 +1,130 @@
+//! A replicated server or a sharded cluster follows a Redis. A single server takes the place
+//! of the Redis.
+
+use std::io::{Read, Write};
+
+use crate::client::{Client, Outcome};
+use crate::nodes::{Cluster, Single};
+use crate::replicated::{ask, await_that, connect, expect, roles, shown, start};
+
+struct Source {
+    _process: Single,
+    site: Cluster,
+}
+
+impl Source {
+    fn start() -> Source {
+        let site = Cluster::plan(1, None);
+        Source { _process: site.start_single(0, &[]), site }
+    }
+
+    fn ask(&self, line: &str) -> String {
+        ask(&mut connect(&self.site, 0), line)
+    }
+}
+
+#[track_caller]
+fn migrate(cluster: &Cluster, node: usize, words: &[&str]) {
+    let output = cluster.command(node, &[&["migrate"], words].concat()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// The reply of the node that has the key.
+fn reply(cluster: &Cluster, line: &str) -> String {
+    match Client::new(cluster.running()).ask(&line.split(' ').collect::<Vec<_>>()) {
+        Outcome::Answered(reply) => shown(&reply),
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_replicated_server_follows_across_a_failover_of_its_own() {
+    let (source, mut cluster) = (Source::start(), start());
+    let [leader, follower, _] = roles(&cluster);
+    source.ask("RPUSH list a");
+    expect(&mut connect(&cluster, leader), &[("SET old 1", "OK")]);
+    migrate(&cluster, follower, &[source.site.address(0), "--replace"]);
+    for node in 0..3 {
+        let mut client = connect(&cluster, node);
+        await_that("it loads", || ask(&mut client, "EXISTS old list") == "1");
+        assert!(ask(&mut client, "SET a 1").starts_with("READONLY"));
+    }
+    cluster.kill(leader);
+    source.ask("RPUSH list b");
+    source.ask("RENAME list renamed");
+    source.ask("SET brief 1 PX 100");
+    await_that("no node follows", || reply(&cluster, "LRANGE renamed 0 -1") == "[a b]");
+    cluster.run(leader);
+    migrate(&cluster, leader, &["finish"]);
+    assert_eq!(reply(&cluster, "SET new 1 PX 100"), "OK");
+    await_that("its clock stands still", || reply(&cluster, "EXISTS new brief") == "0");
+    assert!(source.ask("SET a 1").starts_with("NOREPLICAS"));
+}
+
+#[test]
+fn a_sharded_cluster_follows_while_a_node_joins() {
+    let (source, mut cluster) = (Source::start(), Cluster::start(3, None));
+    let mut writer = connect(&source.site, 0);
+    let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
+    let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
+    expect(
+        &mut writer,
+        &[(&format!("MSET{pairs}"), "OK"), (&format!("HSET large{fields}"), "2000")],
+    );
+    (0..20).for_each(|key| assert_eq!(reply(&cluster, &format!("SET old:{key} 1")), "OK"));
+    migrate(&cluster, 1, &[source.site.address(0), "--replace"]);
+    cluster.add();
+    let mut rounds = 0;
+    while rounds < 50 || cluster.status(0).unwrap()["shards"].as_array().unwrap().len() < 5 {
+        (0..10).for_each(|key| _ = ask(&mut writer, &format!("RPUSH list:{key} {rounds}")));
+        rounds += 1;
+    }
+    expect(&mut writer, &[("DEL key:1 key:2 key:3", "3"), ("XGROUP CREATE s g $ MKSTREAM", "OK")]);
+    expect(&mut writer, &[("MOVE key:4 1", "1"), ("SELECT 1", "OK"), ("MOVE key:4 0", "1")]);
+    cluster.await_spread();
+    migrate(&cluster, 2, &[source.site.address(0)]);
+    migrate(&cluster, 2, &["finish"]);
+    for key in 0..20 {
+        assert_eq!(reply(&cluster, &format!("EXISTS old:{key}")), "0");
+        for line in [format!("LRANGE list:{key} 0 -1"), format!("GET key:{key}")] {
+            assert_eq!(reply(&cluster, &line), source.ask(&line), "{line}");
+        }
+    }
+    assert_eq!([reply(&cluster, "HLEN large"), reply(&cluster, "TYPE s")], ["2000", "stream"]);
+    assert_eq!(reply(&cluster, "SET key:1 1"), "OK");
+}
+
+#[test]
+fn no_node_serves_a_part_of_a_snapshot() {
+    let mut cluster = start();
+    let [leader, follower, _] = roles(&cluster);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let replica_of = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port());
+    expect(&mut connect(&cluster, leader), &[("SET old 1", "OK"), (&replica_of, "OK")]);
+    // The answers to `INFO`, and then to the greeting of a replica.
+    let greeting =
+        format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$999\r\nREDIS0010", "0".repeat(40));
+    let _connections = ["$0\r\n\r\n", &greeting].map(|answer| {
+        let (mut connection, _) = listener.accept().unwrap();
+        connection.read_exact(&mut [0]).unwrap();
+        connection.write_all(answer.as_bytes()).unwrap();
+        connection
+    });
+    let is_loading = |cluster: &Cluster, node| {
+        ask(&mut connect(cluster, node), "GET old").starts_with("LOADING")
+    };
+    await_that("a node serves", || (0..3).all(|node| is_loading(&cluster, node)));
+    drop(listener);
+    cluster.kill(leader);
+    cluster.run(leader);
+    cluster.await_whole();
+    assert!((0..3).all(|node| is_loading(&cluster, node)));
+    assert!(
+        ask(&mut connect(&cluster, follower), "REPLICAOF KEEP DATA")
+            .starts_with("TRYAGAIN A snapshot")
+    );
+    let steps = [("REPLICAOF NO ONE", "OK"), ("DBSIZE", "0"), ("SET new 1", "OK")];
+    await_that("it has no leader", || ask(&mut connect(&cluster, follower), steps[0].0) == "OK");
+    await_that("it loads", || (0..3).all(|node| !is_loading(&cluster, node)));
+    expect(&mut connect(&cluster, follower), &steps);
+}
