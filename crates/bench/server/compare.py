@@ -522,7 +522,7 @@ class Run:
         self.memory_keys = options.memory_keys or (QUICK_MEMORY_KEYS if self.quick else None)
         self.cache = QUICK_CACHE if self.quick else CACHE
         self.aryavarth = str(options.aryavarth)
-        self.redis = shutil.which(options.redis) or fail(f"there is no {options.redis}")
+        self.redis = shutil.which(options.peer) or fail(f"there is no {options.peer}")
         beside = Path(self.redis).with_name("redis-benchmark")
         found = str(beside) if beside.exists() else shutil.which("redis-benchmark")
         self.benchmark = found or fail("there is no redis-benchmark")
@@ -598,7 +598,7 @@ def parse():
     parser.add_argument("--list", action="store_true", help="show the names of the rows")
     parser.add_argument("--quick", action="store_true", help="does everything work? no figures to believe")
     parser.add_argument("--aryavarth", metavar="PATH", default=ROOT / "target/dist/aryavarth")
-    parser.add_argument("--redis", metavar="PATH", default="redis-server", help="redis-benchmark is taken from beside it")
+    parser.add_argument("--peer", metavar="PATH", default="redis-server", help="the program of Redis or Valkey")
     parser.add_argument("--json", metavar="FILE", help="write every round there too")
     parser.add_argument("--workdir", metavar="DIR", default=ROOT / "target/compare", help="on the disk that matters, not tmpfs")
     return parser.parse_args()

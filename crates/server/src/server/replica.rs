@@ -126,6 +126,12 @@ impl Following {
         }
     }
 
+    /// The address of the first master, or else that of the source. Sentinels reconfigure a replica that names
+    /// another master than theirs.
+    pub fn master_address(&self) -> Source {
+        self.masters.lock().first().map_or_else(|| self.source.clone(), |master| master.address())
+    }
+
     /// The least of a value of all masters.
     pub fn least<T: Ord>(&self, value: impl Fn(&Status) -> T) -> Option<T> {
         self.masters.lock().iter().map(|master| value(&master.status.lock())).min()

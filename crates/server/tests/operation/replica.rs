@@ -117,6 +117,8 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     let role = run(&mut user, "ROLE").unwrap();
     assert!(role.contains("slave") && role.contains("connected"), "{role}");
 
+    run(&mut user, "CLIENT KILL TYPE normal").unwrap();
+
     // The connection breaks within a transaction, and the stream goes on in the same database.
     replica.send(&transaction[..transaction.len() - 9]);
     drop(replica);

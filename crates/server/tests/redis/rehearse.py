@@ -93,7 +93,7 @@ class Site:
                     if kind in (b"set", b"hash"):
                         value = sorted(value if kind == b"set" else zip(value[::2], value[1::2]))
                     found[database, key] = (kind, deadline, without_local(value))
-            found["functions"] = ask(server, "FCALL one 0")
+            found["functions"] = ask(server, "FUNCTION LIST WITHCODE")
         return found
 
 
@@ -215,7 +215,7 @@ def disturb_source(options, source, named):
 def compare(what, wanted, found):
     different = [key for key in wanted.keys() | found.keys() if wanted.get(key) != found.get(key)]
     for key in different[:3]:
-        print(f"{key}\n  wanted: {wanted.get(key)}\n  found:  {found.get(key)}"[:1000])
+        print(f"{key}\n  wanted: {wanted.get(key)}\n  found:  {found.get(key)}"[:1000], flush=True)
     if different:
         raise Failed(f"{what}: {len(different)} keys differ")
     print(f"{what}: {len(wanted) - 1} keys are equal")
@@ -283,7 +283,7 @@ def main():
                 move_back(options, named, target, databases)
                 compare("moved back", target.contents(databases), source.contents(databases))
         except Failed as failure:
-            logs = [server.log.read_text(errors="replace")[-3000:] for server in target.servers]
+            logs = [server.log.read_text(errors="replace")[-1500:] for server in target.servers]
             sys.exit("\n".join([*logs, str(failure)]))
 
 

@@ -189,10 +189,8 @@ impl Target {
         let nodes = nodes.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
         let mode = status.map(|status| status.mode);
         let mut target = Target { link, info, followed: None, mode, nodes };
-        target.followed = target.replication()?.and_then(|info| {
-            let port = info.get("master_port")?.parse().ok()?;
-            Some(NodeAddress { host: info.get("master_host")?.to_owned(), port })
-        });
+        target.followed =
+            target.replication()?.and_then(|it| address_in(it.get("aryavarth_source")?));
         Ok(target)
     }
 

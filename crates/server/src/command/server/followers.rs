@@ -41,8 +41,9 @@ fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     if let Some(followed) = cx.server().replica.following() {
         reply.array(5);
         reply.bulk(b"slave");
-        reply.bulk(followed.source.host.as_bytes());
-        reply.integer(followed.source.port.into());
+        let master = followed.master_address();
+        reply.bulk(master.host.as_bytes());
+        reply.integer(master.port.into());
         reply.bulk(match followed.link() {
             LinkState::Broken => b"connect",
             LinkState::Connecting => b"connecting",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Kind, present};
-use crate::clients::{Client, ClientId};
+use crate::clients::{Client, ClientId, Origin};
 use crate::clock;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -117,7 +117,9 @@ fn parse_age(value: &[u8]) -> Result<Duration, CommandError> {
 /// Kills matching clients. Returns how many.
 fn kill_all(cx: &mut Context<'_, '_>, filter: &Filter) -> usize {
     let mut killed = 0;
-    for client in present(cx).iter().filter(|client| filter.matches(client)) {
+    // The Sentinels of a followed Redis kill all normal clients of its replicas.
+    let is_own = |client: &Client| matches!(client.origin, Origin::Server);
+    for client in present(cx).iter().filter(|client| filter.matches(client) && !is_own(client)) {
         if client.id != cx.session.client.id {
             cx.server().kill(client);
         } else if filter.oneself == Oneself::Included {

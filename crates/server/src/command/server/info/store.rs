@@ -144,8 +144,9 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     let (link, offset) = (followed.link(), followed.offset().unwrap_or(0));
     let is_up = link == LinkState::Connected;
     page.line("role", "slave");
-    page.line("master_host", &followed.source.host);
-    page.line("master_port", followed.source.port);
+    let master = followed.master_address();
+    page.line("master_host", &master.host);
+    page.line("master_port", master.port);
     page.line("master_link_status", if is_up { "up" } else { "down" });
     let silence = followed.silence().as_secs();
     page.line("master_last_io_seconds_ago", if is_up { silence as i64 } else { -1 });
@@ -164,6 +165,8 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line("slave_priority", 0);
     page.line("slave_read_only", 1);
     page.line("replica_announced", 1);
+    let Source { host, port } = &followed.source;
+    page.line("aryavarth_source", format_args!("host={host},port={port}"));
     for (number, master) in followed.masters.lock().iter().enumerate() {
         let status = master.status.lock();
         let (Source { host, port }, slots) = (&status.address, &master.slots);
