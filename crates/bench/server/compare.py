@@ -94,7 +94,7 @@ class Server:
         common = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(self.directory)]
         if kind == OURS:
             level = {"everysec": "interval:1s", "always": "always"}[durability]
-            arguments = [run.aryavarth, "serve", "--durability", level, "--admin-address", ""]
+            arguments = [run.aryavarth, "serve", "--durability", level, "--admin-address", "", *run.settings]
         else:
             arguments = [run.redis, "--save", "", "--appendonly", "yes", "--appendfsync", durability]
         self.output = open(self.directory / "output", "w+b")
@@ -521,7 +521,7 @@ class Run:
         self.keyspace = options.keyspace or (QUICK_KEYSPACE if self.quick else 100_000)
         self.memory_keys = options.memory_keys or (QUICK_MEMORY_KEYS if self.quick else None)
         self.cache = QUICK_CACHE if self.quick else CACHE
-        self.aryavarth = str(options.aryavarth)
+        self.aryavarth, self.settings = str(options.aryavarth), options.settings.split()
         self.redis = shutil.which(options.peer) or fail(f"there is no {options.peer}")
         beside = Path(self.redis).with_name("redis-benchmark")
         found = str(beside) if beside.exists() else shutil.which("redis-benchmark")
@@ -598,6 +598,7 @@ def parse():
     parser.add_argument("--list", action="store_true", help="show the names of the rows")
     parser.add_argument("--quick", action="store_true", help="does everything work? no figures to believe")
     parser.add_argument("--aryavarth", metavar="PATH", default=ROOT / "target/dist/aryavarth")
+    parser.add_argument("--settings", default="", help="further arguments of `aryavarth serve`, as --settings='--changes-keep 1h'")
     parser.add_argument("--peer", metavar="PATH", default="redis-server", help="the program of Redis or Valkey")
     parser.add_argument("--json", metavar="FILE", help="write every round there too")
     parser.add_argument("--workdir", metavar="DIR", default=ROOT / "target/compare", help="on the disk that matters, not tmpfs")

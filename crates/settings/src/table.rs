@@ -19,8 +19,8 @@ use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode, HostName,
     KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage, OutputLimits,
-    Percentiles, Reads, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion,
-    UserLine,
+    Percentiles, Reads, ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch,
+    TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -145,6 +145,9 @@ settings! {
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
         /// How long `CHANGES` can read a change; 0s records no changes. Give all nodes the same time
         "changes-keep" changes_keep: Span = Span(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
+        /// What a Redis gets that follows this server: redis-7, or redis-6 for Redis 6.2, without functions
+        /// and some counters of streams
+        "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Redis7, Restart;
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
         /// stopping the server
         "skip-unreadable" skip_unreadable: Switch = Switch::No, Restart;

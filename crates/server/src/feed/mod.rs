@@ -17,8 +17,10 @@
 mod backlog;
 mod progress;
 pub(crate) mod records;
+pub(crate) mod redis_6;
 pub(crate) mod translate;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -31,7 +33,7 @@ use self::backlog::Backlog;
 pub(crate) use self::progress::{Phase, Progress, Wait};
 use crate::clients::ClientId;
 use crate::clock;
-use crate::config::Config;
+use crate::config::{Config, ReplicaFormat};
 use crate::databases::Databases;
 use crate::write_path::{Note, Observed, Observer};
 
@@ -87,6 +89,7 @@ struct History {
     /// When there was a replica last, by the monotonic clock.
     last_followed: Duration,
     settings: Settings,
+    format: ReplicaFormat,
     /// Number of bytes beyond the backlog's size at which a replica is dropped.
     max_lag: u64,
 }
@@ -121,6 +124,7 @@ impl Feed {
             has_news: false,
             last_followed: Duration::ZERO,
             settings: Settings::default(),
+            format: ReplicaFormat::Redis7,
             max_lag: MAX_LAG,
         };
         let feed = Arc::new(Feed {
@@ -142,6 +146,7 @@ impl Feed {
         let number = |name| config.redis.named(name).parse::<u64>().unwrap_or(0);
         let seconds = |name| Duration::from_secs(number(name));
         let mut history = self.history.lock();
+        history.format = config.replica_format;
         history.settings = Settings {
             backlog_size: number("repl-backlog-size"),
             backlog_time: seconds("repl-backlog-ttl"),
@@ -186,7 +191,10 @@ impl Feed {
     pub fn signal(&self, command: &[u8]) {
         let mut history = self.history.lock();
         if self.is_on() {
-            history.backlog.append(command);
+            match history.format {
+                ReplicaFormat::Redis6 => history.backlog.append(&redis_6::commands(command).packed),
+                ReplicaFormat::Redis7 => history.backlog.append(command),
+            }
             history.trim();
             self.grown.notify_all();
         }
@@ -257,10 +265,16 @@ impl Observer for Feed {
         if history.skips_batches || !self.is_on() {
             return;
         }
-        let History { backlog, selected, changed_until, .. } = &mut *history;
+        let History { backlog, selected, changed_until, format, .. } = &mut *history;
         let before = backlog.end();
-        let added = translate::changes(&self.store, batch, notes)
-            .and_then(|changes| translate::append(&changes, &self.databases, selected, backlog));
+        let added = translate::changes(&self.store, batch, notes).and_then(|mut changes| {
+            if *format == ReplicaFormat::Redis6 {
+                for (_, commands) in &mut changes {
+                    *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                }
+            }
+            translate::append(&changes, &self.databases, selected, backlog)
+        });
         match added {
             Some(()) if backlog.end() == before => return,
             Some(()) => *changed_until = backlog.end(),

@@ -9,8 +9,10 @@ use aryavarth_topology::{Database, is_root};
 
 use crate::clients::memory::Charge;
 use crate::clock;
+use crate::config::ReplicaFormat;
 use crate::error::{CommandError, NO_MEMORY};
 use crate::feed::records::{self, Payload};
+use crate::feed::redis_6;
 use crate::server::Server;
 use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Element};
@@ -52,8 +54,11 @@ impl Moment {
     /// Returns the number of keys.
     pub fn write(&self, server: &Server, to: impl Write) -> io::Result<u64> {
         let settings = [("redis-ver", REDIS_VERSION), ("redis-bits", "64")];
-        let (mut writer, mut keys) = (SnapshotWriter::begin(to, &settings)?, 0);
-        if let Some(libraries) = &self.libraries {
+        let is_for_redis_6 = server.config.current().replica_format == ReplicaFormat::Redis6;
+        let begin =
+            if is_for_redis_6 { SnapshotWriter::begin_for_redis_6 } else { SnapshotWriter::begin };
+        let (mut writer, mut keys) = (begin(to, &settings)?, 0);
+        if let Some(libraries) = self.libraries.as_ref().filter(|_| !is_for_redis_6) {
             writer.libraries(libraries)?;
         }
         for (database, keyspace) in &self.keyspaces {
@@ -77,6 +82,8 @@ impl Moment {
                     writer.database(database.0.into(), length)?;
                 }
                 let deadline = deadline.map(|at| records::time_of_day(&server.store, at));
+                let payload =
+                    if is_for_redis_6 { redis_6::payload(&payload) } else { (&payload).into() };
                 writer.entry(&key, &payload, deadline)?;
                 keys += 1;
             }

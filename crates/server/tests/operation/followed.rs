@@ -120,6 +120,28 @@ fn changes_arrive_as_canonical_commands() {
 }
 
 #[test]
+fn redis_6_gets_nothing_that_it_would_refuse() {
+    let service = Service::start(&[("replica-format", "redis-6")]);
+    let mut user = client(&service);
+    let library = "#!lua name=l\nredis.register_function('one',function()end)";
+    let load = |user: &mut Connection| {
+        redis::cmd("FUNCTION").arg(&["LOAD", "REPLACE", library]).exec(user)
+    };
+    load(&mut user).unwrap();
+    let () = run(&mut user, "XGROUP CREATE old g $ MKSTREAM");
+    let (mut replica, _) = Replica::connect(&service, "? -1");
+    let header = std::iter::repeat_with(|| replica.line()).find(|line| !line.is_empty());
+    let mut snapshot = vec![0; header.unwrap()[1..].parse().unwrap()];
+    replica.input.read_exact(&mut snapshot).unwrap();
+    let has = |bytes: &[u8]| snapshot.windows(bytes.len()).any(|part| part == bytes);
+    assert!(has(b"REDIS0009") && has(b"\x0f\x03old") && !has(b"lua"));
+    load(&mut user).unwrap();
+    let () = run(&mut user, "XGROUP SETID old g 1-1");
+    let () = run(&mut user, "XSETID old 7-0");
+    replica.expect("SELECT 0, XGROUP SETID old g 1-1, XSETID old 7-0");
+}
+
+#[test]
 fn what_expires_or_is_evicted_is_deleted() {
     let service = Service::start(&[]);
     let mut user = client(&service);

@@ -63,7 +63,9 @@ def connection(server):
 class Site:
     """The servers of one side."""
 
-    def __init__(self, directory, at_end):
+    def __init__(self, directory, at_end, options):
+        # Redis 6 has no `PEXPIRETIME`, so the comparison only checks that a key expires.
+        self.deadline, self.is_old = ("TTL ?" if options.is_old else "PEXPIRETIME ?"), options.is_old
         self.directory, self.at_end, self.servers, self.is_cluster = directory, at_end, [], False
 
     def add(self, *arguments):
@@ -88,12 +90,15 @@ class Site:
                 part = keys[at:at + AT_ONCE]
                 each = lambda lines: map(plain, server.call(*map(words, lines, part), [b"PING"]))
                 kinds = list(each(["TYPE ?"] * len(part)))[:-1]
-                values, deadlines = each(READS.get(kind, "PING") for kind in kinds), each(["PEXPIRETIME ?"] * len(part))
+                values, deadlines = each(READS.get(kind, "PING") for kind in kinds), each([self.deadline] * len(part))
                 for key, kind, value, deadline in zip(part, kinds, values, deadlines):
                     if kind in (b"set", b"hash"):
                         value = sorted(value if kind == b"set" else zip(value[::2], value[1::2]))
+                    if self.is_old:
+                        deadline = int(deadline) > 0
+                        value = value[value.index(b"entries") + 1] if kind == b"stream" else value
                     found[database, key] = (kind, deadline, without_local(value))
-            found["functions"] = ask(server, "FUNCTION LIST WITHCODE")
+            found["functions"] = self.is_old or ask(server, "FUNCTION LIST WITHCODE")
         return found
 
 
@@ -122,6 +127,7 @@ def start_source(options, site):
 
 def start_target(options, site):
     ours = [options.programs / "aryavarth-server", "--admin-address", ""]
+    ours += ["--replica-format", "redis-6"] * options.is_old
     if options.target == "single":
         site.servers = [site.add(*ours)]
         return
@@ -271,10 +277,11 @@ def main():
     parser.add_argument("--target", choices=["single", "replicated", "sharded"], default="single")
     parser.add_argument("--keys", type=int, default=200_000)
     options = parser.parse_args()
+    options.is_old = b" v=6." in subprocess.check_output([options.redis, "--version"])
     LOCAL.update([b"entries-read", b"consumers"])
     databases = [0] if options.source == "cluster" else [0, 1, 5]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as at_end:
-        source, target = Site(Path(directory, "old"), at_end), Site(Path(directory, "new"), at_end)
+        source, target = Site(Path(directory, "old"), at_end, options), Site(Path(directory, "new"), at_end, options)
         try:
             named = start_source(options, source)
             start_target(options, target)

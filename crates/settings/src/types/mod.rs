@@ -20,5 +20,5 @@ pub use percentiles::Percentiles;
 pub use secrets::{Secret, UserLine};
 pub use words::{
     ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, LogFormat, LogLevel, OnDamage, Reads,
-    ReplicaReads, Routing, Switch, TlsVersion,
+    ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
 };

@@ -108,6 +108,14 @@ words! {
     }
 }
 
+words! {
+    /// The oldest release that can follow this server.
+    pub enum ReplicaFormat {
+        Redis6 = "redis-6",
+        Redis7 = "redis-7",
+    }
+}
+
 macro_rules! kinds_of_words {
     ($($type:ty),+) => {$(
         impl Kind for $type {
@@ -133,6 +141,7 @@ kinds_of_words!(
     LogFormat,
     OnDamage,
     Reads,
+    ReplicaFormat,
     ReplicaReads,
     Routing
 );

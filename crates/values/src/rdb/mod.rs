@@ -41,7 +41,7 @@ pub use snapshot::{
     Entry, Item, Snapshot, SnapshotError, SnapshotWriter, Value, Written, is_snapshot,
 };
 pub use string::TakeMemory;
-pub use write::{encode, encode_string};
+pub use write::{encode, encode_string, stream_for_redis_6};
 
 use read::Dialect;
 use string::Reader;

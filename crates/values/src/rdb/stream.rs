@@ -133,7 +133,8 @@ fn entries_up_to(stream: &Stream, id: EntryId) -> Option<u64> {
 }
 
 /// Writes a stream as Redis 7.0 does.
-pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
+/// Writes the first or the second layout.
+pub(super) fn write(stream: &Stream, layout: Layout, out: &mut Vec<u8>) {
     let nodes = stream.entries.nodes();
     write_length(out, nodes.len() as u64);
     for (id, packed) in nodes {
@@ -143,11 +144,13 @@ pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
     }
     write_length(out, stream.entries.len() as u64);
     write_id(out, stream.last_id);
-    write_id(out, stream.entries.first_id().unwrap_or_default());
-    write_id(out, stream.max_deleted_id);
-    write_length(out, stream.entries_added);
+    if layout > Layout::First {
+        write_id(out, stream.entries.first_id().unwrap_or_default());
+        write_id(out, stream.max_deleted_id);
+        write_length(out, stream.entries_added);
+    }
     write_length(out, stream.groups.len() as u64);
-    stream.groups.iter().for_each(|group| write_group(group, out));
+    stream.groups.iter().for_each(|group| write_group(group, layout, out));
 }
 
 fn id_bytes(id: EntryId) -> [u8; 16] {
@@ -159,10 +162,12 @@ fn write_id(out: &mut Vec<u8>, id: EntryId) {
     write_length(out, id.number);
 }
 
-fn write_group(group: &Group, out: &mut Vec<u8>) {
+fn write_group(group: &Group, layout: Layout, out: &mut Vec<u8>) {
     write_string(out, &group.name);
     write_id(out, group.last_id);
-    write_length(out, group.entries_read.unwrap_or(u64::MAX));
+    if layout > Layout::First {
+        write_length(out, group.entries_read.unwrap_or(u64::MAX));
+    }
     write_length(out, group.pending.len() as u64);
     for entry in &group.pending {
         out.extend_from_slice(&id_bytes(entry.id));

@@ -2,12 +2,14 @@
 
 use super::object::{Field, Object};
 use super::read::kind;
+use super::stream::Layout;
 use super::string::{write_length, write_string};
-use super::{seal, stream};
+use super::{decode, seal, stream};
 
-/// The versions of the first releases with a type: Redis 2.6, 4.0, 7.0 and 7.4.
+/// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0 and 7.4.
 const VERSION_2_6: u16 = 6;
 const VERSION_4_0: u16 = 8;
+const VERSION_5_0: u16 = 9;
 const VERSION_7_0: u16 = 10;
 const VERSION_7_4: u16 = 12;
 
@@ -38,11 +40,20 @@ pub fn encode(object: &Object) -> Vec<u8> {
         Object::Hash(fields) => write_hash(&mut out, fields),
         Object::Stream(entries) => {
             out.push(kind::STREAM_2);
-            stream::write(entries, &mut out);
+            stream::write(entries, Layout::Second, &mut out);
             VERSION_7_0
         }
     };
     seal(out, version)
+}
+
+/// The payload of a stream in the form of Redis 5 and 6, from what [`encode`] returns. `None` for other types.
+pub fn stream_for_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
+    payload.first().filter(|kind| **kind == kind::STREAM_2)?;
+    let Object::Stream(entries) = decode(payload, usize::MAX).ok()? else { return None };
+    let mut out = vec![kind::STREAM_1];
+    stream::write(&entries, Layout::First, &mut out);
+    Some(seal(out, VERSION_5_0))
 }
 
 fn write_strings(out: &mut Vec<u8>, kind: u8, strings: &[Vec<u8>]) -> u16 {

@@ -222,7 +222,9 @@ impl Target {
         }
         let at_node = |node| {
             let mut link = self.link.beside(node)?;
-            link.ask(&cmd("READONLY"), Effect::Reads)?;
+            if self.mode == Some(Mode::Replicated) {
+                link.ask(&cmd("READONLY"), Effect::Reads)?;
+            }
             visit(&mut link)
         };
         self.nodes.iter().map(at_node).collect()

@@ -34,8 +34,25 @@ impl<W: Write> SnapshotWriter<W> {
     /// # Errors
     /// Those of `to`.
     pub fn begin(to: W, settings: &[(&str, &str)]) -> io::Result<SnapshotWriter<W>> {
+        SnapshotWriter::begin_version(to, VERSION, settings)
+    }
+
+    /// As [`begin`](SnapshotWriter::begin), for Redis 5 and 6. The caller must add no libraries, and only
+    /// streams from [`stream_for_redis_6`](crate::rdb::stream_for_redis_6).
+    ///
+    /// # Errors
+    /// Those of `to`.
+    pub fn begin_for_redis_6(to: W, settings: &[(&str, &str)]) -> io::Result<SnapshotWriter<W>> {
+        SnapshotWriter::begin_version(to, VERSION - 1, settings)
+    }
+
+    fn begin_version(
+        to: W,
+        version: u16,
+        settings: &[(&str, &str)],
+    ) -> io::Result<SnapshotWriter<W>> {
         let mut writer = SnapshotWriter { to, checksum: 0, part: Vec::new() };
-        writer.part.extend_from_slice(format!("REDIS{VERSION:04}").as_bytes());
+        writer.part.extend_from_slice(format!("REDIS{version:04}").as_bytes());
         for (name, value) in settings {
             writer.part.push(opcode::SETTING);
             write_string(&mut writer.part, name.as_bytes());
