@@ -221,8 +221,8 @@ impl Options {
     }
 
     /// How long compaction spares new records, so that [`changes`](crate::KvStore::changes) can read
-    /// them. The store grows by all that is written in this time. Only a disk without space for removes
-    /// ends it earlier. Default: zero.
+    /// them. The store grows by all that is written in this time. Compaction drops them earlier only if
+    /// the disk is too full to remove a key. Default: zero.
     ///
     /// With any other time, `clear`, `drop_keyspace` and `remove_range` write a record for each key.
     /// The first two use several batches if there are more than about a million keys.

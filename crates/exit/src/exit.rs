@@ -42,11 +42,13 @@ pub enum Exit {
     AtRisk = 16,
     /// `cluster status`: shards do not serve.
     Down = 17,
+    /// `changes`: some changes are missing.
+    ChangesLost = 18,
 }
 
 impl Exit {
     /// All exit codes in ascending order.
-    pub const ALL: [Exit; 18] = [
+    pub const ALL: [Exit; 19] = [
         Exit::Done,
         Exit::NotFound,
         Exit::Usage,
@@ -65,6 +67,7 @@ impl Exit {
         Exit::Panicked,
         Exit::AtRisk,
         Exit::Down,
+        Exit::ChangesLost,
     ];
 
     /// The exit code of the process.
@@ -93,6 +96,7 @@ impl Exit {
             Exit::Panicked => "panicked",
             Exit::AtRisk => "at_risk",
             Exit::Down => "down",
+            Exit::ChangesLost => "changes_lost",
         }
     }
 
@@ -121,6 +125,7 @@ impl Exit {
                 "`cluster status`: every shard serves, but copies are missing or a disk is full"
             }
             Exit::Down => "`cluster status`: a shard does not serve",
+            Exit::ChangesLost => "`changes`: some changes are missing",
         }
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct Changes {
-    /// Begin after this position; 0 for the oldest change that is kept, `now` for new ones only
+    /// Begin after this position, or at this time in milliseconds since 1970; 0 for the oldest change that is kept, `now` for new ones only
     #[arg(long, value_name = "POSITION", default_value = "0")]
     pub from: String,
     /// Only changes of keys that begin with this prefix

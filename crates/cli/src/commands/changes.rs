@@ -27,7 +27,7 @@ use crate::spelling::{spell, to_base64};
 const PAUSE: Duration = Duration::from_millis(50);
 /// Number of rounds after which the shards are listed again.
 const ROUNDS_PER_LIST: u64 = 40;
-/// How long a server with one stream waits for a change, in milliseconds. Less than the default of `--timeout`.
+/// How long a server with one stream waits for a change, in milliseconds. Less than the default of `--wait`.
 const BLOCK: u64 = 500;
 /// The position at which the stream of a shard begins after a split.
 const BEGINNING: &str = "0-1";
@@ -67,7 +67,7 @@ struct Line<'l> {
 pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Result<()> {
     let Location::Server(endpoint) = context.location() else { return Ok(()) };
     let mut link = endpoint.connect()?;
-    // A user may be allowed nothing but `CHANGES`. A sharded cluster then refuses that without a shard.
+    // If the user may not send `INFO`, the server counts as unsharded. A sharded one then refuses `CHANGES`.
     let info = Info::ask(&mut link, "cluster").ok();
     let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
     let (positions, links, left) =

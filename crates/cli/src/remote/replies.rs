@@ -15,6 +15,7 @@ pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
         "MISCONF" | "OOM" => Exit::DiskFull,
         "READONLY" => Exit::Fenced,
         "WRONGTYPE" => Exit::Input,
+        "CHANGESLOST" => Exit::ChangesLost,
         "LOADING" | "BUSY" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN" | "MOVED" => {
             Exit::Unreachable
         }

@@ -1,8 +1,8 @@
 //! The change stream: reads the writes of a store from its log, in order.
 //!
 //! A sequence that is missing between two segments shows that compaction has removed a segment.
-//! [`Options::keep_changes`](crate::Options::keep_changes) delays that. Within a segment, only writes are
-//! missing that a power failure took before they were durable.
+//! [`Options::keep_changes`](crate::Options::keep_changes) delays that. Within a segment, a write is
+//! missing only if the power failed before it was durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

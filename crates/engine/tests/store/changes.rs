@@ -24,7 +24,7 @@ fn shown(change: aryavarth::Result<Change>) -> String {
 
 /// Fills many segments with values that are replaced.
 fn overwrite(store: &KvStore, count: u64) {
-    (0..count).for_each(|number| _ = store.set("key", format!("{number:0200}")).unwrap());
+    (0..count).for_each(|number| store.set("key", format!("{number:0200}")).unwrap());
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::{ChangeStream, Position, keys_of};
 use crate::feed::translate;
 use crate::write_path::{Commands, Note, Recorder};
 
-/// A record ends with the change with which it exceeds this number of bytes.
+/// A record takes no further change once it exceeds this number of bytes.
 const RECORD_LENGTH: usize = 64 << 10;
 /// Descriptions may fill a batch up to this number of bytes,
 const ROOM: u64 = 64 << 20;

@@ -91,7 +91,7 @@ pub(super) fn set_standing(
     update(cluster, |old| {
         let old = old.filter(|old| old.mark.source == following.source && old.pace != Pace::Ending);
         let old = old.filter(|_| leads(cluster, following.term));
-        let old = old.ok_or(CommandError::text("ERR this node follows it no longer"))?;
+        let old = old.ok_or(CommandError::text("ERR this node no longer follows the source"))?;
         Ok(Some(ClusterMark { mark: Mark { standing, ..old.mark }, pace: Pace::Behind }))
     })
 }

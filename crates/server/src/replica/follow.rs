@@ -266,7 +266,7 @@ impl<'r> Follower<'r> {
             position,
         };
         stream.note_applied(stream.sent);
-        // The master sends commands only after the first one.
+        // The master sends commands only after the first acknowledgement.
         stream.commands.source().get_mut().send_beat()?;
         match stream.receive() {
             // What arrived before the connection broke counts.

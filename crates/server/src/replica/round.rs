@@ -123,7 +123,7 @@ impl Round<'_> {
         if missing.is_none() || self.masters == 1 {
             self.mark(Standing::Partial)?;
             if server.cluster.is_some() && master.end.pause(NEWS_DELAY) {
-                return Err(Failure::Outdated("this node follows it no longer"));
+                return Err(Failure::Outdated("this node no longer follows the source"));
             }
             server.loading.begin(0);
             server.feed.restart("this server loads a snapshot");

@@ -278,7 +278,7 @@ impl<'s> Shards<'s> {
             } else if self.end.is_given()
                 && *last_chance.get_or_insert(clock::monotonic() + LAST_WAIT) < clock::monotonic()
             {
-                return Err(io::Error::other("this node follows it no longer"));
+                return Err(io::Error::other("this node no longer follows the source"));
             }
         }
         Ok(replies)

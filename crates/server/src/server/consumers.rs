@@ -44,9 +44,17 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
 }
 
 /// Hands a consumer to the thread.
-pub(crate) fn add(server: &Server, stream: &ChangeStream, consumer: Consumer) {
-    server.consumers.lock().push(consumer);
+///
+/// # Errors
+/// If the thread may have ended.
+pub(crate) fn add(server: &Server, stream: &ChangeStream, consumer: Consumer) -> CommandResult {
+    let mut consumers = server.consumers.lock();
+    if server.is_closing() {
+        return Err(CommandError::retry("TRYAGAIN The server is stopping"));
+    }
+    consumers.push(consumer);
     stream.news.wake();
+    Ok(())
 }
 
 fn run(server: &Arc<Server>, stream: &ChangeStream) {

@@ -106,7 +106,7 @@ pub(crate) struct Status {
     pub offset: Option<u64>,
     /// The replication id of the master, to which `offset` refers.
     pub history: Option<String>,
-    /// No command that is still on its way extends a lifetime that has ended by this time of the expiry clock.
+    /// The expiry clock may advance to this time. No command on its way extends an earlier deadline.
     pub caught_up_to: UnixMillis,
     /// Shut down to end a read that waits.
     pub socket: Option<TcpStream>,

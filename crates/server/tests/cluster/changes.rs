@@ -64,16 +64,18 @@ fn a_consumer_continues_after_a_restart() {
     let options = ["--from", &position, "--limit", "2"];
     assert_eq!(Consumer::start(&site, &options).commands(), ["SET other 1", "DEL user:2"]);
 
-    // Writes to the directory are not recorded.
-    drop((server, consumer));
+    // A consumer does not delay the end of the server.
+    let begun = std::time::Instant::now();
+    server.signal("-TERM");
     let mut set = std::process::Command::new(crate::program());
-    assert!(
-        set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]).status().unwrap().success()
-    );
+    set.arg("--dir").arg(site.store(0)).args(["set", "a", "1", "--lock-timeout", "30s"]);
+    assert!(set.status().unwrap().success() && begun.elapsed().as_secs() < 9);
+
+    // Writes to the directory are not recorded.
     let _server = site.start_single(0, KEEP);
     let output = site.command(0, &["changes", "--from", &position]).output().unwrap();
     assert!(String::from_utf8(output.stderr).unwrap().contains("CHANGESLOST"));
-    assert_eq!(output.status.code(), Some(14));
+    assert_eq!(output.status.code(), Some(18));
 }
 
 #[test]

@@ -86,6 +86,8 @@ class Site:
         for server, database in itertools.product({server for server, _ in self.masters()}, databases):
             ask(server, f"SELECT {database}")
             keys = ask(server, "KEYS *")
+            if not isinstance(keys, list):
+                raise Failed(f"KEYS at {server.arguments[0]}: {keys}")
             for at in range(0, len(keys), AT_ONCE):
                 part = keys[at:at + AT_ONCE]
                 each = lambda lines: map(plain, server.call(*map(words, lines, part), [b"PING"]))

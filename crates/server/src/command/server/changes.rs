@@ -68,7 +68,7 @@ fn changes(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Comma
         (_, Some(_)) => return Err(NO_SHARD),
     }
     let recipient = Recipient::new(cx.session.client.worker, cx.session);
-    consumers::add(server, stream, Consumer { recipient, query, until, reply: write_page });
+    consumers::add(server, stream, Consumer { recipient, query, until, reply: write_page })?;
     cx.after = After::Task;
     Ok(())
 }
