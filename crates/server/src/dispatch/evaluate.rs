@@ -511,7 +511,9 @@ impl Turn<'_> {
     ) {
         let limit = self.server.config.hot().max_queued_commands();
         let Some(transaction) = &mut session.transaction else { return };
-        if spec.flags.contains(Flags::NO_MULTI) {
+        // The Sentinels of an old Redis send `REPLICAOF` and `CLIENT KILL` in one transaction. None of it may run.
+        let names_source = matches!(spec.full_name, "replicaof" | "slaveof") && !args.is(1, "NO");
+        if spec.flags.contains(Flags::NO_MULTI) || names_source {
             let error = CommandError::text("ERR Command not allowed inside a transaction");
             return self.reject(session, output, Some(spec), &error);
         }

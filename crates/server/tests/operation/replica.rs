@@ -128,6 +128,12 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     replica.await_offset(offset + SET_A.len());
 
     run(&mut user, "REPLICAOF NO ONE").unwrap();
+    // What a Sentinel of the old Redis sends.
+    let mut sentinel = client(&service);
+    run(&mut sentinel, "MULTI").unwrap();
+    run(&mut sentinel, &format!("SLAVEOF 127.0.0.1 {port}")).unwrap_err();
+    run(&mut sentinel, "CLIENT KILL TYPE normal").unwrap();
+    run(&mut sentinel, "EXEC").unwrap_err();
     run(&mut user, "SELECT 3").unwrap();
     run(&mut user, "SET d 1").unwrap();
     service.end().unwrap();

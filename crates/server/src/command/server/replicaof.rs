@@ -37,8 +37,7 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         return Ok(());
     }
     if cx.mode == Mode::Transaction {
-        // It waits for writes, which wait for the transaction. The refusal also keeps the Sentinels of the
-        // old Redis from erasing this server after the move: they send `REPLICAOF` inside `MULTI`.
+        // It waits for writes, which wait for the transaction.
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
     }
     let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
