@@ -48,6 +48,27 @@ impl Value {
     pub fn is_ok(&self) -> bool {
         matches!(self, Value::Simple(text) if text == "OK")
     }
+
+    /// The elements of an array. None for another value.
+    pub fn elements(&self) -> &[Value] {
+        if let Value::Array(elements) = self { elements } else { &[] }
+    }
+
+    /// The bytes of a bulk string.
+    pub fn bytes(&self) -> Option<&[u8]> {
+        if let Value::Bulk(bytes) = self { Some(bytes) } else { None }
+    }
+
+    /// The text of a bulk string in UTF-8.
+    pub fn text(&self) -> Option<&str> {
+        str::from_utf8(self.bytes()?).ok()
+    }
+
+    /// The value of `name` in an array of names and values. Null if it is missing.
+    pub fn field(&self, name: &str) -> &Value {
+        let pair = self.elements().chunks_exact(2).find(|pair| pair[0].text() == Some(name));
+        pair.map_or(&Value::Null, |pair| &pair[1])
+    }
 }
 
 /// The text of an error reply: a code in capital letters and, in most cases, details.

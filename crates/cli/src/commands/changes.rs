@@ -113,7 +113,7 @@ impl Consumer<'_> {
         for shard in self.shards(link)? {
             let position = match from {
                 "now" | "$" => {
-                    text(field(&self.ask(shard, cmd("CHANGES").arg("$"))?, "position")).to_owned()
+                    text(&self.ask(shard, cmd("CHANGES").arg("$"))?, "position").to_owned()
                 }
                 // The position of a replicated server that has become this cluster.
                 exact if exact.contains('-') && !exact.ends_with("-0") && shard > 1 => {
@@ -158,17 +158,16 @@ impl Consumer<'_> {
             request = request.arg("BLOCK").number(BLOCK);
         }
         let page = self.ask(shard, request)?;
-        for change in elements(field(&page, "changes"))
-            .iter()
-            .take(self.left.try_into().unwrap_or(usize::MAX))
+        for change in
+            page.field("changes").elements().iter().take(self.left.try_into().unwrap_or(usize::MAX))
         {
-            self.positions.insert(shard, text(field(change, "position")).to_owned());
+            self.positions.insert(shard, text(change, "position").to_owned());
             self.print(shard, change, output)?;
             self.left -= 1;
         }
         output.flush()?;
-        self.positions.insert(shard, text(field(&page, "position")).to_owned());
-        Ok(*field(&page, "more") == Value::Integer(1))
+        self.positions.insert(shard, text(&page, "position").to_owned());
+        Ok(*page.field("more") == Value::Integer(1))
     }
 
     fn ask(&mut self, shard: u16, request: Command) -> Result<Value> {
@@ -179,7 +178,7 @@ impl Consumer<'_> {
         let request =
             if self.is_sharded { request.arg("SHARD").number(shard.into()) } else { request };
         let page = link.ask(&request, Effect::Reads)?;
-        match text(field(&page, "position")) {
+        match text(&page, "position") {
             "" => Err(unexpected("CHANGES", &page, link.name())),
             _ => Ok(page),
         }
@@ -191,8 +190,8 @@ impl Consumer<'_> {
             true => &self.positions.iter().map(of_shard).collect::<Vec<_>>().join(","),
             false => &self.positions[&shard],
         };
-        let db = if let Value::Integer(db) = field(change, "db") { *db } else { 0 };
-        let command = || elements(field(change, "command")).iter().filter_map(bytes);
+        let db = if let Value::Integer(db) = change.field("db") { *db } else { 0 };
+        let command = || change.field("command").elements().iter().filter_map(Value::bytes);
         if output.style() == Style::Text {
             let mut line = format!("{position}\t{db}\t");
             for word in command() {
@@ -205,10 +204,10 @@ impl Consumer<'_> {
             }
             return output.line(line.trim_end());
         }
-        let (key, key_base64) = bytes(field(change, "key")).map_or((None, None), spell);
+        let (key, key_base64) = change.field("key").bytes().map_or((None, None), spell);
         let words: Option<Vec<&str>> = command().map(|word| str::from_utf8(word).ok()).collect();
         let command_base64 = words.is_none().then(|| command().map(to_base64).collect());
-        let (batch, shard) = (text(field(change, "batch")), self.is_sharded.then_some(shard));
+        let (batch, shard) = (text(change, "batch"), self.is_sharded.then_some(shard));
         output.json(&Line {
             position,
             batch,
@@ -222,20 +221,7 @@ impl Consumer<'_> {
     }
 }
 
-/// The value of a name in a list of names and values.
-fn field<'v>(map: &'v Value, name: &str) -> &'v Value {
-    let pair = elements(map).chunks_exact(2).find(|pair| text(&pair[0]) == name);
-    pair.map_or(&Value::Null, |pair| &pair[1])
-}
-
-fn elements(value: &Value) -> &[Value] {
-    if let Value::Array(elements) = value { elements } else { &[] }
-}
-
-fn bytes(value: &Value) -> Option<&[u8]> {
-    if let Value::Bulk(bytes) = value { Some(bytes) } else { None }
-}
-
-fn text(value: &Value) -> &str {
-    bytes(value).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
+/// The text of a field of a reply. Empty if it is missing.
+fn text<'v>(reply: &'v Value, name: &str) -> &'v str {
+    reply.field(name).text().unwrap_or_default()
 }

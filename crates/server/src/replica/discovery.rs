@@ -96,13 +96,11 @@ impl Discovery {
         };
         let ask = |what| cmd("SENTINEL").arg(what).arg(&name);
         let master = contact.ask(&ask("GET-MASTER-ADDR-BY-NAME"))?;
-        let master = contact.address(elements(&master));
+        let master = contact.address(master.elements());
         let master = master.ok_or(Failure::Broken(format!("the Sentinel has no master {name}")))?;
         let others = contact.ask(&ask("SENTINELS"))?;
-        let others = elements(&others).iter().filter_map(|fields| {
-            let pairs = || elements(fields).chunks_exact(2);
-            let value = |name| Some(pairs().find(|it| text(&it[0]) == Some(name))?[1].clone());
-            contact.address(&[value("ip")?, value("port")?])
+        let others = others.elements().iter().filter_map(|other| {
+            contact.address(&[other.field("ip").clone(), other.field("port").clone()])
         });
         let others = others.collect();
         self.name = Some(name);
@@ -136,7 +134,7 @@ impl Contact {
                 Ok(String::new())
             }
             (Value::Error(error), _) => Err(link::refused(&error.to_string())),
-            (info, _) => Ok(text(&info).unwrap_or_default().to_owned()),
+            (info, _) => Ok(info.text().unwrap_or_default().to_owned()),
         }
     }
 
@@ -147,12 +145,12 @@ impl Contact {
             return Err(link::refused(&error.to_string()));
         }
         let (mut ranges, mut nodes) = (Vec::new(), Vec::new());
-        for range in elements(&reply) {
-            let [Value::Integer(first), Value::Integer(last), serving @ ..] = elements(range)
+        for range in reply.elements() {
+            let [Value::Integer(first), Value::Integer(last), serving @ ..] = range.elements()
             else {
                 continue;
             };
-            let address = |node| self.address(elements(node));
+            let address = |node: &Value| self.address(node.elements());
             ranges.extend(serving.first().and_then(address).map(|it| (*first, *last, it)));
             nodes.extend(serving.iter().filter_map(address));
         }
@@ -163,9 +161,9 @@ impl Contact {
     fn address(&self, values: &[Value]) -> Option<Source> {
         let port = match values.get(1)? {
             Value::Integer(port) => u16::try_from(*port).ok()?,
-            port => text(port)?.parse().ok()?,
+            port => port.text()?.parse().ok()?,
         };
-        let host = text(&values[0]).filter(|host| !host.is_empty()).unwrap_or(&self.host);
+        let host = values[0].text().filter(|host| !host.is_empty()).unwrap_or(&self.host);
         let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
         is_plain.then(|| Source { host: host.to_owned(), port })
     }
@@ -198,14 +196,6 @@ fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str
 
 fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-}
-
-fn elements(value: &Value) -> &[Value] {
-    if let Value::Array(elements) = value { elements } else { &[] }
-}
-
-fn text(value: &Value) -> Option<&str> {
-    if let Value::Bulk(bytes) = value { str::from_utf8(bytes).ok() } else { None }
 }
 
 #[cfg(test)]
