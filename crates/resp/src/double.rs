@@ -10,20 +10,23 @@ use crate::integer::write_i64;
 /// Whole numbers up to this magnitude are written without an exponent.
 const LARGEST_WHOLE: f64 = (1u64 << 62) as f64;
 
+/// The integer that has the same text as `number`, if there is one.
+#[inline]
+pub fn whole(number: f64) -> Option<i64> {
+    let whole = number as i64;
+    // The bits tell -0 from 0.
+    ((whole as f64).to_bits() == number.to_bits() && number.abs() <= LARGEST_WHOLE).then_some(whole)
+}
+
 /// Appends the text of a number.
 pub fn write_f64(out: &mut Vec<u8>, number: f64) {
-    if number.is_nan() {
-        return out.extend_from_slice(b"nan");
-    }
-    if number.is_sign_negative() && (number == 0.0 || number.is_infinite()) {
-        out.push(b'-');
-    }
-    if number.is_infinite() {
-        out.extend_from_slice(b"inf");
-    } else if number.fract() == 0.0 && number.abs() <= LARGEST_WHOLE {
-        write_i64(out, number as i64);
-    } else {
-        write_digits(out, number);
+    match whole(number) {
+        Some(whole) => write_i64(out, whole),
+        None if number.is_nan() => out.extend_from_slice(b"nan"),
+        None if number == 0.0 => out.extend_from_slice(b"-0"),
+        None if number == f64::INFINITY => out.extend_from_slice(b"inf"),
+        None if number == f64::NEG_INFINITY => out.extend_from_slice(b"-inf"),
+        None => write_digits(out, number),
     }
 }
 

@@ -6,8 +6,6 @@
 //!  *1\r\n $1\r\na\r\n :7\r\n      one is left over
 //! ```
 
-use memchr::memchr;
-
 /// Whether `bytes` are one reply, maybe after push messages.
 pub fn is_one_reply(mut bytes: &[u8]) -> bool {
     // A scalar has the right length by itself.
@@ -29,7 +27,8 @@ pub fn is_one_reply(mut bytes: &[u8]) -> bool {
 
 /// Skips a scalar, or a header. Returns the number of elements that must follow.
 fn skip(bytes: &mut &[u8]) -> Option<usize> {
-    let end = memchr(b'\n', bytes)?;
+    // Lines have a few bytes, too few for `memchr`.
+    let end = bytes.iter().position(|byte| *byte == b'\n')?;
     let (line, rest) = bytes.split_at(end + 1);
     *bytes = rest;
     let (kind, line) = line.strip_suffix(b"\r\n")?.split_first()?;

@@ -11,6 +11,7 @@ pub struct Text {
 }
 
 impl Text {
+    #[inline]
     pub fn of_i64(number: i64) -> Text {
         let mut text = Text::of_u64(number.unsigned_abs());
         if number < 0 {
@@ -19,6 +20,7 @@ impl Text {
         text
     }
 
+    #[inline]
     pub fn of_u64(mut number: u64) -> Text {
         let mut text = Text { bytes: [0; MAX_INTEGER_LENGTH], start: MAX_INTEGER_LENGTH };
         // Two digits per division, as divisions are slow.

@@ -212,9 +212,20 @@ impl<'a> Reply<'a> {
         if !self.reserve(SHORT) {
             return;
         }
-        self.out.push(kind);
-        crate::integer::write_i64(self.out, number);
-        self.out.extend_from_slice(b"\r\n");
+        let digit = |number: i64| b'0' + (number % 10) as u8;
+        // Most lengths are short, and a copy of a fixed length needs no call.
+        match number {
+            0..10 => self.out.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
+            10..100 => {
+                let line = [kind, digit(number / 10), digit(number), b'\r', b'\n'];
+                self.out.extend_from_slice(&line);
+            }
+            _ => {
+                self.out.push(kind);
+                crate::integer::write_i64(self.out, number);
+                self.out.extend_from_slice(b"\r\n");
+            }
+        }
     }
 
     #[inline]
@@ -317,6 +328,9 @@ impl<'a> Reply<'a> {
 
     /// A floating-point number.
     pub fn double(&mut self, number: f64) {
+        if let Some(whole) = crate::double::whole(number) {
+            return self.double_text(crate::integer::Text::of_i64(whole).as_bytes());
+        }
         let mut text = Vec::with_capacity(24);
         crate::double::write_f64(&mut text, number);
         self.double_text(&text);
