@@ -127,7 +127,7 @@ fn insert(tree: &Tree, log: &Log, order: Order, numbers: std::ops::Range<u64>) {
 fn insert_together(tree: &Tree, log: &Log, order: Order, numbers: std::ops::Range<u64>) {
     let keys: Vec<_> = numbers.clone().map(|number| key(order, number)).collect();
     let mut batch = tree.batch();
-    batch.view().prefetch(keys.iter().map(|key| &key[..]));
+    batch.view().search_together(keys.iter().map(|key| &key[..]));
     for (key, number) in keys.iter().zip(numbers) {
         let Ok(_) = batch.insert(key, location(number), log);
     }
@@ -177,7 +177,7 @@ fn measure(directory: &Path, name: &str, order: Order, records: u64) -> Result<(
     let together = median(0..records / 160, |batch| {
         let numbers = batch * 16..batch * 16 + 16;
         let keys: Vec<_> = numbers.clone().map(|number| key(order, random(number))).collect();
-        view.prefetch(keys.iter().map(|key| &key[..]));
+        view.search_together(keys.iter().map(|key| &key[..]));
         for (key, number) in keys.iter().zip(numbers) {
             assert!(view.contains(key, location(random(number))));
         }

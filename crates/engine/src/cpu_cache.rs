@@ -8,19 +8,22 @@ const LINES: usize = 3;
 /// Starts to load the first 192 bytes, and does not wait for them.
 #[inline]
 pub fn prefetch(bytes: &[u8]) {
-    bytes.iter().step_by(LINE).take(LINES).for_each(prefetch_line);
+    bytes.iter().step_by(LINE).take(LINES).for_each(|byte| {
+        prefetch_line(byte, || _ = std::hint::black_box(*byte));
+    });
 }
 
+/// Starts to load the line in which a value begins. Where that has no instruction, calls `load`.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
-fn prefetch_line(byte: &u8) {
+pub fn prefetch_line<T>(start: &T, _load: impl FnOnce()) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
     // SAFETY: it needs SSE, which every x86-64 processor has.
-    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) }
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(start).cast()) }
 }
 
 #[cfg(not(all(target_arch = "x86_64", not(miri))))]
 #[inline]
-fn prefetch_line(byte: &u8) {
-    std::hint::black_box(*byte);
+pub fn prefetch_line<T>(_start: &T, load: impl FnOnce()) {
+    load();
 }

@@ -1,7 +1,5 @@
 //! The index of a keyspace: by hash, or in the order of the keys.
 
-use std::ptr;
-
 use crate::ids::Location;
 use crate::index::{Index, IndexWriter, KeyHash, TableNumber};
 use crate::ordered::{Batch, Records, Tree, View};
@@ -51,26 +49,12 @@ impl KeyIndex {
         }
     }
 
-    /// Loads the buckets of hashed indexes and the leaves of ordered ones that these keys need into
-    /// the CPU cache, for all keys in parallel. If the keys belong to several ordered indexes, only
-    /// the first of these is loaded. Takes up to [`PREFETCHED`](crate::ordered::PREFETCHED) keys.
-    pub fn prefetch<'k>(
-        keys: impl Iterator<Item = (&'k KeyIndex, KeyHash, &'k [u8])> + Clone,
-        guard: &Guard,
-    ) {
-        let mut ordered = None;
-        for (index, hash, _) in keys.clone() {
-            match index {
-                KeyIndex::Hashed(index) => index.touch(guard, hash),
-                KeyIndex::Ordered(tree) => ordered = ordered.or(Some(tree)),
-            }
+    /// Starts to load the bucket of a key into the CPU cache, if the index is hashed.
+    #[inline]
+    pub fn touch(&self, guard: &Guard, hash: KeyHash) {
+        if let KeyIndex::Hashed(index) = self {
+            index.touch(guard, hash);
         }
-        let Some(tree) = ordered else { return };
-        let key_of_tree = |(index, _, key): (&'k KeyIndex, KeyHash, &'k [u8])| match index {
-            KeyIndex::Ordered(other) if ptr::eq(other, tree) => Some(key),
-            _ => None,
-        };
-        tree.view(guard).prefetch(keys.filter_map(key_of_tree));
     }
 
     /// Number of keys.
@@ -177,10 +161,19 @@ impl KeyIndex {
 pub fn find_in_order<E>(
     view: &View<'_>,
     key: &[u8],
+    confirm: impl FnMut(Location) -> Result<bool, E>,
+) -> Result<Option<Location>, E> {
+    first_confirmed(view.candidates(key), confirm)
+}
+
+/// The first candidate that `confirm` accepts. An error counts only if it accepts none.
+#[inline]
+pub fn first_confirmed<E>(
+    candidates: impl Iterator<Item = Location>,
     mut confirm: impl FnMut(Location) -> Result<bool, E>,
 ) -> Result<Option<Location>, E> {
     let mut failure = None;
-    for location in view.candidates(key) {
+    for location in candidates {
         match confirm(location) {
             Ok(true) => return Ok(Some(location)),
             Ok(false) => {}

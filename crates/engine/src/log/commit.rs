@@ -20,6 +20,7 @@ use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::KeyHash;
+use crate::ordered::Way;
 use crate::record::Kind;
 use crate::store::deadline::HeldValues;
 
@@ -38,6 +39,8 @@ pub struct Change {
     /// The previous record of the key and its length. Valid only while the thread that looked it up
     /// stays pinned.
     pub old: Option<(Location, u64)>,
+    /// Where the key was searched for, in an ordered index.
+    pub way: Way,
 }
 
 /// A batch waiting for a sync.

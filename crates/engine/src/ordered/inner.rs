@@ -11,7 +11,7 @@
 
 use super::branch::Branch;
 use super::header::{Header, Version};
-use super::memory::{Block, Memory, copy, touch, units};
+use super::memory::{Block, Memory, copy, prefetch, touch, units};
 use super::separators::Separators;
 use super::sync::{AtomicU64, Ordering::Relaxed};
 
@@ -95,10 +95,19 @@ impl<'a> Inner<'a> {
     /// Loads the node into the CPU cache if its children are leaves. Higher nodes are so few that
     /// they are in the cache already.
     #[inline]
-    pub fn touch(&self) {
+    fn touch(&self) {
         if self.width == 1 {
             touch(self.children);
             touch(&self.memory.words(self.node.separators)[..self.len()]);
+        }
+    }
+
+    /// As `touch`, but does not wait.
+    #[inline]
+    pub fn prefetch(&self) {
+        if self.width == 1 {
+            prefetch(self.children);
+            prefetch(&self.memory.words(self.node.separators)[..self.len()]);
         }
     }
 

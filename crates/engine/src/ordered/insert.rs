@@ -50,9 +50,8 @@ impl Writer {
     /// Changes the location of `key` from `old` to `new`. Returns false if its record is not at
     /// `old`. Reads no record.
     pub fn replace_record(&mut self, key: &[u8], old: Location, new: Location) -> bool {
-        let Some(child) = self.descend(key) else { return false };
+        let Some((child, at)) = self.descend_to_record(key, old) else { return false };
         let leaf = Leaf::load(self.arena.memory(), child);
-        let Some(at) = leaf.find(key, old) else { return false };
         let entry = tag(key, leaf.prefix_length()) | new.bits();
         let changed = self.splice(child, at, 1, Some(entry));
         self.lift(changed);

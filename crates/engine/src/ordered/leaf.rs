@@ -22,7 +22,7 @@ use super::bytes::{compare_prefix, load, word, words};
 use super::cursor::Cut;
 use super::header::Header;
 use super::inner::Child;
-use super::memory::{Memory, count_less, touch, units};
+use super::memory::{Memory, count_less, prefetch, touch, units};
 use super::sync::{
     AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
@@ -33,6 +33,8 @@ use crate::ids::Location;
 pub const CAPACITY: usize = if cfg!(loom) { 4 } else { 64 };
 /// Longest prefix that is stored. If keys share more, their tags are equal.
 pub const LONGEST_PREFIX: usize = u8::MAX as usize;
+/// Words of the prefix of most leaves.
+const USUAL_PREFIX: usize = 2;
 /// Bytes of a key in a tag.
 pub const TAG_BYTES: usize = (u64::BITS - Location::BITS) as usize / 8;
 
@@ -81,6 +83,14 @@ impl<'a> Leaf<'a> {
         let prefix_length = Header::load(block).prefix.into();
         let (prefix, entries) = block[1..].split_at(words(prefix_length));
         Leaf { prefix_length, prefix, entries: &entries[..count] }
+    }
+
+    /// Starts to load a leaf into the CPU cache.
+    #[inline]
+    pub fn prefetch(memory: Memory<'_>, leaf: Child) {
+        let block = memory.words(leaf.block);
+        // The length of the prefix is not known before the header has arrived.
+        prefetch(&block[..block.len().min(1 + USUAL_PREFIX + leaf.entries as usize)]);
     }
 
     #[inline]
@@ -194,6 +204,15 @@ impl<'a> Leaf<'a> {
         let first = count_less(self.entries, tag);
         let ties = self.entries[first..].iter().take_while(|e| tag_of(e.load(Relaxed)) == tag);
         (first, ties.count())
+    }
+
+    /// Whether the leaf has a smaller and a greater key than `key`, as far as tags show.
+    #[inline]
+    pub fn surrounds(&self, key: &[u8]) -> bool {
+        let wanted = tag(key, self.prefix_length);
+        let [first, .., last] = self.entries else { return false };
+        (tag_of(first.load(Relaxed)) < wanted && wanted < tag_of(last.load(Relaxed)))
+            && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
     }
 
     /// Finds the entry of `key` at `location`, without reading a record.

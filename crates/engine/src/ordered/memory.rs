@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use super::pages::{PAGE, Pages};
 use super::sync::{AtomicU64, Ordering::Relaxed};
+use crate::cpu_cache::prefetch_line;
 use crate::reclaim::{Guard, Published, pin};
 
 /// Words in a unit.
@@ -79,6 +80,15 @@ impl<'a> Memory<'a> {
 pub fn touch(words: &[AtomicU64]) {
     // The compiler keeps atomic loads, even if the result is not used.
     words.iter().step_by(LINE).for_each(|word| _ = word.load(Relaxed));
+}
+
+/// As [`touch`], but later instructions do not wait for the words.
+#[inline]
+pub fn prefetch(words: &[AtomicU64]) {
+    // Blocks do not begin with a line, so the last word may be in one more.
+    for word in words.iter().step_by(LINE).chain(words.last()) {
+        prefetch_line(word, || _ = word.load(Relaxed));
+    }
 }
 
 /// Number of words that are less than `limit`, if they are in order.

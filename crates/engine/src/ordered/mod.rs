@@ -19,6 +19,7 @@
 //! | [`inner`], [`separators`], [`branch`] | children and what divides them; a node being rebuilt |
 //! | [`view`], [`cursor`] | reads of one version |
 //! | [`writer`], [`insert`], [`remove`] | building the next version |
+//! | [`way`] | what a search remembers for the change that follows |
 //! | [`garbage`] | freeing old versions; snapshots |
 //! | [`gather`] | moving nodes together, so that memory can be returned |
 //! | [`together`] | publishing batches of several indexes at one moment |
@@ -53,6 +54,7 @@ mod separators;
 mod sync;
 mod together;
 mod view;
+mod way;
 mod writer;
 
 #[cfg(all(test, loom))]
@@ -75,7 +77,8 @@ pub use self::room::{Limits, with_limits};
 use self::sync::{AtomicU64, Ordering};
 use self::together::Held;
 use self::view::Root;
-pub use self::view::{PREFETCHED, View};
+pub use self::view::{PREFETCHED, Search, View};
+pub use self::way::Way;
 use self::writer::Writer;
 pub use crate::ids::Location;
 use crate::reclaim::Published;
@@ -239,6 +242,12 @@ pub struct Batch<'t> {
 }
 
 impl Batch<'_> {
+    /// Tries `way` first for the next change. A wrong way only costs time.
+    #[inline]
+    pub fn suggest(&mut self, way: Way) {
+        self.writer.suggested = way;
+    }
+
     /// Sets the location of the record of `key`. Returns the previous one.
     ///
     /// # Errors

@@ -50,9 +50,8 @@ impl Writer {
 
     /// Removes `key` if its record is at `location`. Returns whether it was.
     pub fn remove_record(&mut self, key: &[u8], location: Location) -> bool {
-        let Some(old) = self.descend(key) else { return false };
-        let found = Leaf::load(self.arena.memory(), old).find(key, location);
-        found.map(|at| self.remove_at(old, at)).is_some()
+        let found = self.descend_to_record(key, location);
+        found.map(|(leaf, at)| self.remove_at(leaf, at)).is_some()
     }
 
     /// Removes an entry of the leaf at the end of the path.

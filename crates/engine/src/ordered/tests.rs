@@ -226,10 +226,47 @@ fn keys_that_are_searched_together_reach_their_leaves() {
         for keys in keys.chunks(PREFETCHED) {
             let found = view.search_together(keys.iter().map(|key| &**key));
             assert_eq!(found.len(), keys.len());
-            for (key, leaf) in found {
-                let place = Leaf::load(view.memory, leaf).locate(key, &log);
-                assert!(matches!(place, Ok(leaf::Place::Entry(_))), "{kind}: {key:?} {place:?}");
+            for (key, search) in keys.iter().zip(found) {
+                let location = view.find(key, &log).unwrap().unwrap();
+                assert!(search.candidates().any(|it| it == location), "{kind}: {key:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn an_outdated_or_wrong_way_changes_no_result() {
+    for (kind, key) in KINDS {
+        let (tree, mut log) = (Tree::new(), Log::default());
+        let count = if kind == "zeros" { 300 } else { 6_000 };
+        let mut model = std::collections::BTreeMap::new();
+        for key in (0..count).step_by(3).map(key) {
+            insert(&tree, &mut log, &key);
+            model.insert(key.clone(), tree.view(&pin()).find(&key, &log).unwrap().unwrap());
+        }
+        let keys: Vec<Vec<u8>> = (0..count).map(key).collect();
+        let searches = |guard| tree.view(guard).search_together(keys.iter().map(|key| &**key));
+        let guard = pin();
+        let ways: Vec<Way> = searches(&guard).iter().map(|search| search.way).collect();
+        // The batch splits and merges nodes, so ways become outdated. Some are those of other keys.
+        let mut batch = tree.batch();
+        for (number, key) in keys.iter().enumerate() {
+            batch.suggest(ways[if number % 5 == 0 { number * 7 % ways.len() } else { number }]);
+            let new = log.append(key);
+            match model.insert(key.clone(), new) {
+                None => assert_eq!(batch.insert(key, new, &log).unwrap(), None, "{kind}"),
+                Some(old) if number % 2 == 0 => assert!(batch.replace_record(key, old, new)),
+                Some(old) => {
+                    assert!(batch.remove_record(key, old), "{kind}");
+                    model.remove(key);
+                }
+            }
+        }
+        batch.commit();
+        let view = tree.view(&guard);
+        assert!(view.cursor(0).eq(model.values().copied()), "{kind}");
+        for (key, location) in &model {
+            assert_eq!(view.find(key, &log).unwrap(), Some(*location), "{kind}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads of one version of the tree.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use super::Records;
 use super::cursor::{Cursor, Cut};
@@ -9,9 +9,10 @@ use super::inner::{Child, Inner};
 use super::leaf::{Leaf, Place};
 use super::memory::{Block, Memory};
 use super::sync::AtomicU64;
+use super::way::Way;
 use crate::ids::Location;
 
-/// Number of keys to [prefetch](View::prefetch) together. Enough to load as much in parallel as the
+/// Number of keys to [search for together](View::search_together). Enough to load as much in parallel as the
 /// CPU can, and few enough that their nodes fit into its cache.
 pub const PREFETCHED: usize = 32;
 
@@ -40,6 +41,22 @@ impl Root {
         let Root { version, top, height } = self;
         Header { version, prefix: height, count: top.is_some().into() }.store(block);
         top.iter().for_each(|top| top.store(&block[1..3]));
+    }
+}
+
+/// The end of a search that has read no record.
+pub struct Search<'a> {
+    pub way: Way,
+    leaf: Leaf<'a>,
+    /// The entries of the leaf that may be of the key.
+    candidates: Range<usize>,
+}
+
+impl Search<'_> {
+    /// As [`View::candidates`].
+    #[inline]
+    pub fn candidates(&self) -> impl Iterator<Item = Location> {
+        self.candidates.clone().map(|at| self.leaf.location(at))
     }
 }
 
@@ -76,34 +93,29 @@ impl<'a> View<'a> {
         Some(Leaf::load(self.memory, node))
     }
 
-    /// Loads the leaves where `keys` belong into the CPU cache, for all keys in parallel. For up to
-    /// [`PREFETCHED`] keys.
-    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        // The nodes of smaller trees are in the cache.
-        if self.root.height > 1 {
-            self.search_together(keys);
-        }
-    }
-
-    /// The leaves where `keys` belong. The searches advance level by level, so they wait for memory
-    /// at the same time.
-    pub(super) fn search_together<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Vec<(&'k [u8], Child)> {
+    /// Searches for up to [`PREFETCHED`] keys. The searches advance level by level, so they wait for
+    /// memory at the same time. Returns none if the tree is empty.
+    pub fn search_together<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Search<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
-        let mut searches: Vec<_> = keys.map(|key| (key, top)).collect();
+        let mut searches = Vec::with_capacity(PREFETCHED);
+        searches.extend(keys.map(|key| (key, top, Way::UNKNOWN)));
         for height in (1..=self.root.height).rev() {
-            for (key, node) in &mut searches {
+            for (key, node, way) in &mut searches {
                 let inner = Inner::load(self.memory, *node, height);
-                *node = inner.child(inner.child_of(key));
+                let at = inner.separators().child_of(key);
+                way.take(height, at);
+                *node = inner.child(at);
                 match height - 1 {
-                    0 => _ = Leaf::load(self.memory, *node),
-                    below => Inner::load(self.memory, *node, below).touch(),
+                    0 => Leaf::prefetch(self.memory, *node),
+                    below => Inner::load(self.memory, *node, below).prefetch(),
                 }
             }
         }
-        searches
+        let end = |(key, node, way): &(&[u8], Child, Way)| {
+            let leaf = Leaf::load(self.memory, *node);
+            Search { way: *way, leaf, candidates: leaf.candidates(key) }
+        };
+        searches.iter().map(end).collect()
     }
 
     /// The location of the record of `key`.
@@ -162,7 +174,7 @@ impl<'a> View<'a> {
         &self,
         range: impl RangeBounds<&'k [u8]>,
         records: &R,
-    ) -> Result<std::ops::Range<u64>, R::Error> {
+    ) -> Result<Range<u64>, R::Error> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let [from, to] = Cut::ends_of(bounds);
         let (from, to) = (self.rank_at(from, records)?, self.rank_at(to, records)?);

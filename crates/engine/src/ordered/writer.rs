@@ -18,6 +18,8 @@ use super::memory::{Arena, Block, Use, copy};
 use super::separators::Encoded;
 use super::sync::Ordering::Relaxed;
 use super::view::{Root, View};
+use super::way::Way;
+use crate::ids::Location;
 
 /// An inner node on the way to a leaf, and the child taken.
 #[derive(Clone, Copy)]
@@ -37,6 +39,8 @@ pub struct Writer {
     pub root: Root,
     /// The way to the leaf that is being changed.
     pub path: Vec<Step>,
+    /// The way that the next change tries first.
+    pub suggested: Way,
 }
 
 impl Writer {
@@ -49,6 +53,7 @@ impl Writer {
             published: (root, None),
             root,
             path: Vec::new(),
+            suggested: Way::UNKNOWN,
         }
     }
 
@@ -68,6 +73,40 @@ impl Writer {
     /// Remembers the way to the leaf where `key` belongs. `None` if the tree is empty.
     #[inline]
     pub fn descend(&mut self, key: &[u8]) -> Option<Child> {
+        let suggested = self.follow_suggestion();
+        let is_right = |leaf: &Child| Leaf::load(self.arena.memory(), *leaf).surrounds(key);
+        suggested.filter(is_right).or_else(|| self.search(key))
+    }
+
+    /// Remembers the way to the entry of `key`, if its record is at `location`. Returns the leaf and
+    /// the number of the entry.
+    #[inline]
+    pub fn descend_to_record(&mut self, key: &[u8], location: Location) -> Option<(Child, usize)> {
+        let entry_in = |writer: &Writer, leaf: Option<Child>| {
+            Some((leaf?, Leaf::load(writer.arena.memory(), leaf?).find(key, location)?))
+        };
+        let suggested = self.follow_suggestion();
+        entry_in(self, suggested).or_else(|| {
+            let leaf = self.search(key);
+            entry_in(self, leaf)
+        })
+    }
+
+    /// Remembers the suggested way, if it leads to a leaf.
+    #[inline]
+    fn follow_suggestion(&mut self) -> Option<Child> {
+        let way = std::mem::replace(&mut self.suggested, Way::UNKNOWN);
+        self.path.clear();
+        let mut node = self.root.top?;
+        for height in (1..=self.root.height).rev() {
+            let at = Some(way.child(height)).filter(|at| *at < node.size as usize)?;
+            self.path.push(Step { node, at });
+            node = Inner::load(self.arena.memory(), node, height).child(at);
+        }
+        Some(node)
+    }
+
+    fn search(&mut self, key: &[u8]) -> Option<Child> {
         self.path.clear();
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {

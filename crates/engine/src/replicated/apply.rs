@@ -22,14 +22,13 @@ use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
 use crate::log::commit::Change;
+use crate::ordered::{PREFETCHED, Way};
 use crate::reclaim::{Guard, pin};
 use crate::store::contents::Contents;
+use crate::store::previous;
 
 /// Number of entries applied before waiting writers get a turn.
 const APPLIED_AT_ONCE: usize = 64;
-/// Number of effects that are prefetched together. Slightly more than the cache misses that a CPU
-/// can handle in parallel.
-const TOUCHED: usize = 32;
 
 /// The effects of an entry that are about to be applied.
 #[derive(Default)]
@@ -48,16 +47,17 @@ impl Gathered {
 
     /// Applies all effects, or none after an error.
     fn apply(mut self, contents: &Contents, guard: &Guard) -> Result<()> {
-        for changes in self.changes.chunks_mut(TOUCHED) {
-            let place = |(key, change): &(Range<usize>, Change)| {
-                let keyspace = contents.keyspace(change.keyspace, guard).ok()?;
-                Some((keyspace, change.hash, &self.keys[key.clone()]))
-            };
-            contents.prefetch(changes.iter().filter_map(place), guard);
-            for (key, change) in changes {
+        let (mut wanted, mut found) = (Vec::new(), Vec::new());
+        for changes in self.changes.chunks_mut(PREFETCHED) {
+            wanted.clear();
+            for (key, change) in &*changes {
                 let keyspace = contents.keyspace(change.keyspace, guard)?;
-                change.old =
-                    contents.find(guard, keyspace, change.hash, &self.keys[key.clone()])?;
+                wanted.push((keyspace, change.hash, &self.keys[key.clone()]));
+            }
+            contents.prefetch(wanted.iter().copied(), guard);
+            previous::find_together(contents, guard, &wanted, &mut found)?;
+            for ((_, change), previous) in changes.iter_mut().zip(found.drain(..)) {
+                (change.old, change.way) = (previous.record, previous.way);
             }
         }
         let Gathered { keys, changes } = self;
@@ -143,6 +143,7 @@ impl ReplicatedLog {
                 sequence: record.sequence,
                 kind: record.kind,
                 old: None,
+                way: Way::UNKNOWN,
             };
             if let Some(deadline) = record.expires_at {
                 core.expirer.note(&change, deadline);

@@ -11,6 +11,7 @@ use crate::log::append::Placed;
 use crate::log::commit::Change;
 use crate::log::{Effect, Operation, Segment};
 use crate::manifest::Role;
+use crate::ordered::Way;
 use crate::reclaim::pin;
 use crate::record::Kind;
 use crate::store::batch::WriteBatch;
@@ -59,8 +60,8 @@ impl LockedLogs<'_> {
                 let Operation { keyspace, key, effect } = effects.operation(effect);
                 let kind = if effect == Effect::Remove { Kind::Remove } else { Kind::Set };
                 let (hash, location) = (self.contents.hash(key), segment.location(offset));
-                let old = None;
-                let change = Change { keyspace, hash, location, length, sequence, kind, old };
+                let (old, way) = (None, Way::UNKNOWN);
+                let change = Change { keyspace, hash, location, length, sequence, kind, old, way };
                 changes.push(change);
             } else {
                 let new = Written {

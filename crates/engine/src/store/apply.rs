@@ -145,6 +145,7 @@ impl Contents {
         if keyspace.is_removed(key, change.sequence) {
             return Ok(Replaced::Superseded);
         }
+        batch.suggest(change.way);
         if replace_known(batch, key, change) {
             return Ok(Replaced::Record(change.old));
         }

@@ -16,6 +16,7 @@ use crate::options::StoreAccess;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::Entry;
+use crate::store::previous::Wanted;
 use crate::store::reader::EntryRef;
 
 /// The segments and indexes of an open store. [`apply`](super::apply) changes the indexes.
@@ -165,15 +166,11 @@ impl Contents {
         resident
     }
 
-    /// Loads the index buckets or leaves of these keys, and the start of the records that may
-    /// match, into the CPU cache. All loads run in parallel.
-    pub fn prefetch<'k>(
-        &self,
-        keys: impl Iterator<Item = (&'k KeyspaceState, KeyHash, &'k [u8])> + Clone,
-        guard: &Guard,
-    ) {
-        let indexes = keys.clone().map(|(keyspace, hash, key)| (&keyspace.index, hash, key));
-        KeyIndex::prefetch(indexes, guard);
+    /// Loads the buckets of those keys that are in hashed keyspaces, and the start of the records
+    /// that may match, into the CPU cache. All loads run in parallel.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = Wanted<'k>> + Clone, guard: &Guard) {
+        let keys = keys.filter(|(keyspace, ..)| matches!(keyspace.index, KeyIndex::Hashed(_)));
+        keys.clone().for_each(|(keyspace, hash, _)| keyspace.index.touch(guard, hash));
         let mut records = MappedRecords::new(&self.segments, guard);
         for (keyspace, hash, key) in keys {
             let load = |location: Location| {

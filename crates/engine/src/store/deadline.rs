@@ -36,8 +36,9 @@ use crate::manifest::{Records, Role};
 use crate::reclaim::{Guard, pin};
 use crate::record::{Batch, Kind, Record, ValuePlace, encoded_length};
 use crate::store::contents::Contents;
+use crate::store::previous::{self, Previous};
 use crate::store::syncer::Syncer;
-use crate::store::write::{BatchWriter, Seen};
+use crate::store::write::BatchWriter;
 
 /// A `Deadline` record that refers to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,8 +142,8 @@ impl BatchWriter {
             let hash = self.contents.hash(operation.key);
             let keyspace = self.contents.keyspace(operation.keyspace, &guard).ok()?;
             // Corruption is reported when the entry is applied.
-            let found = self.contents.find(&guard, keyspace, hash, operation.key).ok()?;
-            Some((number, self.hold_value(&guard, &operation, (hash, found))?))
+            let found = previous::find(&self.contents, &guard, (keyspace, hash, operation.key));
+            Some((number, self.hold_value(&guard, &operation, found.ok()?)?))
         };
         operations.enumerate().filter_map(held).collect()
     }
@@ -154,7 +155,7 @@ impl BatchWriter {
         &self,
         guard: &Guard,
         operation: &Operation<'_>,
-        (hash, found): Seen,
+        Previous { hash, record: found, .. }: Previous,
     ) -> Option<HeldValue> {
         let Effect::Set { value, expires_at, .. } = operation.effect else { return None };
         if value.len() < LONG_VALUE {

@@ -34,6 +34,7 @@ mod marks_tests;
 pub mod newest;
 pub mod ordered;
 pub mod pinned;
+pub mod previous;
 pub mod quarantine;
 pub mod reader;
 pub mod requirement;

@@ -143,6 +143,11 @@ impl Reader<'_> {
     /// parallel. Ignores keys after the first [`MAX_PREFETCH`](Reader::MAX_PREFETCH).
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let (contents, state) = (self.keyspace.contents(), &*self.keyspace.state);
+        if let Ok(tree) = self.keyspace.tree() {
+            let keys = keys.take(Self::MAX_PREFETCH);
+            super::previous::search_together(contents, &self.guard, tree, keys);
+            return;
+        }
         let mut hashed = [None; Self::MAX_PREFETCH];
         for (hashed, key) in hashed.iter_mut().zip(keys) {
             *hashed = Some((state, contents.hash(key), key));

@@ -34,6 +34,7 @@ mod tests {
     use super::*;
     use crate::ids::{Location, Sequence};
     use crate::index::HashSeed;
+    use crate::ordered::Way;
     use crate::record::Kind;
 
     #[test]
@@ -44,7 +45,8 @@ mod tests {
                 let keyspace = KeyspaceNumber(*keyspace);
                 let hash = KeyHash::of(HashSeed(1), key.as_bytes());
                 let (length, sequence, kind) = (1, Sequence(1), Kind::Set);
-                let change = Change { keyspace, hash, location, length, sequence, kind, old: None };
+                let (old, way) = (None, Way::UNKNOWN);
+                let change = Change { keyspace, hash, location, length, sequence, kind, old, way };
                 (key.as_bytes(), change)
             };
             superseded(keys.iter().map(change))

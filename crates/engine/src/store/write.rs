@@ -7,9 +7,7 @@ use std::sync::{Arc, MutexGuard};
 use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::expiry::Expirer;
-use crate::ids::{KeyspaceNumber, Location, Sequence};
-use crate::index::KeyHash;
-use crate::keyspaces::key_index::KeyIndex;
+use crate::ids::{KeyspaceNumber, Sequence};
 use crate::limits::MIN_KEY_LENGTH;
 use crate::log::append::{Placed, claim_of};
 use crate::log::commit::{Change, Completion, Pending};
@@ -21,9 +19,10 @@ use crate::ordered::PREFETCHED;
 use crate::reclaim::{Guard, pin};
 use crate::record::Kind;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::Contents;
 use crate::store::deadline::{DeadlineDraft, HeldValues};
 use crate::store::group_commit::Committer;
+use crate::store::previous::{self, Previous};
 use crate::store::requirement::{Checked, Requirements};
 use crate::store::syncer::Syncer;
 
@@ -49,15 +48,12 @@ pub struct BatchWriter {
 
 /// The index entries of the keys of a batch.
 enum SeenKeys {
-    One(Seen),
-    Many(Vec<Seen>),
+    One(Previous),
+    Many(Vec<Previous>),
 }
 
-/// The hash of a key, and the location and length of its record if it has one.
-pub type Seen = (KeyHash, Option<(Location, u64)>);
-
 impl SeenKeys {
-    fn get(&self, number: usize) -> Seen {
+    fn get(&self, number: usize) -> Previous {
         match self {
             SeenKeys::One(seen) => *seen,
             SeenKeys::Many(seen) => seen[number],
@@ -78,7 +74,6 @@ impl BatchWriter {
     /// # Errors
     /// See [`Keyspace::write`](crate::Keyspace::write).
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
-        self.load_ahead(operations);
         if !self.applies_after_sync() {
             let last = self.write_unsynced(operations)?;
             return self.sync_if_asked().map(|()| last);
@@ -133,7 +128,6 @@ impl BatchWriter {
         operations: &[Operation<'_>],
         done: Box<dyn FnOnce(Result<Sequence>) + Send>,
     ) {
-        self.load_ahead(operations);
         if !self.applies_after_sync() {
             return done(self.write_if_met(requirements, operations));
         }
@@ -249,8 +243,10 @@ impl BatchWriter {
 
     /// Fails if a keyspace was dropped.
     fn check_keyspaces(&self, operations: &[Operation<'_>]) -> Result<()> {
+        let mut checked = KeyspaceNumber::DEFAULT;
         for operation in operations {
-            if operation.keyspace != KeyspaceNumber::DEFAULT {
+            if operation.keyspace != KeyspaceNumber::DEFAULT && operation.keyspace != checked {
+                checked = operation.keyspace;
                 self.contents.keyspace(operation.keyspace, &pin())?;
             }
         }
@@ -276,37 +272,24 @@ impl BatchWriter {
     }
 
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
-        let look = |operation: &Operation<'_>| {
-            let (hash, key) = (self.contents.hash(operation.key), operation.key);
-            let keyspace = self.contents.keyspace(operation.keyspace, guard)?;
-            Ok((hash, retry_if_file_gone(|| self.contents.find(guard, keyspace, hash, key))?))
-        };
-        match operations {
-            [operation] => Ok(SeenKeys::One(look(operation)?)),
-            _ => operations.iter().map(look).collect::<Result<_>>().map(SeenKeys::Many),
+        let contents = &*self.contents;
+        let keyspace_of = |operation: &Operation<'_>| contents.keyspace(operation.keyspace, guard);
+        if let [operation] = operations {
+            let wanted = (keyspace_of(operation)?, contents.hash(operation.key), operation.key);
+            return previous::find(contents, guard, wanted).map(SeenKeys::One);
         }
-    }
-
-    /// Loads what the search for the keys of a batch needs into the CPU cache, for many keys in
-    /// parallel. A server writes without this, because it has just read the keys.
-    fn load_ahead(&self, operations: &[Operation<'_>]) {
-        if operations.len() < 2 {
-            return;
-        }
-        let guard = pin();
+        let mut found = Vec::with_capacity(operations.len());
+        let mut wanted = Vec::with_capacity(operations.len().min(PREFETCHED));
         for operations in operations.chunks(PREFETCHED) {
-            let place = |operation: &Operation<'_>| {
-                let keyspace = self.contents.keyspaces.get(operation.keyspace, &guard)?;
-                Some((keyspace, self.contents.hash(operation.key)))
-            };
-            let places: Vec<_> = operations.iter().map(place).collect();
-            let places = places.iter().zip(operations);
-            let keys = places.filter_map(|(place, operation)| {
-                let (keyspace, hash) = place.as_ref()?;
-                Some((&keyspace.index, *hash, operation.key))
-            });
-            KeyIndex::prefetch(keys, &guard);
+            wanted.clear();
+            for operation in operations {
+                let (keyspace, hash) = (keyspace_of(operation)?, contents.hash(operation.key));
+                keyspace.index.touch(guard, hash);
+                wanted.push((keyspace, hash, operation.key));
+            }
+            previous::find_together(contents, guard, &wanted, &mut found)?;
         }
+        Ok(SeenKeys::Many(found))
     }
 
     /// Appends a batch. The changes to apply are then in `appender.changes`.
@@ -320,7 +303,7 @@ impl BatchWriter {
         // No keyspace is dropped while the appender is locked.
         self.contents.check_indexes(
             operations.iter().copied(),
-            |number, _| Ok(seen.keys.get(number).1.is_none()),
+            |number, _| Ok(seen.keys.get(number).record.is_none()),
             |keyspace| appender.in_flight.count(keyspace),
         )?;
         let mut changes = std::mem::take(&mut appender.changes);
@@ -329,7 +312,7 @@ impl BatchWriter {
         let mut user_bytes = 0;
         let note = |number: usize, segment: &Arc<Segment>, placed: Placed| {
             let operation = &operations[number];
-            let (hash, old) = seen.keys.get(number);
+            let Previous { hash, record: old, way } = seen.keys.get(number);
             let (kind, value, expires_at) = match operation.effect {
                 Effect::Set { value, expires_at, .. } => {
                     segment.add_expiring(u64::from(expires_at.is_some()));
@@ -351,6 +334,7 @@ impl BatchWriter {
                 sequence: placed.sequence,
                 kind,
                 old,
+                way,
             };
             if let Some(deadline) = expires_at {
                 self.expirer.note(&change, deadline);
