@@ -160,6 +160,8 @@ pub struct Session {
     pub backup: Option<SharedBackup>,
     /// How often the next command was retried because its keys were not in memory.
     pub fetches: u8,
+    /// Whether its last requests have found a large collection, so that the next ones may, too.
+    pub uses_elements: bool,
     /// When the next request was read, if it is being retried.
     pub read_at: Option<Duration>,
     /// The request that is being forwarded.
@@ -206,6 +208,7 @@ impl Session {
             fieldsets: Fieldsets::default(),
             backup: None,
             fetches: 0,
+            uses_elements: false,
             read_at: None,
             forwarded: None,
             waiting: Waiting::default(),

@@ -60,6 +60,8 @@ pub struct Spec {
     pub runs_in_multi: bool,
     /// It writes, and its reads still count as hits and misses.
     pub counts_hits: bool,
+    /// The argument that names an element of its collection, if there are no options.
+    pub element: Option<u8>,
     /// It asks about keys without using them, so they may be evicted as before.
     pub leaves_keys_unused: bool,
     /// It begins or ends subscriptions, and confirms each by a message of its own.
@@ -135,6 +137,7 @@ impl Spec {
             is_about_server: false,
             runs_in_multi: false,
             counts_hits: false,
+            element: None,
             leaves_keys_unused: false,
             subscribes: false,
             channels: Channels::None,

@@ -117,26 +117,36 @@ impl CollectionId {
 
     /// The key of an element.
     pub fn key(self, part: Part, suffix: &[u8]) -> Vec<u8> {
-        let mut key = self.prefix(part, suffix.len());
+        let mut key = Vec::with_capacity(PREFIX_LENGTH + suffix.len());
+        key.extend_from_slice(&self.prefix(part));
         key.extend_from_slice(suffix);
         key
     }
 
     /// The key of an element with a name. Its suffix is that of [`name_suffix`].
     pub fn named_key(self, part: Part, name: &[u8]) -> Vec<u8> {
-        let mut key = self.prefix(part, HASH_LENGTH + name.len());
-        key.extend_from_slice(&xxh3_64(name).to_be_bytes());
+        let mut key = Vec::with_capacity(KEY_OVERHEAD + name.len());
+        key.extend_from_slice(&self.start_of_named_key(part, name));
         key.extend_from_slice(name);
         key
     }
 
-    /// The key of an element without its suffix, and memory for a suffix of this length.
-    fn prefix(self, part: Part, suffix_length: usize) -> Vec<u8> {
-        let mut key = Vec::with_capacity(PREFIX_LENGTH + suffix_length);
-        key.extend_from_slice(&[b'{', self.slot_tag[0], self.slot_tag[1], b'}']);
-        key.extend_from_slice(&self.number.to_be_bytes());
-        key.push(part as u8);
-        key
+    /// The bytes of a [`named_key`](CollectionId::named_key) before the name. They nearly always
+    /// distinguish it from all other keys.
+    pub fn start_of_named_key(self, part: Part, name: &[u8]) -> [u8; KEY_OVERHEAD] {
+        let mut start = [0; KEY_OVERHEAD];
+        start[..PREFIX_LENGTH].copy_from_slice(&self.prefix(part));
+        start[PREFIX_LENGTH..].copy_from_slice(&xxh3_64(name).to_be_bytes());
+        start
+    }
+
+    /// The key of an element without its suffix.
+    #[inline]
+    fn prefix(self, part: Part) -> [u8; PREFIX_LENGTH] {
+        let mut prefix = [part as u8; PREFIX_LENGTH];
+        prefix[..4].copy_from_slice(&[b'{', self.slot_tag[0], self.slot_tag[1], b'}']);
+        prefix[4..ID_LENGTH].copy_from_slice(&self.number.to_be_bytes());
+        prefix
     }
 
     /// A key that follows all elements of a part. No element has this key.
@@ -265,6 +275,13 @@ pub fn position_suffix(position: u64) -> [u8; 8] {
 /// The position in a suffix that [`position_suffix`] has returned.
 pub fn position(suffix: &[u8]) -> Option<u64> {
     suffix.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Whether this is the key of an item of a list at a position that only `LINSERT` gives.
+#[inline]
+pub fn is_inserted_item(key: &[u8]) -> bool {
+    key.get(ID_LENGTH) == Some(&(Part::Items as u8))
+        && position(suffix(key)).is_none_or(|at| !at.is_multiple_of(SPACING))
 }
 
 /// An element of a large collection.

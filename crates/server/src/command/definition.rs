@@ -225,6 +225,12 @@ impl Command {
         self
     }
 
+    /// This argument names a field or a member, which a pipeline can prefetch.
+    pub const fn element(mut self, argument: u8) -> Command {
+        self.spec.element = Some(argument);
+        self
+    }
+
     /// It asks about keys without using them.
     pub const fn unused(mut self) -> Command {
         self.spec.leaves_keys_unused = true;

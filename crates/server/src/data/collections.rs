@@ -95,7 +95,10 @@ impl Collections<'_, '_, '_> {
         match found {
             None => Ok(Found::Missing),
             Some(Content::Small(taken)) => Ok(Found::Small(taken)),
-            Some(Content::Root(Some(root))) => Ok(Found::Large(root)),
+            Some(Content::Root(Some(root))) => {
+                self.cx.session.uses_elements = true;
+                Ok(Found::Large(root))
+            }
             Some(Content::Root(None)) => Err(MALFORMED),
             Some(Content::OtherType) => Err(CommandError::WRONG_TYPE),
         }

@@ -13,6 +13,9 @@
 mod committed;
 mod copy;
 mod each;
+#[cfg(test)]
+#[cfg(feature = "simulation")]
+mod end_tests;
 mod expiring;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
@@ -30,7 +33,7 @@ mod walk;
 
 use std::ops::Bound;
 
-use aryavarth::UnixMillis;
+use aryavarth::{EntryRef, RangeEnd, UnixMillis};
 
 use self::stored::StoredElements;
 use self::walk::Walk;
@@ -39,6 +42,7 @@ use super::context::Context;
 use crate::error::CommandError;
 use crate::value::elements::{CollectionId, Element, MainParts, Part, root};
 use crate::value::list::End;
+use crate::value::stream::ElementKey;
 use crate::value::types::{Collection, ValueType};
 use crate::write_path::{ElementChange, State, Summary};
 
@@ -162,27 +166,45 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// The length of the main part, and the ends of the collection if they are cached.
+    #[inline]
     pub fn summary(&mut self) -> Result<Summary, CommandError> {
         let id = self.id;
         let summary = match self.queue().and_then(|state| state.summary(id)) {
             Some(summary) => summary,
-            None => {
-                let (from, to) = self.bounds(self.parts.main);
-                let count = self.count((&from, &to))?;
-                let has_expiring = self.finds_expiring()?;
-                let mut summary = Summary { count, ends: None, has_expiring, batch: None };
-                if let Some(state) = self.queue() {
-                    // Later commands that use the number must wait for the same changes.
-                    summary.batch = state.newest_uncommitted();
-                    state.cache_summary(id, summary);
-                }
-                summary
-            }
+            None => self.summarize()?,
         };
         if let Some(batch) = summary.batch {
             self.cx.depend_on(batch);
         }
         Ok(summary)
+    }
+
+    /// Computes the summary, and caches it.
+    #[cold]
+    fn summarize(&mut self) -> Result<Summary, CommandError> {
+        let (id, (from, to)) = (self.id, self.bounds(self.parts.main));
+        let count = self.count((&from, &to))?;
+        let has_expiring = self.finds_expiring()?;
+        let mut summary = Summary { count, has_expiring, ..Summary::default() };
+        if let Some(state) = self.queue() {
+            // Later commands that use the number must wait for the same changes.
+            summary.batch = state.newest_uncommitted();
+            state.cache_summary(id, summary);
+        }
+        Ok(summary)
+    }
+
+    /// Adds what a command has found out to the cached summary.
+    pub fn update_summary(
+        &mut self,
+        update: impl FnOnce(&mut Summary),
+    ) -> Result<(), CommandError> {
+        let (id, mut summary) = (self.id, self.summary()?);
+        update(&mut summary);
+        if let Some(state) = self.queue() {
+            state.cache_summary(id, summary);
+        }
+        Ok(())
     }
 
     /// The ends of the collection if they are cached, see [`Summary::ends`].
@@ -194,11 +216,40 @@ impl<'s> Elements<'_, '_, 's> {
     /// Caches the ends of a list or a sorted set, see [`Summary::ends`]. `None` if items were added or
     /// removed anywhere in a list.
     pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
-        let (id, summary) = (self.id, Summary { ends, ..self.summary()? });
-        if let Some(state) = self.queue() {
-            state.cache_summary(id, summary);
-        }
-        Ok(())
+        self.update_summary(|summary| summary.ends = ends)
+    }
+
+    /// The value of the element with this key, if no committed element is between it and `limit`,
+    /// which is the end of a range. The caller must know that no uncommitted one is there. Needs no
+    /// order of the uncommitted changes, unlike [`outermost`](Elements::outermost).
+    pub fn value_at_end(
+        &mut self,
+        key: &[u8],
+        limit: &[u8],
+        end: End,
+    ) -> Result<Option<Vec<u8>>, CommandError> {
+        self.cx.work().count_element()?;
+        let (range, from) = match end {
+            End::Left => ((Bound::Included(limit), Bound::Included(key)), RangeEnd::Start),
+            End::Right => ((Bound::Included(key), Bound::Included(limit)), RangeEnd::End),
+        };
+        let value_of = |entry: EntryRef<'_>| (entry.key == key).then(|| entry.value.to_vec());
+        let outermost = self.stored().in_order(|view| view.outermost(range, from, value_of));
+        let committed = match outermost.map_err(|error| self.cx.unreadable_element(error))? {
+            Some(None) => return Ok(None),
+            outermost => outermost.flatten(),
+        };
+        let Some(change) = self.queue().and_then(|state| state.find_element(key)) else {
+            return Ok(committed);
+        };
+        let (value, batch) = (change.value.map(<[u8]>::to_vec), change.batch);
+        self.cx.depend_on(batch);
+        Ok(value)
+    }
+
+    /// Whether there may be uncommitted changes of items that `LINSERT` has added.
+    pub fn may_have_inserted_items(&mut self) -> bool {
+        self.queue().is_none_or(|state| state.has_inserted_items())
     }
 
     /// The first or last element in a range of keys.
@@ -349,7 +400,11 @@ impl<'s> Elements<'_, '_, 's> {
             (ends, _) => ends,
         };
         let has_expiring = summary.has_expiring || part == Part::Expiring;
-        state.cache_summary(id, Summary { count, ends, has_expiring, batch: Some(batch) });
+        let first_block = summary.first_block.filter(|first| {
+            !matches!(ElementKey::parse(suffix), Some(ElementKey::Block(id)) if id <= first.first_id)
+        });
+        let summary = Summary { count, ends, first_block, has_expiring, batch: Some(batch) };
+        state.cache_summary(id, summary);
         self.cx.depend_on(batch);
         Ok(())
     }

@@ -14,6 +14,32 @@ pub(crate) struct KnownRanks {
     ranks: Vec<Range<u64>>,
 }
 
+/// The rank of one key, in one version of the store. Each `ZRANK` needs that of the start of its set.
+#[derive(Debug, Default)]
+pub(crate) struct KnownRank {
+    /// The version and the rank.
+    found: Option<(u64, u64)>,
+    key: Vec<u8>,
+}
+
+impl KnownRank {
+    /// The rank of `key`. Searches for it only if the last call had another key or another version.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn find(&mut self, view: &OrderedView<'_>, key: &[u8]) -> aryavarth::Result<u64> {
+        match self.found {
+            Some((version, rank)) if version == view.version() && self.key == key => Ok(rank),
+            _ => {
+                let rank = view.rank(key)?;
+                self.found = Some((view.version(), rank));
+                key.clone_into(&mut self.key);
+                Ok(rank)
+            }
+        }
+    }
+}
+
 impl KnownRanks {
     /// The ranks of the elements in each of `ranges`. Searches for them only if the last call had
     /// other ranges or another version.

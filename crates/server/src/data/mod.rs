@@ -16,7 +16,7 @@
 //! | `write` | writes keys, and notifies clients |
 //! | `changes` | describes each change as commands of Redis, for replicas |
 //! | `opening` | the second check of keys |
-//! | `turn` | what requests share that were read together |
+//! | `turn`, `prefetch` | what requests share that were read together; loads their elements ahead |
 //! | `all_keys`, `uncommitted` | scans all keys in short steps; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
@@ -48,6 +48,7 @@ pub(crate) mod open_stream;
 pub(crate) mod open_string;
 mod opening;
 pub(crate) mod operands;
+pub(crate) mod prefetch;
 pub(crate) mod random;
 mod ranked;
 pub(crate) mod restored_parts;

@@ -15,9 +15,11 @@
 //! is always complete, the functions that load do nothing. [`Stream::groups`] returns a copy, so groups
 //! and pending entries must be loaded before.
 
+mod append;
 mod groups;
 mod pending_range;
 
+pub(crate) use self::append::{Appending, NewEntry, try_append};
 pub(crate) use self::pending_range::{PendingRange, is_idle};
 
 use std::borrow::Cow;
@@ -117,7 +119,15 @@ pub(crate) fn view<R>(
 impl OpenStream {
     /// The stream at `key`.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<Option<OpenStream>, CommandError> {
-        let mut found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
+        let found = cx.collections().find_decoded::<Stream<'static>>(key)?;
+        OpenStream::of_found(cx, found)
+    }
+
+    fn of_found(
+        cx: &mut Context<'_, '_>,
+        found: Found<Stored<Stream<'static>>>,
+    ) -> Result<Option<OpenStream>, CommandError> {
+        let mut found = match found {
             Found::Missing => return Ok(None),
             Found::Small(Stored { value, expires_at }) => {
                 OpenStream { value, expires_at, ..OpenStream::default() }

@@ -9,7 +9,7 @@ use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 
 use super::changes::OpenChange;
-use super::known_ranks::KnownRanks;
+use super::known_ranks::{KnownRank, KnownRanks};
 use super::work::ElementReads;
 use crate::clients::Publication;
 use crate::clients::memory::Charge;
@@ -67,6 +67,8 @@ pub struct Turn<'s> {
     pub(crate) element_reads: ElementReads,
     /// The ranks of the collection from which a command last drew random elements.
     pub(crate) known_ranks: KnownRanks,
+    /// The rank of the start of the range whose elements a command last counted.
+    pub(crate) known_start: KnownRank,
     /// Memory for what the current command copies out of the store.
     pub(crate) copies: Charge<'s>,
     /// Whether a script runs the current command.
@@ -115,6 +117,7 @@ impl<'s> Turn<'s> {
             has_looked_up: false,
             element_reads: ElementReads::UNLIMITED,
             known_ranks: KnownRanks::default(),
+            known_start: KnownRank::default(),
             copies: server.charge(),
             runs_script: false,
             published: Vec::new(),
@@ -148,7 +151,9 @@ impl<'s> Turn<'s> {
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         // Prefetching might wait for the disk.
         if !self.cold_reads.is_active(self.began) {
-            self.reader.prefetch(keys);
+            // The requests of a pipeline often have the same key.
+            let mut last = None;
+            self.reader.prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
         }
     }
 

@@ -1,9 +1,11 @@
 //! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
 
 use super::connection::{BlockedOn, Connection};
+use crate::command::registry;
+use crate::data::prefetch;
 use crate::data::turn::Turn;
 use crate::dispatch::{Flow, Wait};
-use crate::resp::{Ahead, Caller, Reply};
+use crate::resp::{Ahead, Args, Caller, Reply};
 use crate::server::Server;
 
 /// Bytes of replies to a connection after which the worker continues with others.
@@ -44,7 +46,11 @@ pub(super) fn evaluate(
         let rest = &bytes[used..];
         let filled = ahead.fill(&mut connection.decoder, rest, &limits, most);
         if ahead.len() > 1 {
-            turn.warm((0..ahead.len()).filter_map(|number| ahead.args(number, rest).get(1)));
+            let requests = (0..ahead.len()).map(|number| ahead.args(number, rest));
+            turn.warm(requests.clone().filter_map(|args| args.get(1)));
+            if std::mem::take(&mut connection.session.uses_elements) {
+                prefetch::elements(&mut turn, requests.filter_map(named_element));
+            }
         }
         for number in 0..ahead.len() {
             let args = ahead.args(number, rest);
@@ -87,6 +93,12 @@ pub(super) fn evaluate(
     }
     connection.is_behind = false;
     used
+}
+
+/// The key of a request, and the name of the element that it reads or changes.
+fn named_element(args: Args<'_>) -> Option<(&[u8], &[u8])> {
+    let argument = registry::find(args.get(0)?)?.element?;
+    Some((args.get(1)?, args.get(argument.into())?))
 }
 
 impl From<Wait> for BlockedOn {

@@ -24,8 +24,9 @@ use aryavarth_topology::ELEMENTS;
 
 pub use self::order::ElementOrder;
 use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted, WatchFlag};
-use crate::value::elements::{CollectionId, Part};
+use crate::value::elements::{CollectionId, Part, is_inserted_item};
 use crate::value::list::End;
+use crate::value::stream::BlockSummary;
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
 /// Maximum number of collections with a cached summary.
@@ -33,7 +34,7 @@ const MAX_SUMMARIES: usize = 1024;
 
 /// The length and the ends of a collection after all uncommitted changes. Each queue caches them, so
 /// that `RPUSH` need not search for the end of the list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Number of elements in its main part.
     pub count: u64,
@@ -41,6 +42,8 @@ pub struct Summary {
     /// is before the first or behind the second. Of a stream, the two parts of the id of its last
     /// block, which may have been removed.
     pub ends: Option<(u64, u64)>,
+    /// The first block of a stream, if `XADD` has read it since its last change.
+    pub first_block: Option<BlockSummary>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,
     /// The newest batch that has changed it.
@@ -59,6 +62,8 @@ pub struct ElementChange<V = Vec<u8>> {
 pub(super) struct UncommittedElements {
     /// The newest batch that changes elements. It may have completed.
     newest: BatchNumber,
+    /// The newest batch that may change an [inserted item](is_inserted_item) of a list.
+    newest_insertion: BatchNumber,
     /// `None` until a command needs it.
     order: Option<ElementOrder>,
     summaries: HashMap<CollectionId, Summary, BuildHasherDefault<IdHasher>>,
@@ -87,7 +92,7 @@ impl UncommittedElements {
     pub(super) fn take_over(&mut self, open: &Open) {
         let Open { number, batch, overlay, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
-            self.newest = *number;
+            (self.newest, self.newest_insertion) = (*number, *number);
             if let Some(order) = &mut self.order {
                 order.add_all(*number, batch, overlay);
             }
@@ -146,6 +151,9 @@ impl State {
             batch.in_keyspace(KEYSPACE).push(key, effect);
         }
         self.elements.newest = *number;
+        if is_inserted_item(key) {
+            self.elements.newest_insertion = *number;
+        }
         if let Some(order) = &mut self.elements.order {
             order.add(*number, key, existed, effect != Effect::Remove);
         }
@@ -174,6 +182,11 @@ impl State {
     /// Whether there may be uncommitted changes of elements.
     fn has_elements(&self) -> bool {
         self.is_uncommitted(self.elements.newest)
+    }
+
+    /// Whether there may be uncommitted changes of [inserted items](is_inserted_item) of any list.
+    pub fn has_inserted_items(&self) -> bool {
+        self.is_uncommitted(self.elements.newest_insertion)
     }
 
     /// The newest uncommitted change of an element.
@@ -254,6 +267,7 @@ impl State {
 
     /// The cached summary of a collection. It has no batch if that has completed, so that a reply does
     /// not wait for it.
+    #[inline]
     pub fn summary(&self, id: CollectionId) -> Option<Summary> {
         let summary = *self.elements.summaries.get(&id)?;
         let batch = summary.batch.filter(|batch| self.is_uncommitted(batch.number));
@@ -347,7 +361,7 @@ mod tests {
         let key = id.key(Part::Items, b"1");
         let mut batch = WriteBatch::new();
         batch.in_keyspace(KEYSPACE).set(&key, "x");
-        let summary = Summary { count: 7, ends: None, has_expiring: false, batch: None };
+        let summary = Summary { count: 7, ..Summary::default() };
         for cached in [None, Some(summary)] {
             cached.iter().for_each(|summary| state.cache_summary(id, *summary));
             let proposed = state.propose(batch.clone());

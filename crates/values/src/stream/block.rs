@@ -21,6 +21,9 @@ const FULL: usize = 4096;
 /// Maximum number of entries of a block, including deleted ones.
 pub const MOST_ENTRIES: usize = 100;
 
+/// Maximum bytes of an item besides its text. An entry has up to five items besides its fields.
+const ITEM_OVERHEAD: usize = 10;
+
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 
@@ -31,6 +34,16 @@ pub struct Block<'a> {
     items: Cow<'a, [u8]>,
     /// Whether the block is new, or entries were added or deleted since it was read.
     is_changed: bool,
+}
+
+/// What trimming needs to know of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockSummary {
+    pub first_id: StreamId,
+    /// The id of the last entry, which may be deleted.
+    pub last_id: StreamId,
+    /// Number of entries, without the deleted ones.
+    pub count: usize,
 }
 
 impl<'a> Block<'a> {
@@ -136,6 +149,20 @@ impl<'a> Block<'a> {
         let mut counts = Items::of(&self.items);
         let entries = counts.number() + counts.number();
         self.items.len() + added < FULL && entries < MOST_ENTRIES
+    }
+
+    /// A copy with memory for an entry with these fields. `None` if the block has no room for it.
+    pub fn copy_with_room(&self, fields: &[&[u8]]) -> Option<Block<'static>> {
+        self.has_room(fields).then(|| {
+            let added: usize = fields.iter().map(|text| text.len() + ITEM_OVERHEAD).sum();
+            let mut items = Vec::with_capacity(self.items.len() + added + 5 * ITEM_OVERHEAD);
+            items.extend_from_slice(&self.items);
+            Block { first_id: self.first_id, items: Cow::Owned(items), is_changed: self.is_changed }
+        })
+    }
+
+    pub fn summary(&self) -> BlockSummary {
+        BlockSummary { first_id: self.first_id, last_id: self.last_id(), count: self.count() }
     }
 
     /// Adds an entry, whose id is higher than all others.

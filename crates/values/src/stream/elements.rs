@@ -35,7 +35,7 @@ use std::borrow::Cow;
 
 use super::group::{self, Consumer, Group, Groups, Pending};
 use super::{Block, NotLoaded, StoredGroups, Stream, StreamId};
-use crate::elements::{MAX_NAME, Part, Put, Scattered};
+use crate::elements::{CollectionId, MAX_NAME, Part, Put, Scattered};
 use crate::listpack;
 use crate::packing::{fold_sign, read_number, unfold_sign, write_number};
 
@@ -148,6 +148,14 @@ impl<'k> ElementKey<'k> {
                 [&parts.concat()[..], &time[..], &ordered(id)[..]].concat()
             }
             ElementKey::Removed(list) => [&[REMOVED][..], &list.encode()[..]].concat(),
+        }
+    }
+
+    /// The key of the element in a collection.
+    pub fn key_in(self, collection: CollectionId) -> Vec<u8> {
+        match self {
+            ElementKey::State => collection.key(Part::Stream, &[STATE]),
+            other => collection.key(Part::Stream, &other.suffix()),
         }
     }
 
@@ -314,6 +322,22 @@ impl Stream<'static> {
         Some(())
     }
 
+    /// A large stream of which only the [state](ElementKey::State) is loaded. `None` if the value is
+    /// malformed.
+    pub fn of_state(value: &[u8]) -> Option<Stream<'static>> {
+        let mut stream = Stream::default();
+        stream.read_state(value)?;
+        Some(stream)
+    }
+
+    /// As [`append`](Stream::append), to the last block, which is not loaded and has room.
+    pub fn append_to(&mut self, block: &mut Block<'_>, id: StreamId, fields: &[&[u8]]) {
+        block.append(id, fields);
+        self.not_loaded.entries += 1;
+        self.last_id = id;
+        self.entries_added = self.entries_added.wrapping_add(1);
+    }
+
     /// Subtracts a block from those that are not loaded: it was loaded or removed.
     pub fn subtract(&mut self, block: &Block<'_>) {
         let NotLoaded { entries, blocks } = &mut self.not_loaded;
@@ -421,7 +445,8 @@ impl Stream<'static> {
         Some(())
     }
 
-    fn state(&self) -> Vec<u8> {
+    /// The value of its [state](ElementKey::State).
+    pub fn state(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(2 * StreamId::LENGTH + 3 * size_of::<u64>());
         self.last_id.encode(&mut value);
         self.max_deleted_id.encode(&mut value);

@@ -29,7 +29,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-pub use self::block::{Block, Entry};
+pub use self::block::{Block, BlockSummary, Entry};
 pub use self::deletion::{DeletionPolicy, EntryTrimming};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, LoadedElement,

@@ -6,7 +6,7 @@
 //! ```
 
 use super::id::StreamId;
-use super::{Block, Stream, block};
+use super::{Block, BlockSummary, Stream, block};
 
 /// Maximum number of entries that approximate trimming removes by default.
 pub const DEFAULT_LIMIT: usize = 100 * block::MOST_ENTRIES;
@@ -15,6 +15,24 @@ pub const DEFAULT_LIMIT: usize = 100 * block::MOST_ENTRIES;
 pub struct Trim {
     pub threshold: Threshold,
     pub precision: Precision,
+}
+
+impl Trim {
+    /// Whether this removes nothing from any stream with `count` entries.
+    pub fn keeps_all_of(self, count: usize) -> bool {
+        matches!(self.threshold, Threshold::Length(length) if count <= length)
+    }
+
+    /// Whether this is certain to remove nothing from a stream with this first block and `count`
+    /// entries. The block may have got more entries since its summary was made.
+    pub fn keeps(self, first: BlockSummary, count: usize) -> bool {
+        match (self.threshold, self.precision) {
+            (Threshold::Length(length), Precision::Exact) => count <= length,
+            (Threshold::Length(length), _) => count.saturating_sub(first.count) < length,
+            (Threshold::Id(id), Precision::Exact) => first.first_id >= id,
+            (Threshold::Id(id), _) => first.last_id >= id,
+        }
+    }
 }
 
 /// What remains.

@@ -18,6 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
+        .element(2)
         .docs("Get the value of a hash field", "2.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hmget", hmget)
@@ -36,6 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
+        .element(2)
         .docs("Determine if a hash field exists", "2.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hstrlen", hstrlen)
@@ -43,6 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
+        .element(2)
         .docs("Get the length of the value of a hash field", "3.2.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hlen", hlen)

@@ -17,6 +17,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW update")
+        .element(2)
         .docs(
             "Set the string value of a hash field",
             "2.0.0",
@@ -49,6 +50,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
+        .element(2)
         .docs("Set the value of a hash field, only if the field does not exist", "2.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::string("value")]),
     Command::new("hdel", hdel)
@@ -56,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW delete")
+        .element(2)
         .docs(
             "Delete one or more hash fields",
             "2.0.0",
@@ -68,6 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
+        .element(2)
         .docs("Increment the integer value of a hash field by the given number", "2.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::integer("increment")]),
     Command::new("hincrbyfloat", hincrbyfloat)
@@ -76,6 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
+        .element(2)
         .docs("Increment the float value of a hash field by the given amount", "2.6.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::double("increment")]),
 ];

@@ -14,6 +14,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
+        .element(2)
         .docs(
             "Add one or more members to a set",
             "1.0.0",
@@ -26,6 +27,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW delete")
+        .element(2)
         .docs(
             "Remove one or more members from a set",
             "1.0.0",
@@ -44,6 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
+        .element(2)
         .docs("Determine if a given value is a member of a set", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("member")]),
     Command::new("smismember", smismember)

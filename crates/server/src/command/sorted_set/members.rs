@@ -15,6 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW update")
+        .element(3)
         .docs(
             "Add one or more members to a sorted set, or update its score if it already exists",
             "1.2.0",
@@ -38,6 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
+        .element(3)
         .docs(
             "Increment the score of a member in a sorted set",
             "1.2.0",
@@ -49,6 +51,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW delete")
+        .element(2)
         .docs(
             "Remove one or more members from a sorted set",
             "1.2.0",
@@ -68,6 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
+        .element(2)
         .docs("Get the score associated with the given member in a sorted set", "1.2.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::string("member")]),
     Command::new("zmscore", zmscore)
@@ -86,6 +90,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
+        .element(2)
         .docs("Determine the index of a member in a sorted set", "2.0.0", "O(log(N))")
         .arguments(&[
             arg::key("key", 0),
@@ -97,6 +102,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
+        .element(2)
         .docs(
             "Determine the index of a member in a sorted set, with scores ordered from high to low",
             "2.0.0",

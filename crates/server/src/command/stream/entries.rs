@@ -6,7 +6,7 @@ use super::{time_of_day, write_entries, write_id};
 use crate::command::definition::Command;
 use crate::config::KeyEvents;
 use crate::data::context::Context;
-use crate::data::open_stream::{OpenStream, view};
+use crate::data::open_stream::{Appending, NewEntry, OpenStream, try_append, view};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
@@ -142,18 +142,24 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let key = &args[1];
-    let mut found = match OpenStream::find(cx, key)? {
-        Some(found) => found,
-        None if options.missing == Missing::Leave => {
+    let Options { id, trim, policy, .. } = options;
+    let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy };
+    let mut found = match try_append(cx, key, &entry)? {
+        Appending::Done(id) => {
+            write_id(reply, id);
+            return Ok(());
+        }
+        Appending::Left(Some(found)) => found,
+        Appending::Left(None) if options.missing == Missing::Leave => {
             reply.null();
             return Ok(());
         }
-        None => OpenStream::default(),
+        Appending::Left(None) => OpenStream::default(),
     };
     found.load_last(cx)?;
-    let id = found.value.next_id(options.id, time_of_day(cx)).map_err(CommandError::because)?;
+    let id = found.value.next_id(id, entry.now).map_err(CommandError::because)?;
     found.value.append(id, &fields);
-    let trimmed = found.trim(cx, options.trim, options.policy)?;
+    let trimmed = found.trim(cx, trim, policy)?;
     if !(planted::stream_entry_is_lost() && found.is_large()) {
         found.cache_last(cx)?;
         found.save(cx, key, Some("xadd"))?;

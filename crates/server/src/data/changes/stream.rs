@@ -23,6 +23,11 @@ use crate::value::stream::{DeletionPolicy, Group, Stream, StreamId};
 const MAX_RESENT: usize = 1000;
 
 impl Description<'_> {
+    /// An entry is added, and nothing else changes.
+    pub fn add_entry(&mut self, id: StreamId, fields: &[&[u8]]) {
+        self.add_with(self.begin("XADD").arg(id.to_string()), fields);
+    }
+
     /// The stream was `loaded`, and is `new` now.
     pub fn change_stream(&mut self, loaded: &Loaded, new: &Stream<'_>) {
         self.change_entries(loaded, new);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::KvStore;
+use fastrand::Rng;
 use parking_lot::Mutex;
 
-use crate::command::client_for_tests::Client;
+use crate::command::client_for_tests::{Client, with_log};
 use crate::write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, QueueId};
 
 /// When the log commits a batch.
@@ -95,4 +96,58 @@ impl SteppedLog {
 
 pub fn propose(client: &mut Client<'_>) {
     client.during(&["PING"], |cx, _| cx.queue().flush());
+}
+
+/// A model of a large collection.
+pub trait Modeled: Clone {
+    fn create(client: &mut Client<'_>) -> Self;
+
+    /// Makes a random change to the collection and to the model, and checks the reply.
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng);
+
+    /// Checks that the collection equals the model.
+    fn check(&self, client: &mut Client<'_>);
+}
+
+/// Compares a collection with its model while batches are proposed, refused, applied and completed at
+/// random moments, and some changes are rolled back.
+pub fn compare<M: Modeled>() {
+    (0..8).for_each(|seed| compare_with_seed::<M>(seed, Commit::Later));
+    (8..10).for_each(|seed| compare_with_seed::<M>(seed, Commit::AtOnce));
+}
+
+fn compare_with_seed<M: Modeled>(seed: u64, commit: Commit) {
+    with_log(
+        |store| SteppedLog::new(store, commit),
+        |client, log| {
+            let (mut random, mut model) = (Rng::with_seed(seed), M::create(client));
+            propose(client);
+            let mut proposed = model.clone();
+            for _ in 0..2000 {
+                match random.u8(..16) {
+                    0..8 => model.change(client, &mut random),
+                    8 => {
+                        propose(client);
+                        proposed.clone_from(&model);
+                    }
+                    9 => log.apply(),
+                    10 => log.complete(client),
+                    11 => {
+                        log.refuse(client);
+                        model.clone_from(&proposed);
+                    }
+                    12 | 13 => {
+                        let savepoint = client.during(&["PING"], |cx, _| cx.queue().savepoint());
+                        let mut changed = model.clone();
+                        (0..3).for_each(|_| changed.change(client, &mut random));
+                        changed.check(client);
+                        client.during(&["PING"], |cx, _| cx.queue().roll_back(savepoint));
+                    }
+                    _ => model.check(client),
+                }
+            }
+            log.commit_all(client);
+            model.check(client);
+        },
+    );
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use fastrand::Rng;
 
-use super::log_for_tests::{Commit, SteppedLog, propose};
+use super::log_for_tests::{Commit, Modeled, SteppedLog, compare, propose};
 use crate::command::client_for_tests::{Client, with_log};
 
 /// A member because of which the sorted set is large.
@@ -201,6 +201,15 @@ impl Entries {
         let added = client.run(&["XADD", "s", &id, "f", &"x".repeat(length)]);
         assert_eq!(added, format!("${}\r\n{id}\r\n", id.len()));
     }
+}
+
+impl Modeled for Entries {
+    fn create(client: &mut Client<'_>) -> Entries {
+        let mut entries = Entries::default();
+        // Because of this entry, the stream is large.
+        entries.append(client, 5000);
+        entries
+    }
 
     /// Adds an entry, removes the last one, or removes all but two.
     fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
@@ -227,47 +236,8 @@ impl Entries {
     }
 }
 
-fn run_stream(seed: u64, commit: Commit) {
-    with_log(
-        |store| SteppedLog::new(store, commit),
-        |client, log| {
-            let (mut random, mut entries) = (Rng::with_seed(seed), Entries::default());
-            // Because of this entry, the stream is large.
-            entries.append(client, 5000);
-            propose(client);
-            let mut proposed = entries.clone();
-            for _ in 0..2000 {
-                match random.u8(..16) {
-                    0..8 => entries.change(client, &mut random),
-                    8 => {
-                        propose(client);
-                        proposed.clone_from(&entries);
-                    }
-                    9 => log.apply(),
-                    10 => log.complete(client),
-                    11 => {
-                        log.refuse(client);
-                        entries.clone_from(&proposed);
-                    }
-                    12 | 13 => {
-                        let savepoint = client.during(&["PING"], |cx, _| cx.queue().savepoint());
-                        let mut changed = entries.clone();
-                        (0..3).for_each(|_| changed.change(client, &mut random));
-                        changed.check(client);
-                        client.during(&["PING"], |cx, _| cx.queue().roll_back(savepoint));
-                    }
-                    _ => entries.check(client),
-                }
-            }
-            log.commit_all(client);
-            entries.check(client);
-        },
-    );
-}
-
 /// The queue remembers the last block of a stream. If it were wrong, entries would be out of order.
 #[test]
 fn entries_are_added_to_the_last_block_after_changes_are_taken_back() {
-    (0..8).for_each(|seed| run_stream(seed, Commit::Later));
-    (8..10).for_each(|seed| run_stream(seed, Commit::AtOnce));
+    compare::<Entries>();
 }

@@ -23,8 +23,12 @@ impl Elements<'_, '_, '_> {
             return Ok(0);
         }
         let elements = self.stored();
+        let mut start = std::mem::take(&mut self.cx.turn.known_start);
         let changes = self.changes_in((from, to));
-        let count = elements.in_order(|view| Merged::new(view, changes, (from, to))?.len());
+        let count = elements.in_order(|view| {
+            Merged::new(view, changes, (from, to), start.find(view, from)?)?.len()
+        });
+        self.cx.turn.known_start = start;
         count.map_err(|error| self.cx.unreadable_element(error))
     }
 
@@ -40,7 +44,7 @@ impl Elements<'_, '_, '_> {
         let elements = self.stored();
         let changes = self.changes_in((from, to));
         let keys = elements.in_order(|view| {
-            let merged = Merged::new(view, changes, (from, to))?;
+            let merged = Merged::new(view, changes, (from, to), view.rank(from)?)?;
             ranks.iter().filter_map(|rank| merged.key_at(*rank).transpose()).collect()
         });
         keys.map_err(|error| self.cx.unreadable_element(error))
@@ -95,10 +99,12 @@ struct Difference<'m> {
 }
 
 impl<'m> Merged<'m> {
+    /// `first` is the rank of `from` in the version.
     fn new(
         view: &'m OrderedView<'m>,
         changes: Option<&'m ElementOrder>,
         (from, end): (&[u8], &'m [u8]),
+        first: u64,
     ) -> aryavarth::Result<Merged<'m>> {
         let found = match changes {
             Some(changes) => changes.differences(view, (from, end))?,
@@ -110,7 +116,7 @@ impl<'m> Merged<'m> {
             Difference { key, exists, total }
         });
         let differences = differences.collect();
-        Ok(Merged { view, end, ranks: (view.rank(from)?, view.rank(end)?), differences })
+        Ok(Merged { view, end, ranks: (first, view.rank(end)?), differences })
     }
 
     /// Number of elements.

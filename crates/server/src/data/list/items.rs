@@ -210,15 +210,36 @@ impl Elements<'_, '_, '_> {
 
     /// Up to `count` items at an end, the outermost first.
     fn outer(&mut self, end: End, count: usize) -> Result<Vec<Element>, CommandError> {
-        if count == 1
-            && let Some(item) = self.at_end(Part::Items, end)?
-        {
-            return Ok(vec![item]);
+        if count == 1 {
+            if let Some(item) = self.pushed_item(end)? {
+                return Ok(vec![item]);
+            }
+            if let Some(item) = self.at_end(Part::Items, end)? {
+                return Ok(vec![item]);
+            }
         }
         let length = self.len()? as usize;
         let count = count.min(length);
         let places = if end == End::Left { 0..count } else { length - count..length };
         self.items(places, end)
+    }
+
+    /// The outermost item, if it is at the outermost position that a push could have given it.
+    fn pushed_item(&mut self, end: End) -> Result<Option<Element>, CommandError> {
+        let Some((first, last)) = self.summary()?.ends else { return Ok(None) };
+        let (expected, limit) = match end {
+            End::Left => (first.checked_next_multiple_of(SPACING), first),
+            End::Right => (Some(last / SPACING * SPACING), last),
+        };
+        let Some(expected) = expected.filter(|at| (first..=last).contains(at)) else {
+            return Ok(None);
+        };
+        // Only inserted items can be between the two positions.
+        if self.may_have_inserted_items() {
+            return Ok(None);
+        }
+        let [key, limit] = [expected, limit].map(|at| self.key(Part::Items, &position_suffix(at)));
+        Ok(self.value_at_end(&key, &limit, end)?.map(|value| Element { key, value }))
     }
 
     /// Removes `items`, which are the outermost ones at an end.

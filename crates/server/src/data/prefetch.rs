@@ -1,0 +1,44 @@
+//! Loads the elements that the requests of a pipeline name into the CPU cache.
+//!
+//! A search for an element waits for memory twice: for a leaf of the tree, and for the record. Here
+//! the searches of several requests wait at the same time. No reply depends on this.
+
+use aryavarth::{EntryRef, Reader};
+use aryavarth_topology::is_root;
+
+use super::turn::Turn;
+use crate::value::elements::{CollectionId, Part};
+
+/// Longer names are not prefetched: their hash takes longer than the wait.
+const LONGEST_NAME: usize = 256;
+
+/// Prefetches elements, each given by the key of its collection and its name.
+pub(crate) fn elements<'a>(turn: &mut Turn<'_>, named: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+    // Prefetching might wait for the disk.
+    if turn.cold_reads.is_active(turn.began) {
+        return;
+    }
+    let mut last: Option<(&[u8], Option<CollectionId>)> = None;
+    let mut starts = [Default::default(); Reader::MAX_PREFETCH];
+    let mut count = 0;
+    for (key, name) in named.filter(|(_, name)| name.len() <= LONGEST_NAME).take(starts.len()) {
+        let id = match last {
+            Some((known, id)) if known == key => id,
+            _ => turn.reader.read(key, collection_of).ok().flatten().flatten(),
+        };
+        last = Some((key, id));
+        // The values of other keys may be long, and would be read twice.
+        let Some(id) = id else { break };
+        starts[count] = id.start_of_named_key(Part::Names, name);
+        count += 1;
+    }
+    if count > 1 {
+        turn.reader.select(turn.server.databases.elements());
+        turn.reader.prefetch(starts[..count].iter().map(|start| &start[..]));
+        turn.reader.select(turn.keyspace);
+    }
+}
+
+fn collection_of(entry: EntryRef<'_>) -> Option<CollectionId> {
+    is_root(entry.tag).then(|| CollectionId::of_root(entry.value))?
+}
