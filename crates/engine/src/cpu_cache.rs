@@ -4,6 +4,8 @@
 const LINE: usize = 64;
 /// Lines that are loaded: enough for most records.
 const LINES: usize = 3;
+/// Bytes that [`prefetch`] loads.
+pub const PREFETCHED_BYTES: usize = LINES * LINE;
 
 /// Starts to load the first 192 bytes, and does not wait for them.
 #[inline]

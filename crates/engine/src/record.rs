@@ -27,6 +27,10 @@
 //! - Kind 0 is never written, so zeros are not a record.
 //! - The records of a batch are adjacent in one segment. All but the last have flag MORE.
 
+mod checksum;
+mod plain;
+
+pub use self::plain::PlainSet;
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence, ShardId, UnixMillis, ValueTag, align};
 use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 
@@ -170,9 +174,10 @@ impl Salt {
         Salt(crc32c::crc32c_append(crc32c::crc32c(&store.to_le_bytes()), &segment.0.to_le_bytes()))
     }
 
+    #[inline]
     fn checksum(self, offset: u64, body: &[u8]) -> u32 {
         // Distinct starting values give distinct checksums of the same bytes.
-        crc32c::crc32c_append(self.0 ^ (offset / 8) as u32, body)
+        checksum::append(self.0 ^ (offset / 8) as u32, body)
     }
 }
 

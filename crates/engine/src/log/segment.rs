@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
-pub use self::mapped::MappedRecords;
+pub use self::mapped::{GROUP, MappedRecords};
 pub use self::read::Found;
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};

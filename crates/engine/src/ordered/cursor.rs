@@ -56,16 +56,13 @@ impl<'a> Cursor<'a> {
         for height in (1..=view.root.height).rev() {
             let Some(parent) = node else { break };
             let inner = Inner::load(view.memory, parent, height);
-            let last = inner.len() - 1;
             let mut at = 0;
-            let mut child = inner.child(0);
-            while at < last && rank >= child.entries {
-                rank -= child.entries;
-                at += 1;
-                child = inner.child(at);
+            for count in inner.counts().take(inner.len() - 1) {
+                let Some(rest) = rank.checked_sub(count) else { break };
+                (rank, at) = (rest, at + 1);
             }
             path.push((inner, at));
-            node = Some(child);
+            node = Some(inner.child(at));
         }
         let leaf = node.map(|leaf| Leaf::load(view.memory, leaf));
         Cursor { memory: view.memory, path, leaf, at: rank as usize }
@@ -97,10 +94,8 @@ impl<'a> Cursor<'a> {
 
     /// Number of entries before the cursor.
     pub fn rank(&self) -> u64 {
-        let before = |(inner, at): &(Inner<'_>, usize)| {
-            inner.children().take(*at).map(|child| u64::from(child.entries)).sum::<u64>()
-        };
-        self.path.iter().map(before).sum::<u64>() + self.at as u64
+        let before = |(inner, at): &(Inner<'_>, usize)| inner.counts().take(*at).sum::<u32>();
+        u64::from(self.path.iter().map(before).sum::<u32>()) + self.at as u64
     }
 
     pub(super) fn leaf(&self) -> Option<Leaf<'a>> {

@@ -92,6 +92,12 @@ impl<'a> Inner<'a> {
         self.children.chunks_exact(self.width).map(Child::load)
     }
 
+    /// The number of entries below each child.
+    #[inline]
+    pub fn counts(&self) -> impl Iterator<Item = u32> + use<'a> {
+        self.children.iter().step_by(self.width).map(|word| (word.load(Relaxed) >> 32) as u32)
+    }
+
     /// Loads the node into the CPU cache if its children are leaves. Higher nodes are so few that
     /// they are in the cache already.
     #[inline]

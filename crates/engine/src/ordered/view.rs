@@ -162,7 +162,7 @@ impl<'a> View<'a> {
         for height in (1..=self.root.height).rev() {
             let inner = Inner::load(self.memory, node, height);
             let at = inner.child_of(key);
-            rank += inner.children().take(at).map(|child| u64::from(child.entries)).sum::<u64>();
+            rank += u64::from(inner.counts().take(at).sum::<u32>());
             node = inner.child(at);
         }
         let leaf = Leaf::load(self.memory, node);

@@ -6,17 +6,17 @@
 //! [`Segment::record`] is faster.
 
 use super::Segment;
-use crate::cpu_cache::prefetch;
+use crate::cpu_cache::{PREFETCHED_BYTES, prefetch};
 use crate::disk::DiskFile;
 use crate::ids::{Location, SegmentSlot};
 use crate::log::Segments;
 use crate::reclaim::Guard;
-use crate::record::{Header, Record};
+use crate::record::PlainSet;
 
+/// Number of records that are loaded into the CPU cache together.
+pub const GROUP: usize = 32;
 /// Maximum number of segments that are remembered.
 const REMEMBERED: usize = 8;
-/// [`Segment::record`] reads longer records, because it reads them ahead from the disk.
-const LONGEST: u64 = 4096;
 
 /// Reads records from the mappings of their files.
 pub struct MappedRecords<'g> {
@@ -50,19 +50,25 @@ impl<'g> MappedRecords<'g> {
         }
     }
 
-    /// Checks a record and passes it to `take`. Returns `None` if the record is long, corrupt or
-    /// not mapped, or if the device failed. Then [`Segment::record`] must read it, and `take` may
+    /// As [`prefetch`](MappedRecords::prefetch), for up to [`GROUP`] records. All addresses are
+    /// computed first, so that the processor translates many of them in parallel.
+    pub fn prefetch_group(&mut self, places: &[Location]) {
+        let mut starts = [&[0; PREFETCHED_BYTES]; GROUP];
+        for (start, place) in starts.iter_mut().zip(places) {
+            let rest = self.mapped(*place).and_then(|it| it.bytes.get(place.offset() as usize..));
+            *start = rest.and_then(<[u8]>::first_chunk).unwrap_or(start);
+        }
+        starts[..places.len()].iter().for_each(|start| prefetch(*start));
+    }
+
+    /// Checks a record and passes it to `take`. Returns `None` if the record is not a [`PlainSet`]
+    /// or not mapped, or if the device failed. Then [`Segment::record`] must read it, and `take` may
     /// have been called.
     #[inline]
-    pub fn read<R>(&mut self, place: Location, take: impl FnOnce(&Record<'_>) -> R) -> Option<R> {
+    pub fn read<R>(&mut self, place: Location, take: impl FnOnce(PlainSet<'_>) -> R) -> Option<R> {
         let Mapped { segment, file, bytes } = self.mapped(place)?;
         let start = bytes.get(place.offset() as usize..)?;
-        let header = Header::decode(start).ok()?;
-        if header.record_length() > LONGEST {
-            return None;
-        }
-        let record = header.check(start, segment.salt, place.offset()).ok()?;
-        let taken = take(&record);
+        let taken = take(PlainSet::check(start, segment.salt, place.offset())?);
         (!file.has_faulted()).then_some(taken)
     }
 

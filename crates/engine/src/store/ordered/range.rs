@@ -16,22 +16,22 @@ use super::stretch::Stretch;
 use crate::error::Result;
 use crate::ids::{Location, UnixMillis};
 use crate::log::keys::LogKeys;
-use crate::log::segment::MappedRecords;
+use crate::log::segment::{GROUP, MappedRecords};
 use crate::ordered::{Cursor, Cut, Version, View};
 use crate::reclaim::{Guard, pin};
-use crate::record::{Kind, Record};
+use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
 use crate::store::iterate::{Keys, Values};
 use crate::store::reader::EntryRef;
 use crate::store::snapshot::Snapshot;
 use crate::store::{Entry, Keyspace};
 
-/// Number of records in the first stretch. Each next one is twice as long, up to [`MOST`].
+/// Number of records in the first stretch.
 const FIRST: usize = 16;
 const MOST: usize = 1024;
-/// Number of records that are loaded into the CPU cache ahead. The processor handles about 16 cache
-/// misses in parallel.
-const PREFETCHED: usize = 16;
+/// Later stretches have one in this many of the records before them. The caller may stop at any
+/// entry, and then the rest of the stretch was read for nothing.
+const PART_OF_READ: usize = 3;
 
 /// Iterates over the keys in a range, in order. Created by [`Keyspace::range`] and
 /// [`Keyspace::prefix`].
@@ -59,6 +59,8 @@ pub struct Range {
     current: (End, usize),
     /// Maximum number of records in the next stretch.
     length: usize,
+    /// The sum of the former values of `length`.
+    requested: usize,
     values: Values,
 }
 
@@ -100,6 +102,7 @@ impl Range {
             ready: Default::default(),
             current: (End::Start, 0),
             length: FIRST,
+            requested: 0,
             values: Values::Copied,
         }
     }
@@ -203,7 +206,9 @@ impl Range {
                 self.is_read = true;
             }
         }
-        self.length = (self.length * 2).min(MOST);
+        self.requested = self.requested.saturating_add(self.length);
+        let wanted = (self.requested / PART_OF_READ).clamp(GROUP, MOST);
+        self.length = wanted.clamp(self.length, 2 * self.length);
         if let Some(last) = stretch.last_key() {
             match end {
                 End::Start => self.rest.start_after(last),
@@ -237,10 +242,9 @@ impl Range {
             places.extend((0..count).filter_map(|_| end.step(&mut cursor)));
             contents.announce(&self.keyspace.state, &places, &guard);
             stretch.reserve(places.len());
-            places.iter().take(PREFETCHED).for_each(|place| records.prefetch(*place));
             for (number, place) in places.iter().enumerate() {
-                if let Some(later) = places.get(number + PREFETCHED) {
-                    records.prefetch(*later);
+                if number.is_multiple_of(GROUP) {
+                    records.prefetch_group(&places[number..places.len().min(number + GROUP)]);
                 }
                 self.read_record(*place, &guard, &mut records, stretch)?;
                 left -= 1;
@@ -299,11 +303,7 @@ impl Range {
         stretch: &mut Stretch,
     ) -> Result<()> {
         let length = stretch.length();
-        let copied = records.read(place, |record| {
-            let is_plain = record.kind == Kind::Set && record.expires_at.is_none();
-            is_plain.then(|| stretch.copy(record, self.values))
-        });
-        if let Some(Some(entry)) = copied {
+        if let Some(entry) = records.read(place, |record| stretch.copy_plain(record, self.values)) {
             stretch.push(entry);
             return Ok(());
         }

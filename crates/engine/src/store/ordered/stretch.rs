@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::error::Error;
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
-use crate::record::Record;
+use crate::record::{PlainSet, Record};
 use crate::store::iterate::Values;
 use crate::store::reader::EntryRef;
 
@@ -60,6 +60,17 @@ impl Stretch {
         }
         let Record { tag, sequence: version, expires_at, .. } = *record;
         Copied { start, middle, end: self.bytes.len(), tag, version, expires_at }
+    }
+
+    /// As [`copy`](Stretch::copy), with one move of memory.
+    #[inline]
+    pub fn copy_plain(&mut self, record: PlainSet<'_>, values: Values) -> Copied {
+        let PlainSet { content, key_length, tag, sequence: version } = record;
+        let start = self.bytes.len();
+        let length = if values == Values::Copied { content.len() } else { key_length };
+        self.bytes.extend_from_slice(&content[..length]);
+        let (middle, end) = (start + key_length, start + length);
+        Copied { start, middle, end, tag, version, expires_at: None }
     }
 
     /// Reserves memory for more records of the usual length.

@@ -1,0 +1,91 @@
+//! Checks the most common record with few instructions: a short set without an expiry time.
+
+use super::{FLAG_MORE, HEADER_LENGTH, Kind, Salt, TAG_BITS, TAG_SHIFT, u16_at, u32_at, u64_at};
+use crate::ids::{Sequence, ValueTag, align};
+
+/// Longer records are read ahead from the disk as a whole, so they take the general path.
+const LONGEST: u64 = 4096;
+
+/// A short set without an expiry time, whose checksum matches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlainSet<'a> {
+    /// The key, followed by the value.
+    pub content: &'a [u8],
+    pub key_length: usize,
+    pub tag: ValueTag,
+    pub sequence: Sequence,
+}
+
+impl<'a> PlainSet<'a> {
+    /// The record at the start of `bytes`, which are at `offset` of a segment. `None` for all other
+    /// records, and for corrupt ones.
+    #[inline]
+    pub fn check(bytes: &'a [u8], salt: Salt, offset: u64) -> Option<PlainSet<'a>> {
+        let header: &[u8; HEADER_LENGTH] = bytes.first_chunk()?;
+        let (kind, flags) = (header[24], header[25]);
+        let key_length = usize::from(u16_at(header, 20)) + 1;
+        let end = (HEADER_LENGTH + key_length) as u64 + u64::from(u32_at(header, 16));
+        if kind != Kind::Set as u8 || flags & !(FLAG_MORE | TAG_BITS) != 0 || end > LONGEST {
+            return None;
+        }
+        let record = bytes.get(..align(end) as usize)?;
+        (salt.checksum(offset, &record[4..]) == u32_at(header, 0)).then(|| PlainSet {
+            content: &record[HEADER_LENGTH..end as usize],
+            key_length,
+            tag: ValueTag::new(flags >> TAG_SHIFT),
+            sequence: Sequence(u64_at(header, 8)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{KeyspaceNumber, ShardId, UnixMillis};
+    use crate::record::{Batch, Record, encode};
+
+    const SALT: Salt = Salt(0x1234_5678);
+    const SET: Record<'static> = Record {
+        kind: Kind::Set,
+        batch: Batch::Continues,
+        shard: ShardId(3),
+        keyspace: KeyspaceNumber(2),
+        sequence: Sequence(7),
+        expires_at: None,
+        tag: ValueTag::new(9),
+        key: b"username",
+        value: b"johnny",
+    };
+
+    fn encoded(record: &Record<'_>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode(&mut bytes, record, SALT, 64, 64);
+        bytes
+    }
+
+    #[test]
+    fn only_short_sets_without_an_expiry_time_are_plain() {
+        let (tag, sequence) = (SET.tag, SET.sequence);
+        let expected = PlainSet { content: b"usernamejohnny", key_length: 8, tag, sequence };
+        assert_eq!(PlainSet::check(&encoded(&SET), SALT, 64), Some(expected));
+        for other in [
+            Record { expires_at: Some(UnixMillis(1)), ..SET },
+            Record { value: &[0; LONGEST as usize], ..SET },
+            Record { kind: Kind::Deadline, value: &[0; 32], ..SET },
+        ] {
+            assert_eq!(PlainSet::check(&encoded(&other), SALT, 64), None);
+        }
+    }
+
+    #[test]
+    fn a_changed_bit_another_place_and_a_missing_end_are_detected() {
+        let bytes = encoded(&SET);
+        for bit in 0..8 * bytes.len() {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(PlainSet::check(&changed, SALT, 64), None, "bit {bit}");
+        }
+        assert_eq!(PlainSet::check(&bytes, SALT, 72), None);
+        assert_eq!(PlainSet::check(&bytes[..bytes.len() - 1], SALT, 64), None);
+    }
+}
