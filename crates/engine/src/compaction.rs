@@ -10,7 +10,8 @@
 //!
 //! Many records are copied and written in one step. Then the index is updated for all of them, and
 //! writers wait only for that. After a crash before the new manifest, both copies exist, with equal
-//! content and sequence. After it, only the new one exists, and it is synced.
+//! content and sequence. After it, only the new one exists, and it is synced. Records of
+//! ordered keyspaces are copied last, in the order of their keys (see `deferred`).
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
@@ -28,9 +29,11 @@
 //!   newest state of one. From other segments, only the effects of applied entries are kept.
 
 mod choose;
+mod deferred;
 mod fate;
 mod parts;
 mod rewrite;
+mod scattered;
 mod space;
 mod survivors;
 
@@ -205,11 +208,12 @@ impl Compactor {
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.free_removed_files();
+        let third = self.sort_scattered(progress)?;
         // If there is too little space, the reserve is restored later.
         let _ = self.segments.restore_reserve(0);
         Ok(Compacted {
-            segments: first.segments + second.segments,
-            bytes_freed: first.bytes_freed + second.bytes_freed,
+            segments: first.segments + second.segments + third.segments,
+            bytes_freed: first.bytes_freed + second.bytes_freed + third.bytes_freed,
         })
     }
 

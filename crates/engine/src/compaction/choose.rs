@@ -117,10 +117,7 @@ impl Survey {
         let now = compactor.options.disk.monotonic();
         let eligible = |segment: &&Arc<Segment>| {
             !self.excluded.contains(&segment.id)
-                && segment.is_at_rest()
-                && !segment.is_compaction_paused(now)
-                && (effort == Effort::ForRemoves || !has_kept_changes(segment, &compactor.options))
-                && compactor.replicas.may_lose_states_of(segment)
+                && may_rewrite(compactor, segment, effort, now)
                 && up_to.is_none_or(|id| segment.id <= id)
         };
         let stale: u64 = self.all.iter().map(|segment| self.garbage(segment)).sum();
@@ -185,6 +182,19 @@ impl Survey {
         let hides = |s: &&Arc<Segment>| s.id != oldest.id && s.usage().tombstones > 0;
         self.all.iter().any(|s| hides(&s)).then(|| Arc::clone(oldest))
     }
+}
+
+/// Whether nothing needs the segment to stay as it is. `now` is the time of the monotonic clock.
+pub(super) fn may_rewrite(
+    compactor: &Compactor,
+    segment: &Segment,
+    effort: Effort,
+    now: Duration,
+) -> bool {
+    segment.is_at_rest()
+        && !segment.is_compaction_paused(now)
+        && (effort == Effort::ForRemoves || !has_kept_changes(segment, &compactor.options))
+        && compactor.replicas.may_lose_states_of(segment)
 }
 
 /// Whether a sealed segment may have records that are younger than [`Options::keep_changes`].

@@ -23,7 +23,7 @@ use std::ops::Range;
 use super::Compactor;
 use super::choose::{Output, Survey, Victim};
 use super::fate::{Origins, can_discard};
-use super::survivors::{STEP_BYTES, Survivors};
+use super::survivors::{Decision, STEP_BYTES, Survivors};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::log::Segment;
@@ -39,7 +39,7 @@ const PLACES: u64 = 4096;
 const LEAST: u64 = 4 << 10;
 
 impl Survivors {
-    /// As `rewrite`, but uses only the disk space that there is.
+    /// As `rewrite`, but uses only the disk space that there is, and does not sort the records.
     ///
     /// # Errors
     /// [`Error::DiskFull`] if not even one record could be moved. Parts that were already removed
@@ -98,8 +98,9 @@ impl Survivors {
         loop {
             match scanner.step()? {
                 Step::Record { offset, record, .. } => {
-                    let from = victim.location(offset);
-                    copied += self.copy(compactor, &record, origins.next(&record), from, floor)?;
+                    let (from, origin) = (victim.location(offset), origins.next(&record));
+                    let decision = Decision::about(compactor, &record, origin, from, floor)?;
+                    copied += self.copy(compactor, &record, decision)?;
                 }
                 Step::End => break,
                 Step::Bad(_) => {

@@ -1,17 +1,23 @@
 //! Rewrites one segment: copies the records that must be kept, and removes the segment.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::choose::{Output, Survey, Victim};
-use super::fate::{Origins, can_discard};
-use super::survivors::{STEP_BYTES, Survivors};
+use super::deferred::Deferred;
+use super::fate::{Fate, Origins, can_discard};
+use super::survivors::{Decision, STEP_BYTES, Survivors};
 use super::{Compacted, Compactor, Effort};
 use crate::error::{Error, Result, unless_full};
+use crate::ids::Sequence;
 use crate::log::Segment;
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
 use crate::options::Maintenance;
+use crate::reclaim::pin;
+use crate::record::Record;
+use crate::throttle::Throttle;
 
 /// How long compaction ignores a segment that the device could not read.
 const UNREADABLE: Duration = Duration::from_secs(600);
@@ -79,17 +85,48 @@ impl Survivors {
         if *output == Output::Younger {
             self.end_output(&compactor.segments)?;
         }
+        let throttle = compactor.throttle(effort);
+        let deferred = Deferred::new(compactor.options.segment_size);
+        Rewrite { survivors: self, compactor, victim, floor, throttle, copied: 0 }.run(deferred)
+    }
+
+    /// Makes all copies durable and removes the old segment.
+    fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
+        self.make_durable(compactor)?;
+        compactor.segments.retire(std::slice::from_ref(victim))
+    }
+}
+
+/// A rewrite in progress.
+struct Rewrite<'a> {
+    survivors: &'a mut Survivors,
+    compactor: &'a Compactor,
+    victim: &'a Segment,
+    /// Tombstones below this sequence hide nothing.
+    floor: Sequence,
+    throttle: Throttle<'a>,
+    /// Bytes of the copies so far.
+    copied: u64,
+}
+
+impl Rewrite<'_> {
+    fn run(mut self, mut deferred: Deferred) -> Result<Option<u64>> {
+        let Rewrite { compactor, victim, floor, .. } = self;
         let file = victim.file();
         let mut scanner = Scanner::new(victim, &*file, HEADER_LENGTH, victim.end());
         let mut origins = Origins::default();
-        let (mut copied, mut throttle) = (0, compactor.throttle(effort));
         loop {
             match scanner.step()? {
                 Step::Record { offset, length, record } => {
-                    let from = victim.location(offset);
-                    let kept = self.copy(compactor, &record, origins.next(&record), from, floor)?;
-                    copied += kept;
-                    throttle.spend(length + kept);
+                    let (from, origin) = (victim.location(offset), origins.next(&record));
+                    let decision = Decision::about(compactor, &record, origin, from, floor)?;
+                    let is_deferred = decision.fate == Fate::Keep
+                        && Deferred::suits(&compactor.contents, &record)
+                        && deferred.add(&record, offset, origin);
+                    if !is_deferred {
+                        self.copy(&record, decision)?;
+                    }
+                    self.throttle.spend(length);
                 }
                 Step::End => break,
                 Step::Bad(_) => {
@@ -102,29 +139,72 @@ impl Survivors {
                     origins.skip_corruption();
                 }
             }
-            if self.scratch.len() >= STEP_BYTES || throttle.is_due() {
-                self.flush(compactor)?;
-                throttle.pause();
-                if compactor.options.maintenance == Maintenance::Background
-                    && compactor.checkpointer.is_due()
-                {
-                    // A checkpoint cannot wait until the end of the rewrite, because the log keeps
-                    // growing, and with it the time of the next opening. If the disk is full, this
-                    // rewrite may free the space for it.
-                    unless_full(compactor.checkpointer.write_during_maintenance(self))?;
-                }
-                if compactor.signals.is_stopping() {
-                    return Ok(None);
-                }
+            if self.end_step_if_due()?.is_break()
+                || deferred.is_full() && self.copy_in_order(&mut deferred)?.is_break()
+            {
+                return Ok(None);
             }
         }
-        self.flush(compactor)?;
-        Ok(Some(copied))
+        if self.copy_in_order(&mut deferred)?.is_break() {
+            return Ok(None);
+        }
+        self.survivors.flush(compactor)?;
+        Ok(Some(self.copied))
     }
 
-    /// Makes all copies durable and removes the old segment.
-    fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
-        self.make_durable(compactor)?;
-        compactor.segments.retire(std::slice::from_ref(victim))
+    /// Reads, checks and copies the deferred records. Breaks if the store is being closed.
+    fn copy_in_order(&mut self, deferred: &mut Deferred) -> Result<ControlFlow<()>> {
+        let Rewrite { compactor, victim, floor, .. } = *self;
+        let mut content = Vec::new();
+        for (offset, origin) in deferred.take_sorted() {
+            let record = read_into(victim, offset, &mut content)?;
+            // The key may have changed since the scan, and `born` of a new output needs a decision
+            // that is not older than the output.
+            let from = victim.location(offset);
+            self.copy(&record, Decision::about(compactor, &record, origin, from, floor)?)?;
+            if self.end_step_if_due()?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
+
+    fn copy(&mut self, record: &Record<'_>, decision: Decision) -> Result<()> {
+        let kept = self.survivors.copy(self.compactor, record, decision)?;
+        self.copied += kept;
+        self.throttle.spend(kept);
+        Ok(())
+    }
+
+    /// Writes the copies and pauses, if enough work was done. Breaks if the store is being closed.
+    fn end_step_if_due(&mut self) -> Result<ControlFlow<()>> {
+        if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.is_due() {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let Compactor { options, checkpointer, signals, .. } = self.compactor;
+        self.survivors.flush(self.compactor)?;
+        self.throttle.pause();
+        if options.maintenance == Maintenance::Background && checkpointer.is_due() {
+            // A checkpoint cannot wait until the end of the rewrite, because the log keeps growing,
+            // and with it the time of the next opening. If the disk is full, this rewrite may free
+            // the space for it.
+            unless_full(checkpointer.write_during_maintenance(self.survivors))?;
+        }
+        Ok(if signals.is_stopping() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+}
+
+/// The record at `offset`, with its key and value in `content`. So the thread is not pinned while it
+/// writes the copy.
+fn read_into<'a>(segment: &Segment, offset: u64, content: &'a mut Vec<u8>) -> Result<Record<'a>> {
+    let (record, key_length) = segment.record(&pin(), offset, |_, record| {
+        content.clear();
+        content.extend_from_slice(record.key);
+        content.extend_from_slice(record.value);
+        let Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, .. } = *record;
+        let (key_length, key, value) = (key.len(), &[][..], &[][..]);
+        (Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, value }, key_length)
+    })?;
+    let (key, value) = content.split_at(key_length);
+    Ok(Record { key, value, ..record })
 }

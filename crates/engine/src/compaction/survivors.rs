@@ -52,12 +52,29 @@ impl Default for Survivors {
     }
 }
 
-/// The origin of a record that is copied.
+/// What to do with a record, as decided just now.
 #[derive(Clone, Copy)]
-struct Copied {
+pub(super) struct Decision {
+    pub(super) fate: Fate,
     from: Location,
     /// The lowest sequence of a record that may replace it after this check.
     born: Sequence,
+}
+
+impl Decision {
+    /// Decides about the record at `from`. Tombstones older than `floor` hide nothing.
+    pub(super) fn about(
+        compactor: &Compactor,
+        record: &Record<'_>,
+        origin: Origin,
+        from: Location,
+        floor: Sequence,
+    ) -> Result<Decision> {
+        // Records that replace it from now on have this sequence or a later one.
+        let born = compactor.segments.applied();
+        let fate = fate(&compactor.contents, &compactor.replicas, record, origin, from, floor)?;
+        Ok(Decision { fate, from, born })
+    }
 }
 
 /// A record that was copied, but that the index does not refer to yet.
@@ -89,34 +106,15 @@ impl Survivors {
         &mut self,
         compactor: &Compactor,
         record: &Record<'_>,
-        origin: Origin,
-        from: Location,
-        floor: Sequence,
-    ) -> Result<u64> {
-        // Records that replace it from now on have this sequence or a later one.
-        let born = compactor.segments.applied();
-        match fate(&compactor.contents, &compactor.replicas, record, origin, from, floor)? {
-            Fate::Drop => Ok(0),
-            fate => {
-                if let Fate::KeepUntil(newer) = &fate {
-                    newer.sync(&compactor.contents, &compactor.syncer)?;
-                }
-                self.keep(compactor, record, fate, Copied { from, born })
-            }
-        }
-    }
-
-    /// Adds a record to the step. Returns its new length in bytes.
-    fn keep(
-        &mut self,
-        compactor: &Compactor,
-        record: &Record<'_>,
-        fate: Fate,
-        copied: Copied,
+        Decision { fate, from, born }: Decision,
     ) -> Result<u64> {
         let newer = match fate {
-            Fate::KeepUntil(newer) => Some(newer),
-            _ => None,
+            Fate::Drop => return Ok(0),
+            Fate::KeepUntil(newer) => {
+                newer.sync(&compactor.contents, &compactor.syncer)?;
+                Some(newer)
+            }
+            Fate::Keep | Fate::KeepAsTombstone => None,
         };
         let record = match fate {
             Fate::KeepUntil(NewerDeadline { shard, sequence, expires_at, tag, .. }) => {
@@ -133,7 +131,7 @@ impl Survivors {
             _ => Record { batch: Batch::Ends, ..*record },
         };
         let length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
-        self.make_room(compactor, length, copied.born)?;
+        self.make_room(compactor, length, born)?;
         let output = self.output.as_ref().expect("room was made");
         let offset = output.offset + self.scratch.len() as u64;
         let (salt, synced) = (output.segment.salt, output.segment.synced());
@@ -146,8 +144,8 @@ impl Survivors {
         self.moves.push(Move {
             keyspace: record.keyspace,
             hash,
-            original: copied.from,
-            old: newer.map_or(copied.from, |newer| newer.location),
+            original: from,
+            old: newer.map_or(from, |newer| newer.location),
             offset,
             length,
             sequence: record.sequence,

@@ -1,5 +1,7 @@
 //! The progress of compaction, and what it does about corruption.
 
+mod order;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

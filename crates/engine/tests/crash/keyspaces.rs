@@ -95,6 +95,29 @@ const REMOVED_RANGES: &[Step] = &[
     Set("two", "a1", 10),
 ];
 
+/// Compaction copies the keys of `two` in another order than that of their writes: after the records
+/// of other keyspaces and the tombstones, and into more than one segment.
+const SORTED_SURVIVORS: &[Step] = &[
+    Set("two", "e", 900),
+    Set("two", "c", 10),
+    Set("one", "a", 20),
+    Set("two", "d", 900),
+    Set("two", "c", 900),
+    Set("two", "a", 900),
+    Set("two", "h", 900),
+    Set("two", "g", 30),
+    Move("d", "two", "one"),
+    Set("two", "f", 900),
+    Set("two", "b", 900),
+    Set("two", "g", 40),
+    Compact,
+    Set("two", "d", 50),
+    Checkpoint,
+    Move("h", "two", "one"),
+    Set("two", "a", 60),
+    Compact,
+];
+
 fn value(length: usize) -> String {
     "x".repeat(length)
 }
@@ -213,6 +236,11 @@ fn changes_of_keyspaces_happen_as_a_whole_or_not_at_all() {
 #[test]
 fn ranges_are_removed_as_a_whole_or_not_at_all() {
     crash_at_every_call(REMOVED_RANGES);
+}
+
+#[test]
+fn survivors_in_the_order_of_their_keys_are_recovered() {
+    crash_at_every_call(SORTED_SURVIVORS);
 }
 
 fn crash_at_every_call(steps: &[Step]) {

@@ -1,0 +1,106 @@
+//! The live records of ordered keyspaces, which a rewrite copies last and in the order of their keys.
+//!
+//! ```text
+//!  victim      [ m x c H x t a ]     x: stale; H: of a hashed keyspace
+//!  survivors   [ … H a c m t ]
+//! ```
+//!
+//! Only keys and offsets are kept, in a limited amount of memory. If it is full, these records are
+//! copied, and the next ones form another sorted run.
+//!
+//! ```text
+//!  memory   │ item │ item │ … ─▶      ◀─ … │ start │ start │     only the starts are sorted
+//!  item     │ offset u32 │ origin u8 │ key length u16 │ keyspace u16 │ key │
+//! ```
+
+use memmap2::MmapMut;
+
+use super::fate::Origin;
+use crate::keyspaces::catalog::KeyspaceKind;
+use crate::reclaim::pin;
+use crate::record::{Kind, Record, u32_at};
+use crate::store::contents::Contents;
+
+/// A record with more bytes of key and value shares few pages with its neighbours, so it is copied
+/// at once.
+const LONGEST: usize = 4 << 10;
+/// The memory is limited to one in this many bytes of a segment.
+const PART_OF_SEGMENT: u64 = 4;
+
+/// Positions of the fields of an item.
+const ORIGIN: usize = 4;
+const KEY_LENGTH: usize = 5;
+const KEYSPACE: usize = 7;
+const KEY: usize = 9;
+/// Bytes of the start of an item.
+const START: usize = 4;
+
+/// Records of one segment that are not copied yet.
+pub(super) struct Deferred {
+    /// Mapped for the first record. The allocator would keep a block of this size after the rewrite.
+    memory: Option<MmapMut>,
+    /// Bytes of items and starts at which the memory is full.
+    limit: usize,
+    items_end: usize,
+    count: usize,
+}
+
+impl Deferred {
+    pub(super) fn new(segment_size: u64) -> Deferred {
+        let limit = (segment_size / PART_OF_SEGMENT) as usize;
+        Deferred { memory: None, limit, items_end: 0, count: 0 }
+    }
+
+    /// Whether a live record should be stored beside its neighbours.
+    pub(super) fn suits(contents: &Contents, record: &Record<'_>) -> bool {
+        record.kind == Kind::Set
+            && record.key.len() + record.value.len() <= LONGEST
+            && (contents.keyspaces.get(record.keyspace, &pin()))
+                .is_some_and(|keyspace| keyspace.kind == KeyspaceKind::Ordered)
+    }
+
+    /// Adds a record that [suits](Deferred::suits), while the memory is not full. Returns `false` if
+    /// the operating system provides no memory.
+    pub(super) fn add(&mut self, record: &Record<'_>, offset: u64, origin: Origin) -> bool {
+        if self.memory.is_none() {
+            self.memory = MmapMut::map_anon(self.limit + KEY + LONGEST + START).ok();
+        }
+        let Some(memory) = &mut self.memory else { return false };
+        self.count += 1;
+        let starts = memory.len() - self.count * START;
+        let (items, starts) = memory.split_at_mut(starts);
+        starts[..START].copy_from_slice(&(self.items_end as u32).to_le_bytes());
+        let item = &mut items[self.items_end..][..KEY + record.key.len()];
+        item[..ORIGIN].copy_from_slice(&(offset as u32).to_le_bytes());
+        item[ORIGIN] = u8::from(origin == Origin::Entry);
+        item[KEY_LENGTH..KEYSPACE].copy_from_slice(&(record.key.len() as u16).to_le_bytes());
+        item[KEYSPACE..KEY].copy_from_slice(&record.keyspace.0.to_be_bytes());
+        item[KEY..].copy_from_slice(record.key);
+        self.items_end += item.len();
+        true
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.items_end + self.count * START >= self.limit
+    }
+
+    /// Removes all records. Returns their offsets and origins, ordered by keyspace and key.
+    pub(super) fn take_sorted(&mut self) -> impl Iterator<Item = (u64, Origin)> {
+        let count = std::mem::take(&mut self.count);
+        self.items_end = 0;
+        let memory = self.memory.as_deref_mut().unwrap_or_default();
+        let (items, starts) = memory.split_at_mut(memory.len() - count * START);
+        let (items, starts) = (&*items, starts.as_chunks_mut::<START>().0);
+        let item = move |start: &[u8; START]| &items[u32::from_le_bytes(*start) as usize..];
+        starts.sort_unstable_by_key(|start| keyspace_and_key(item(start)));
+        starts.iter().map(item).map(|item| {
+            let origin = if item[ORIGIN] == 0 { Origin::Write } else { Origin::Entry };
+            (u64::from(u32_at(item, 0)), origin)
+        })
+    }
+}
+
+fn keyspace_and_key(item: &[u8]) -> &[u8] {
+    let key_length = u16::from_le_bytes([item[KEY_LENGTH], item[KEY_LENGTH + 1]]);
+    &item[KEYSPACE..KEY + usize::from(key_length)]
+}
