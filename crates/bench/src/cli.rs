@@ -42,7 +42,7 @@ pub struct Args {
     /// Size of each store's own cache, if it has one.
     #[arg(long, default_value_t = 256, value_name = "N")]
     pub cache_mib: usize,
-    /// Drop the files from the page cache before the `reopen` row opens them.
+    /// Drop the files from the page cache before each run of `reopen` and of scans by one thread.
     #[arg(long)]
     pub cold: bool,
     /// Longest life of one child process [default: from the number of keys].

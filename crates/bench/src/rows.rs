@@ -48,6 +48,8 @@ pub enum Work {
     Compaction,
     /// Read this many entries in order, from a random key on.
     Scan { length: u64, direction: Direction },
+    /// The same in ascending order, after a full compaction.
+    ScanCompacted { length: u64 },
     /// The same by several threads, while another one overwrites keys.
     ScanBesideWriter { length: u64, scanners: usize },
     /// Short scans, and inserts.
@@ -166,6 +168,11 @@ pub const ROWS: &[Row] = &[
         "scan of 10,000 entries, descending",
         10_000,
         Direction::Descending,
+    ),
+    ranked(
+        "ordered-scan-compacted",
+        "scan of 100 entries, ascending, after a full compaction",
+        Work::ScanCompacted { length: 100 },
     ),
     ranked(
         "ordered-scan-writer",

@@ -36,6 +36,9 @@ const TARGETS: &[Target] = &[
     target("memory", "rss_anon_per_key", Goal::AtMost(16.0)),
     target("compaction", "get_drop_pct", Goal::AtMost(25.0)),
     target("compaction", "set_drop_pct", Goal::AtMost(25.0)),
+    target("ordered-load-random", "ops_per_s", Goal::TimesBest(2.5)),
+    target("ordered-scan-100-", "ops_per_s", Goal::TimesBest(1.0)),
+    target("ordered-ycsb-e", "ops_per_s", Goal::TimesBest(1.0)),
 ];
 
 /// The goals for one figure of one row.

@@ -98,6 +98,7 @@ pub fn run(task: &Task, say: Say<'_>) -> Result<()> {
         Work::Memory { .. } => memory::run(&bench, say)?,
         Work::Compaction => compaction::run(&bench, say)?,
         Work::Scan { length, direction } => scan::run(&bench, length, direction, say)?,
+        Work::ScanCompacted { length } => scan::compacted(&bench, length, say)?,
         Work::ScanBesideWriter { length, scanners } => {
             scan::beside_writer(&bench, length, scanners, say)?
         }

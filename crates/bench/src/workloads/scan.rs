@@ -6,10 +6,13 @@ use super::{Bench, Say};
 use crate::Result;
 use crate::metrics::Figures;
 use crate::random::Rng;
-use crate::stores::{Direction, Store};
+use crate::stores::{Direction, Durability, NO_COMPACTION, Store};
+use crate::usage::evict;
 
 /// Number of entries from which on a scan takes long enough to time each one.
 const LONG: u64 = 100;
+/// A cold run reads one in this many entries, so that most pages are read for the first time.
+const COLD_PART: u64 = 200;
 
 /// The scans of a row.
 #[derive(Clone, Copy)]
@@ -21,14 +24,45 @@ struct Scan {
 /// Measures scans by one thread.
 pub fn run(bench: &Bench<'_>, length: u64, direction: Direction, say: Say<'_>) -> Result<()> {
     let scan = Scan { length: length.min(bench.keys), direction };
+    measure(bench, bench.open_filled()?, scan, say)
+}
+
+/// Measures ascending scans by one thread after a full compaction, if the store has one.
+pub fn compacted(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
+    let scan = Scan { length: length.min(bench.keys), direction: Direction::Ascending };
     let store = bench.open_filled()?;
+    match store.compact() {
+        Err(error) if error.to_string() != NO_COMPACTION => return Err(error),
+        _ => bench.settle()?,
+    };
+    measure(bench, store, scan, say)
+}
+
+fn measure(bench: &Bench<'_>, store: Box<dyn Store>, scan: Scan, say: Say<'_>) -> Result<()> {
+    if bench.task.settings.cold {
+        store.close()?;
+        return measure_cold(bench, scan, say);
+    }
     bench.repeat(say, |seconds, run| {
         let sampled = Plan::sampled(1, seconds);
-        let plan = if length < LONG { sampled } else { Plan::every_op(1, seconds) };
+        let plan = if scan.length < LONG { sampled } else { Plan::every_op(1, seconds) };
         let phase = plan.run(|_| scanner(bench, &*store, scan, run))?;
         Ok(scan.figures(&phase))
     })?;
     store.close()
+}
+
+/// Opens the store for each run, because mapped pages cannot be dropped from the page cache.
+fn measure_cold(bench: &Bench<'_>, scan: Scan, say: Say<'_>) -> Result<()> {
+    bench.repeat(say, |seconds, run| {
+        evict(&bench.task.dir)?;
+        let store = bench.open(Durability::Os)?;
+        let ops = (bench.keys / COLD_PART).div_ceil(scan.length);
+        let plan = Plan { ops, ..Plan::every_op(1, seconds) };
+        let phase = plan.run(|_| scanner(bench, &*store, scan, run))?;
+        store.close()?;
+        Ok(scan.figures(&phase))
+    })
 }
 
 /// Measures ascending scans by several threads, while another one overwrites random keys.
