@@ -248,6 +248,12 @@ impl Batch<'_> {
         self.writer.suggested = way;
     }
 
+    /// Starts to load the leaf at the end of `way` into the CPU cache, for a later change.
+    #[inline]
+    pub fn prefetch(&self, way: Way) {
+        self.writer.view().prefetch(way);
+    }
+
     /// Sets the location of the record of `key`. Returns the previous one.
     ///
     /// # Errors

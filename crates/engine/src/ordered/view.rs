@@ -118,6 +118,19 @@ impl<'a> View<'a> {
         searches.iter().map(end).collect()
     }
 
+    /// Starts to load the leaf at the end of `way` into the CPU cache, if there is one.
+    #[inline]
+    pub(super) fn prefetch(&self, way: Way) {
+        let Some(mut node) = self.root.top else { return };
+        for height in (1..=self.root.height).rev() {
+            if way.child(height) >= node.size as usize {
+                return;
+            }
+            node = Inner::load(self.memory, node, height).child(way.child(height));
+        }
+        Leaf::prefetch(self.memory, node);
+    }
+
     /// The location of the record of `key`.
     ///
     /// # Errors

@@ -17,11 +17,15 @@ use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex};
 use crate::log::commit::Change;
 use crate::log::keys::LogKeys;
-use crate::ordered::Batch;
+use crate::ordered::{Batch, Way};
 use crate::reclaim::Guard;
 use crate::record::Kind;
 use crate::store::contents::Contents;
 use crate::store::superseded::superseded;
+
+/// Number of changes by which the prefetching of leaves is ahead. In a large batch, the leaves that
+/// the lookup has loaded are no longer in the CPU cache.
+const AHEAD: usize = 4;
 
 impl Contents {
     /// Applies changes whose records are sufficiently durable.
@@ -57,7 +61,11 @@ impl Contents {
         }
         let mut indexes = self.lock_indexes(changes.clone().map(|(_, change)| change), guard);
         let mut all_replaced = Vec::with_capacity(superseded.len());
+        let mut later = changes.clone().map(|(_, change)| change).skip(AHEAD);
         for ((key, change), is_superseded) in changes.clone().zip(superseded) {
+            if let Some(later) = later.next().filter(|later| later.way != Way::UNKNOWN) {
+                indexes.iter().for_each(|index| index.prefetch(&later));
+            }
             all_replaced.push(match indexes.iter_mut().find(|it| it.is_of(&change)) {
                 Some(index) if !is_superseded => self.prepare(index, key, &change, guard)?,
                 _ => Replaced::Superseded,
@@ -248,6 +256,14 @@ struct LockedIndex<'a> {
 impl LockedIndex<'_> {
     fn is_of(&self, change: &Change) -> bool {
         self.keyspace.number == change.keyspace
+    }
+
+    fn prefetch(&self, change: &Change) {
+        if let IndexLock::Ordered(batch) = &self.index
+            && self.is_of(change)
+        {
+            batch.prefetch(change.way);
+        }
     }
 }
 
