@@ -44,7 +44,7 @@ use crate::value::elements::{CollectionId, Element, MainParts, Part, root};
 use crate::value::list::End;
 use crate::value::stream::ElementKey;
 use crate::value::types::{Collection, ValueType};
-use crate::write_path::{ElementChange, State, Summary};
+use crate::write_path::{BatchId, ElementChange, State, Summary};
 
 /// The root of a large collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,25 +158,39 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Number of elements, without expired ones.
     pub fn len(&mut self) -> Result<u64, CommandError> {
-        Ok(self.summary()?.count + self.expiring_len()?)
+        Ok(self.main_len()? + self.expiring_len()?)
     }
 
     pub fn is_empty(&mut self) -> Result<bool, CommandError> {
-        Ok(self.summary()?.count == 0 && self.expiring_len()? == 0)
+        Ok(self.main_len()? == 0 && self.expiring_len()? == 0)
     }
 
     /// The length of the main part, and the ends of the collection if they are cached.
-    #[inline]
     pub fn summary(&mut self) -> Result<Summary, CommandError> {
+        let (summary, batch) = self.read_summary(|summary| *summary)?;
+        Ok(Summary { batch, ..summary })
+    }
+
+    /// Number of elements of the main part.
+    pub fn main_len(&mut self) -> Result<u64, CommandError> {
+        Ok(self.read_summary(|summary| summary.count)?.0)
+    }
+
+    /// A part of the summary, and the uncommitted batch for which the reply then waits.
+    #[inline]
+    fn read_summary<R>(
+        &mut self,
+        read: impl Fn(&Summary) -> R,
+    ) -> Result<(R, Option<BatchId>), CommandError> {
         let id = self.id;
-        let summary = match self.queue().and_then(|state| state.summary(id)) {
-            Some(summary) => summary,
-            None => self.summarize()?,
+        let (part, batch) = match self.queue().and_then(|state| state.read_summary(id, &read)) {
+            Some(cached) => cached,
+            None => self.summarize().map(|summary| (read(&summary), summary.batch))?,
         };
-        if let Some(batch) = summary.batch {
+        if let Some(batch) = batch {
             self.cx.depend_on(batch);
         }
-        Ok(summary)
+        Ok((part, batch))
     }
 
     /// Computes the summary, and caches it.
@@ -210,7 +224,7 @@ impl<'s> Elements<'_, '_, 's> {
     /// The ends of the collection if they are cached, see [`Summary::ends`].
     pub fn cached_ends(&mut self) -> Option<(u64, u64)> {
         let id = self.id;
-        self.queue().and_then(|state| state.summary(id))?.ends
+        self.queue().and_then(|state| state.read_summary(id, |summary| summary.ends))?.0
     }
 
     /// Caches the ends of a list or a sorted set, see [`Summary::ends`]. `None` if items were added or

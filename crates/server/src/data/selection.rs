@@ -324,8 +324,7 @@ impl Selections<'_, '_, '_> {
         };
         // If all fields expire, the last deadline is read after the change, which may fail.
         if C::MAIN == C::LAST
-            || Elements::of::<C>(self.cx, root.id).summary()?.count
-                > difference.removed_from(C::MAIN)
+            || Elements::of::<C>(self.cx, root.id).main_len()? > difference.removed_from(C::MAIN)
         {
             write(self.cx)
         } else {

@@ -265,13 +265,16 @@ impl State {
         is_newest.then_some(key)
     }
 
-    /// The cached summary of a collection. It has no batch if that has completed, so that a reply does
-    /// not wait for it.
+    /// Passes the cached summary of a collection to `read`. Also returns the batch that has changed
+    /// it, unless that has completed: then a reply need not wait for it.
     #[inline]
-    pub fn summary(&self, id: CollectionId) -> Option<Summary> {
-        let summary = *self.elements.summaries.get(&id)?;
-        let batch = summary.batch.filter(|batch| self.is_uncommitted(batch.number));
-        Some(Summary { batch, ..summary })
+    pub fn read_summary<R>(
+        &self,
+        id: CollectionId,
+        read: impl FnOnce(&Summary) -> R,
+    ) -> Option<(R, Option<BatchId>)> {
+        let summary = self.elements.summaries.get(&id)?;
+        Some((read(summary), summary.batch.filter(|batch| self.is_uncommitted(batch.number))))
     }
 
     /// Whether a batch is open or in flight.
@@ -367,7 +370,7 @@ mod tests {
             let proposed = state.propose(batch.clone());
             assert_eq!(changed_items(&mut state, id), [&key[..]]);
             assert_eq!(state.find_element(&key).map(|change| change.batch), Some(proposed));
-            assert_eq!(state.summary(id), None);
+            assert_eq!(state.read_summary(id, |summary| *summary), None);
             drop(state);
             write_queues.of(QueueId::FIRST).completed(proposed.number);
             state = write_queues.of(QueueId::FIRST).lock();

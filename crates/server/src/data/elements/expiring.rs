@@ -29,8 +29,8 @@ impl Elements<'_, '_, '_> {
     /// Whether the collection may have fields that expire. Without a cached summary, each hash may.
     fn may_have_expiring(&mut self) -> bool {
         let id = self.id;
-        let cached = self.queue().and_then(|state| state.summary(id));
-        cached.map_or(self.can_expire(), |summary| summary.has_expiring)
+        let cached = self.queue().and_then(|state| state.read_summary(id, |it| it.has_expiring));
+        cached.map_or(self.can_expire(), |(has_expiring, _)| has_expiring)
     }
 
     /// Whether there are fields that expire. Also returns `true` if such a field was removed, but
@@ -65,12 +65,12 @@ impl Elements<'_, '_, '_> {
             true => self.count_between(Part::Expiring, &[], None)?,
             false => 0,
         };
-        Ok(self.summary()?.count + expiring)
+        Ok(self.main_len()? + expiring)
     }
 
     /// When the last element expires, if all elements do.
     pub fn end(&mut self) -> Result<Option<UnixMillis>, CommandError> {
-        if !self.can_expire() || self.summary()?.count > 0 {
+        if !self.can_expire() || self.main_len()? > 0 {
             return Ok(None);
         }
         let last = self.outermost(Part::Deadlines, End::Right)?;
