@@ -263,7 +263,8 @@ class Ours(Cluster):
         data = [shard for shard in status["shards"] if shard["slots"] is not None]
         voters = FACTOR if count >= FACTOR else 1
         return (
-            status["state"] == "ok"
+            # A single node is at risk.
+            status["state"] in ("ok", "at-risk")
             and len(status["nodes"]) == count
             and all(node["state"] == "active" and node["sight"] == "reachable" for node in status["nodes"])
             and len(data) == self.expected_shards()
