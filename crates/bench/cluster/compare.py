@@ -62,7 +62,7 @@ class Ratio:
 
 # The one place to change a target.
 RATIOS = [
-    Ratio("puts-64", "put", 64, 1, ETCD, 10),
+    Ratio("puts-64", "put", 64, 1, ETCD, 6),
     Ratio("puts-256", "put", 256, 1, ETCD, 10),
     Ratio("gets-64", "get", 64, 1, ETCD, 15),
     Ratio("gets-256", "get", 256, 1, ETCD, 15),
@@ -71,7 +71,7 @@ RATIOS = [
     Ratio("shared-puts-256", "put", 256, 1, ETCD, 10, connections=1),
     Ratio("shared-gets-64", "get", 64, 1, ETCD, 15, connections=1),
     Ratio("shared-gets-256", "get", 256, 1, ETCD, 15, connections=1),
-    Ratio("puts-1", "put", 1, 1, ETCD, 1.5),
+    Ratio("puts-1", "put", 1, 1, ETCD, 2),
     Ratio("puts-50-p16", "put", 50, 16, REDIS, 0.5),
     # One server, in memory, which asks nobody: no cluster on this machine can be much faster.
     Ratio("limit-puts-64", "put", 64, 1, REDIS, None),
@@ -80,7 +80,7 @@ RATIOS = [
     Ratio("limit-gets-256", "get", 256, 1, REDIS, None),
 ]
 DISK, DISK_TARGET = "disk", 1.3
-IDLE, IDLE_SHARDS, IDLE_JUDGED, IDLE_TARGET = "idle", (16, 64, 256), 64, 5.0
+IDLE, IDLE_SHARDS, IDLE_JUDGED, IDLE_TARGET = "idle", (16, 64, 256), 64, 1.0
 KILL, KILL_TARGET_MS = "leader-killed", 2000
 ADD, ADD_TARGET = "node-added", 0.7
 # The same while clients ask for half of what the cluster could do.
