@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import csv
 import ctypes
+import dataclasses
 import io
 import itertools
 import json
@@ -518,6 +519,7 @@ class Run:
         self.quick = options.quick
         self.rounds = options.rounds or (1 if self.quick else 3)
         self.given_requests = options.requests
+        self.pipeline, self.durability = options.pipeline, options.durability
         self.keyspace = options.keyspace or (QUICK_KEYSPACE if self.quick else 100_000)
         self.memory_keys = options.memory_keys or (QUICK_MEMORY_KEYS if self.quick else None)
         self.cache = QUICK_CACHE if self.quick else CACHE
@@ -548,6 +550,13 @@ class Run:
         directory = self.directory / f"{self.number}-{kind}"
         directory.mkdir()
         return directory
+
+    def adapted(self, row):
+        """The row with the pipeline and the durability of the options. Its target is then to equal the peer."""
+        # The loads in loads.py need their own pipelines.
+        pipeline = row.pipeline if callable(row.test) else self.pipeline or row.pipeline
+        adapted = dataclasses.replace(row, pipeline=pipeline, durability=self.durability or row.durability)
+        return row if adapted == row else dataclasses.replace(adapted, ops=1.0, cpu=None)
 
     def scaled(self, requests):
         if self.given_requests:
@@ -592,6 +601,8 @@ def parse():
     number = {"type": int, "metavar": "N"}
     parser.add_argument("--rounds", help="rounds of each row (3)", **number)
     parser.add_argument("--requests", help="requests of each row (fits the row)", **number)
+    parser.add_argument("--pipeline", help="requests in a pipeline, for all rows (fits the row)", **number)
+    parser.add_argument("--durability", choices=("everysec", "always"), help="for all rows (fits the row)")
     parser.add_argument("--keyspace", help="keys in use, -r of redis-benchmark (100000)", **number)
     parser.add_argument("--memory-keys", help="keys or elements of the memory rows (fits the row)", **number)
     parser.add_argument("--rows", metavar="NAME,…", help="only rows whose names begin like this; `=NAME` is exact")
@@ -622,7 +633,7 @@ def compare(run, names):
     if machine["file_system"] in ("tmpfs", "ramfs"):
         print("NOT MEANINGFUL: this is memory, not a disk; choose another --workdir")
     print(f"medians of {run.rounds} rounds; {run.keyspace:,} keys{'; QUICK: figures mean nothing' if run.quick else ''}\n")
-    rows = [row for row in ROWS if row.name in names]
+    rows = [run.adapted(row) for row in ROWS if row.name in names]
     if rows:
         print(table_head())
     results = [compare_row(run, row) for row in rows]
