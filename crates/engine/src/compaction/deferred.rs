@@ -24,7 +24,7 @@ use crate::store::contents::Contents;
 /// A record with more bytes of key and value shares few pages with its neighbours, so it is copied
 /// at once.
 const LONGEST: usize = 4 << 10;
-/// The memory is limited to one in this many bytes of a segment.
+/// The memory is limited to a quarter of a segment.
 const PART_OF_SEGMENT: u64 = 4;
 
 /// Positions of the fields of an item.

@@ -158,8 +158,8 @@ impl Rewrite<'_> {
         let mut content = Vec::new();
         for (offset, origin) in deferred.take_sorted() {
             let record = read_into(victim, offset, &mut content)?;
-            // The key may have changed since the scan, and `born` of a new output needs a decision
-            // that is not older than the output.
+            // The key may have changed since the scan. Also, a new output takes its `born` from this
+            // decision, which must therefore be recent.
             let from = victim.location(offset);
             self.copy(&record, Decision::about(compactor, &record, origin, from, floor)?)?;
             if self.end_step_if_due()?.is_break() {

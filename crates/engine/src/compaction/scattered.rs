@@ -6,7 +6,7 @@
 
 use super::choose::{Output, Victim, may_rewrite};
 use super::{Compacted, Compactor, Effort, Progress};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::ids::{Location, SegmentId};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
@@ -30,13 +30,17 @@ struct Visits {
 }
 
 impl Compactor {
-    /// Rewrites the scattered segments. This frees nothing, so it ends if disk space is short.
+    /// Rewrites the scattered segments. This frees nothing, so it ends if disk space is short,
+    /// or if a snapshot would keep the old segments.
     pub(super) fn sort_scattered(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         let mut survivors = self.maintenance.lock();
         let (mut done, mut state) = (Compacted::default(), Progress::default());
         for id in scattered(&self.contents) {
             let Some(segment) = self.segments.by_id(id) else { continue };
-            if self.signals.is_stopping() || !self.has_space_to_copy(&segment) {
+            if self.signals.is_stopping()
+                || self.segments.snapshots.exist()
+                || !self.has_space_to_copy(&segment)
+            {
                 break;
             }
             if !may_rewrite(self, &segment, Effort::Full, self.options.disk.monotonic()) {
@@ -45,7 +49,10 @@ impl Compactor {
             state.total = state.done + segment.records_length();
             progress(state);
             let victim = Victim { segment, output: Output::Any };
-            survivors.compact(self, &victim, Effort::Full, &mut done)?;
+            match survivors.compact(self, &victim, Effort::Full, &mut done) {
+                Err(Error::DiskFull { .. }) => break,
+                compacted => compacted?,
+            }
             state.done = state.total;
             drop(victim);
             self.free_removed_files();

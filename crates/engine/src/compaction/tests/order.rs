@@ -95,3 +95,14 @@ fn a_random_load_stays_while_its_changes_are_kept() {
     shuffled().for_each(|number| set(&keyspace, number, "value"));
     assert_eq!(store.compact().unwrap().segments, 0);
 }
+
+#[test]
+fn a_segment_without_stale_data_is_not_sorted_while_a_snapshot_would_keep_it() {
+    let store = open_with_segments(&SimDisk::new(), 1 << 20);
+    let keyspace = ordered(&store, "one");
+    shuffled().for_each(|number| set(&keyspace, number, "only"));
+    let snapshot = store.snapshot();
+    assert_eq!(store.compact().unwrap().segments, 0);
+    drop(snapshot);
+    assert_eq!(store.compact().unwrap().segments, 1);
+}
