@@ -49,7 +49,7 @@ impl Value {
         matches!(self, Value::Simple(text) if text == "OK")
     }
 
-    /// The elements of an array. None for another value.
+    /// The elements of an array. Empty for another value.
     pub fn elements(&self) -> &[Value] {
         if let Value::Array(elements) = self { elements } else { &[] }
     }

@@ -94,7 +94,7 @@ impl<'a> View<'a> {
     }
 
     /// Searches for up to [`PREFETCHED`] keys. The searches advance level by level, so they wait for
-    /// memory at the same time. Returns none if the tree is empty.
+    /// memory at the same time. An empty tree gives an empty result.
     pub fn search_together<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Search<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
         let mut searches = Vec::with_capacity(PREFETCHED);

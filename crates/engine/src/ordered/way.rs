@@ -12,7 +12,7 @@ impl Way {
     /// Leads through no inner node.
     pub const UNKNOWN: Way = Way([u8::MAX; 8]);
 
-    /// The child to take at `height`, from 1. No node has this child if it is unknown.
+    /// The child to take at `height`, from 1. If it is unknown, a number that no child has.
     #[inline]
     pub(super) fn child(self, height: u8) -> usize {
         self.0.get(usize::from(height) - 1).map_or(usize::MAX, |at| usize::from(*at))

@@ -139,6 +139,18 @@ impl Reader<'_> {
         contents.is_resident(&self.keyspace.state, key, &self.guard)
     }
 
+    /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.
+    pub fn is_short(&self, key: &[u8], bytes: u64) -> bool {
+        let (contents, mut is_short) = (self.keyspace.contents(), false);
+        let found = self.keyspace.state.index.find(&self.guard, contents.hash(key), key, |place| {
+            let found = contents.match_key(place, key, &self.guard)?;
+            is_short =
+                found.is_some_and(|it| it.kind == crate::record::Kind::Set && it.length <= bytes);
+            Ok::<_, crate::Error>(found.is_some())
+        });
+        found.is_ok() && is_short
+    }
+
     /// Loads the data that is needed to read these keys into the CPU cache, for all keys in
     /// parallel. Ignores keys after the first [`MAX_PREFETCH`](Reader::MAX_PREFETCH).
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {

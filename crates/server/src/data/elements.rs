@@ -233,9 +233,9 @@ impl<'s> Elements<'_, '_, 's> {
         self.update_summary(|summary| summary.ends = ends)
     }
 
-    /// The value of the element with this key, if no committed element is between it and `limit`,
-    /// which is the end of a range. The caller must know that no uncommitted one is there. Needs no
-    /// order of the uncommitted changes, unlike [`outermost`](Elements::outermost).
+    /// The value of the element with this key. `None` if it is missing, or if a committed element is
+    /// between `key` and `limit`, which is further towards `end`. The caller must know that no
+    /// uncommitted element is between them. So this needs no order of the uncommitted changes.
     pub fn value_at_end(
         &mut self,
         key: &[u8],

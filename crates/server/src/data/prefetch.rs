@@ -11,6 +11,8 @@ use crate::value::elements::{CollectionId, Part};
 
 /// Longer names are not prefetched: their hash takes longer than the wait.
 const LONGEST_NAME: usize = 256;
+/// Longer records are not read. A root is short, and the client may lack permission for the key.
+const LONGEST_ROOT: u64 = 512;
 
 /// Prefetches elements, each given by the key of its collection and its name.
 pub(crate) fn elements<'a>(turn: &mut Turn<'_>, named: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
@@ -24,11 +26,11 @@ pub(crate) fn elements<'a>(turn: &mut Turn<'_>, named: impl Iterator<Item = (&'a
     for (key, name) in named.filter(|(_, name)| name.len() <= LONGEST_NAME).take(starts.len()) {
         let id = match last {
             Some((known, id)) if known == key => id,
+            _ if !turn.reader.is_short(key, LONGEST_ROOT) => None,
             _ => turn.reader.read(key, collection_of).ok().flatten().flatten(),
         };
         last = Some((key, id));
-        // The values of other keys may be long, and would be read twice.
-        let Some(id) = id else { break };
+        let Some(id) = id else { continue };
         starts[count] = id.start_of_named_key(Part::Names, name);
         count += 1;
     }

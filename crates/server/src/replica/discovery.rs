@@ -100,6 +100,7 @@ impl Discovery {
         let master = master.ok_or(Failure::Broken(format!("the Sentinel has no master {name}")))?;
         let others = contact.ask(&ask("SENTINELS"))?;
         let others = others.elements().iter().filter_map(|other| {
+            other.field("ip").text()?;
             contact.address(&[other.field("ip").clone(), other.field("port").clone()])
         });
         let others = others.collect();

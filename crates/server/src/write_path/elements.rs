@@ -42,7 +42,7 @@ pub struct Summary {
     /// is before the first or behind the second. Of a stream, the two parts of the id of its last
     /// block, which may have been removed.
     pub ends: Option<(u64, u64)>,
-    /// The first block of a stream, if `XADD` has read it since its last change.
+    /// The first block of a stream, if `XADD` has read it and the block has not changed since.
     pub first_block: Option<BlockSummary>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,

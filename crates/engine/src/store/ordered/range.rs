@@ -29,7 +29,7 @@ use crate::store::{Entry, Keyspace};
 /// Number of records in the first stretch.
 const FIRST: usize = 16;
 const MOST: usize = 1024;
-/// Later stretches have one in this many of the records before them. The caller may stop at any
+/// A later stretch has a third as many records as all before it. The caller may stop at any
 /// entry, and then the rest of the stretch was read for nothing.
 const PART_OF_READ: usize = 3;
 
@@ -348,7 +348,7 @@ impl Range {
 /// can look at the entry later.
 #[cfg(feature = "server")]
 impl Range {
-    /// Reads `count` entries at once, but at most 1024. By default, the first reads are short, as
+    /// Begins with a read of `count` entries, at most 1024. By default, the first reads are short, as
     /// most callers need only a few entries.
     pub fn expecting(self, count: usize) -> Range {
         Range { length: count.clamp(1, MOST), ..self }
