@@ -101,7 +101,7 @@ fn a_segment_without_stale_data_is_not_sorted_while_a_snapshot_would_keep_it() {
     let store = open_with_segments(&SimDisk::new(), 1 << 20);
     let keyspace = ordered(&store, "one");
     shuffled().for_each(|number| set(&keyspace, number, "only"));
-    let snapshot = store.snapshot();
+    let snapshot = store.snapshot().unwrap();
     assert_eq!(store.compact().unwrap().segments, 0);
     drop(snapshot);
     assert_eq!(store.compact().unwrap().segments, 1);
