@@ -1,0 +1,252 @@
+# Each alert is silent before its fault, and then fires only for the series that has the fault.
+#
+#   promtool test rules alerts-test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: NodeLost
+    interval: 1m
+    input_series:
+      - series: 'up{job="aryavarth",instance="a"}'
+        values: '1x9 0x60'
+      - series: 'up{job="aryavarth",instance="b"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthNodeLost, eval_time: 9m}
+      - alertname: AryavarthNodeLost
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a is unreachable"
+              description: "Start the server. In a cluster, `aryavarth cluster status` shows what is at risk."
+  - name: WritesRefused
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_healthy{job="aryavarth",instance="a"}'
+        values: '1x9 0x60'
+      - series: 'aryavarth_healthy{job="aryavarth",instance="b"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthWritesRefused, eval_time: 9m}
+      - alertname: AryavarthWritesRefused
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a refuses all writes"
+              description: "Its /healthz has the reason. Repair the disk, and restart the server."
+  - name: NotReady
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_ready{job="aryavarth",instance="a"}'
+        values: '1x9 0x60'
+      - series: 'aryavarth_ready{job="aryavarth",instance="b"}'
+        values: '1x70'
+    alert_rule_test:
+      - {alertname: AryavarthNotReady, eval_time: 14m}
+      - alertname: AryavarthNotReady
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a is not ready"
+              description: "A replica has stopped, has no leader or is catching up. Its /readyz says which."
+  - name: NoLeader
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_leaderless{job="aryavarth",instance="a"}'
+        values: '0x9 2x60'
+      - series: 'aryavarth_cluster_leaderless{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthNoLeader, eval_time: 9m}
+      - alertname: AryavarthNoLeader
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a has shards without a leader"
+              description: "A majority of their replicas is unreachable from it. Check the other nodes and the network."
+  - name: CopiesMissing
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="a",shard="1"}'
+        values: '1x70'
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="b",shard="1"}'
+        values: '1x70'
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="c",shard="1"}'
+        values: '1x9 stale'
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="2"}'
+        values: '0x70'
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="3"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthCopiesMissing, eval_time: 9m}
+      - alertname: AryavarthCopiesMissing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", shard: "1", severity: "warning"}
+            exp_annotations:
+              summary: "Shard 1 of aryavarth lacks a running replica"
+              description: "Start the missing node, or replace it. Another failure may stop the shard."
+  - name: FollowerBehind
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="2"}'
+        values: '0x9 2000+100x60'
+      - series: 'aryavarth_shard_follower_lag{job="aryavarth",instance="a",shard="1",node="3"}'
+        values: '90000-1000x70'
+    alert_rule_test:
+      - {alertname: AryavarthFollowerBehind, eval_time: 15m}
+      - alertname: AryavarthFollowerBehind
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", shard: "1", node: "2", severity: "warning"}
+            exp_annotations:
+              summary: "Node 2 does not catch up in shard 1"
+              description: "Check its disk, and its network to the leader."
+  - name: FrequentElections
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="a",shard="1"}'
+        values: '1x19 2+1x50'
+      - series: 'aryavarth_shard_term{job="aryavarth",instance="a",shard="2"}'
+        values: '1x24 2x45'
+    alert_rule_test:
+      - {alertname: AryavarthFrequentElections, eval_time: 20m}
+      - alertname: AryavarthFrequentElections
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", shard: "1", severity: "warning"}
+            exp_annotations:
+              summary: "Shard 1 of aryavarth often elects a new leader"
+              description: "Look for a slow disk, an overloaded machine, or lost packets."
+  - name: SlowWrites
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_request_duration_seconds_bucket{job="aryavarth",instance="a",kind="write",le="0.01"}'
+        values: '0+100x9 950+50x60'
+      - series: 'aryavarth_request_duration_seconds_bucket{job="aryavarth",instance="a",kind="write",le="1"}'
+        values: '0+100x70'
+      - series: 'aryavarth_request_duration_seconds_bucket{job="aryavarth",instance="a",kind="write",le="+Inf"}'
+        values: '0+100x70'
+    alert_rule_test:
+      - {alertname: AryavarthSlowWrites, eval_time: 9m}
+      - alertname: AryavarthSlowWrites
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "The p99 of writes on a is above 100 ms"
+              description: "If aryavarth_sync_duration_seconds is as high, the disk is slow. Otherwise check the other replicas."
+  - name: DiskFull
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_disk_full{job="aryavarth",instance="a"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_disk_full{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthDiskFull, eval_time: 9m}
+      - alertname: AryavarthDiskFull
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "The disk of a is full"
+              description: "Writes that add data are refused. Delete keys or enlarge the disk; writes then resume."
+  - name: DiskFullInADay
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_disk_free_bytes{job="aryavarth",instance="a"}'
+        values: '1000000-1000x70'
+      - series: 'aryavarth_disk_free_bytes{job="aryavarth",instance="b"}'
+        values: '1000000-500x70'
+    alert_rule_test:
+      - {alertname: AryavarthDiskFullInADay, eval_time: 20m}
+      - alertname: AryavarthDiskFullInADay
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "The disk of a will be full within a day"
+              description: "Enlarge the disk, delete keys, or add a node."
+  - name: OverMaxmemory
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_over_maxmemory{job="aryavarth",instance="a"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_over_maxmemory{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthOverMaxmemory, eval_time: 14m}
+      - alertname: AryavarthOverMaxmemory
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a refuses writes because of maxmemory"
+              description: "Raise maxmemory, choose a maxmemory-policy that evicts, or delete keys."
+  - name: CorruptFile
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_log_quarantined_segments{job="aryavarth",instance="a"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_log_quarantined_segments{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthCorruptFile, eval_time: 9m}
+      - alertname: AryavarthCorruptFile
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a has a corrupt file"
+              description: "The log of the server names it. Check the disk."
+  - name: CorruptRecords
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_damaged_records_total{job="aryavarth",instance="a"}'
+        values: '0x9 1x60'
+      - series: 'aryavarth_damaged_records_total{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthCorruptRecords, eval_time: 9m}
+      - alertname: AryavarthCorruptRecords
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "a has found corrupt records"
+              description: "The node repairs them from other replicas. Check its disk."
+  - name: ClockWrong
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_clock_offset_seconds{job="aryavarth",instance="a"}'
+        values: '0.2x9 -3x60'
+      - series: 'aryavarth_cluster_clock_offset_seconds{job="aryavarth",instance="b"}'
+        values: '0.2x70'
+    alert_rule_test:
+      - {alertname: AryavarthClockWrong, eval_time: 14m}
+      - alertname: AryavarthClockWrong
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
+            exp_annotations:
+              summary: "The clock of a is more than a second off"
+              description: "Correct it, for example with chrony. No restart is needed."
+  - name: CertificateExpires
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_certificate_expiry_seconds{job="aryavarth",instance="a",setting="tls-cert-file"}'
+        values: '605400x70'
+    alert_rule_test:
+      - {alertname: AryavarthCertificateExpires, eval_time: 9m}
+      - alertname: AryavarthCertificateExpires
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", setting: "tls-cert-file", severity: "warning"}
+            exp_annotations:
+              summary: "The certificate in tls-cert-file of a expires within a week"
+              description: "Renew it, then reload the server."

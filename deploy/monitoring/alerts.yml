@@ -1,0 +1,109 @@
+# Alert rules for Prometheus. Each server or cluster needs a job of its own, with "aryavarth" in its name.
+groups:
+  - name: aryavarth
+    rules:
+      - alert: AryavarthNodeLost
+        expr: up{job=~".*aryavarth.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Start the server. In a cluster, `aryavarth cluster status` shows what is at risk."
+      - alert: AryavarthWritesRefused
+        expr: aryavarth_healthy == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses all writes"
+          description: "Its /healthz has the reason. Repair the disk, and restart the server."
+      - alert: AryavarthNotReady
+        expr: aryavarth_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "A replica has stopped, has no leader or is catching up. Its /readyz says which."
+      - alert: AryavarthNoLeader
+        expr: aryavarth_cluster_leaderless > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has shards without a leader"
+          description: "A majority of their replicas is unreachable from it. Check the other nodes and the network."
+      - alert: AryavarthCopiesMissing
+        expr: |-
+          count by (job, shard) (aryavarth_shard_term)
+            < count by (job, shard) (aryavarth_shard_follower_lag) + 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} lacks a running replica"
+          description: "Start the missing node, or replace it. Another failure may stop the shard."
+      - alert: AryavarthFollowerBehind
+        expr: aryavarth_shard_follower_lag > 1000 and delta(aryavarth_shard_follower_lag[5m]) >= 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} does not catch up in shard {{ $labels.shard }}"
+          description: "Check its disk, and its network to the leader."
+      - alert: AryavarthFrequentElections
+        expr: max by (job, shard) (delta(aryavarth_shard_term[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} often elects a new leader"
+          description: "Look for a slow disk, an overloaded machine, or lost packets."
+      - alert: AryavarthSlowWrites
+        expr: |-
+          histogram_quantile(0.99,
+            sum by (job, instance, le) (rate(aryavarth_request_duration_seconds_bucket{kind="write"}[5m]))
+          ) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 of writes on {{ $labels.instance }} is above 100 ms"
+          description: "If aryavarth_sync_duration_seconds is as high, the disk is slow. Otherwise check the other replicas."
+      - alert: AryavarthDiskFull
+        expr: aryavarth_disk_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          description: "Writes that add data are refused. Delete keys or enlarge the disk; writes then resume."
+      - alert: AryavarthDiskFullInADay
+        expr: predict_linear(aryavarth_disk_free_bytes[6h], 24 * 3600) < 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          description: "Enlarge the disk, delete keys, or add a node."
+      - alert: AryavarthOverMaxmemory
+        expr: aryavarth_over_maxmemory == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes because of maxmemory"
+          description: "Raise maxmemory, choose a maxmemory-policy that evicts, or delete keys."
+      - alert: AryavarthCorruptFile
+        expr: aryavarth_log_quarantined_segments > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a corrupt file"
+          description: "The log of the server names it. Check the disk."
+      - alert: AryavarthCorruptRecords
+        expr: increase(aryavarth_damaged_records_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt records"
+          description: "The node repairs them from other replicas. Check its disk."
+      - alert: AryavarthClockWrong
+        expr: abs(aryavarth_cluster_clock_offset_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is more than a second off"
+          description: "Correct it, for example with chrony. No restart is needed."
+      - alert: AryavarthCertificateExpires
+        expr: aryavarth_certificate_expiry_seconds - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within a week"
+          description: "Renew it, then reload the server."
