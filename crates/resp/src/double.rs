@@ -14,7 +14,7 @@ const LARGEST_WHOLE: f64 = (1u64 << 62) as f64;
 #[inline]
 pub fn whole(number: f64) -> Option<i64> {
     let whole = number as i64;
-    // The bits tell -0 from 0.
+    // The bits distinguish -0 from 0.
     ((whole as f64).to_bits() == number.to_bits() && number.abs() <= LARGEST_WHOLE).then_some(whole)
 }
 

@@ -63,7 +63,7 @@ pub fn find_together(
     let mut searches = searches.unwrap_or_default().into_iter();
     for wanted in keys {
         let search = if is_searched(wanted) { searches.next() } else { None };
-        // After an error, a search of its own tells whether compaction has just moved the record.
+        // After an error, a search of its own shows whether compaction has just moved the record.
         let confirmed = search.and_then(|search| confirm(contents, guard, *wanted, &search).ok());
         found.push(match confirmed {
             Some(previous) => previous,
