@@ -51,7 +51,23 @@ tests:
           - exp_labels: {job: "aryavarth", instance: "a", severity: "warning"}
             exp_annotations:
               summary: "a is not ready"
-              description: "A replica has stopped, has no leader or is catching up. Its /readyz says which."
+              description: "It is starting, catching up, or lacks a leader. Its /readyz has the reason."
+  - name: ReplicaStopped
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_cluster_stopped{job="aryavarth",instance="a"}'
+        values: '0x9 2x60'
+      - series: 'aryavarth_cluster_stopped{job="aryavarth",instance="b"}'
+        values: '0x70'
+    alert_rule_test:
+      - {alertname: AryavarthReplicaStopped, eval_time: 9m}
+      - alertname: AryavarthReplicaStopped
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "a has stopped replicas"
+              description: "Its /readyz and its log have the reason, which often is a full disk."
   - name: NoLeader
     interval: 1m
     input_series:

@@ -22,7 +22,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "A replica has stopped, has no leader or is catching up. Its /readyz says which."
+          description: "It is starting, catching up, or lacks a leader. Its /readyz has the reason."
+      - alert: AryavarthReplicaStopped
+        expr: aryavarth_cluster_stopped > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has stopped replicas"
+          description: "Its /readyz and its log have the reason, which often is a full disk."
       - alert: AryavarthNoLeader
         expr: aryavarth_cluster_leaderless > 0
         for: 1m

@@ -10,6 +10,7 @@
 //! The name of a metric and the meaning of its labels never change. Counters never decrease, except
 //! by `CONFIG RESETSTAT` and a restart.
 
+mod redis_names;
 mod shards;
 mod waits;
 
@@ -33,6 +34,7 @@ use super::ServerSlot;
 use super::health::Health;
 use crate::clock;
 use crate::command::registry;
+use crate::command::server::info;
 use crate::metrics::Histogram;
 use crate::os::process;
 use crate::server::Server;
@@ -41,7 +43,7 @@ use crate::tls::expiry::Expiry;
 
 pub(super) use shards::behind;
 
-/// All metrics, in the OpenMetrics format.
+/// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures { slot: slot.clone() }));
@@ -66,6 +68,7 @@ impl Collector for Figures {
         of_log(&mut page, &server)?;
         of_store(&mut page, &server)?;
         of_clients(&mut page, &server)?;
+        redis_names::of_info(&mut page, &info::everything(&server))?;
         match &server.cluster {
             Some(cluster) => shards::of_cluster(&mut page, cluster),
             None => Ok(()),

@@ -57,9 +57,19 @@ fn answer(verdict: Verdict) -> Response {
     }
 }
 
+/// Held while the metrics are rendered. A client that leaves before its turn leaves no work behind.
+static RENDERING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-    match metrics::text(&slot) {
+    // Not on this thread, which must answer probes while the metrics wait for the disk.
+    let turn = RENDERING.lock().await;
+    let render = move || {
+        let _turn = turn;
+        metrics::text(&slot)
+    };
+    let text = tokio::task::spawn_blocking(render).await;
+    match text.unwrap_or(Err(std::fmt::Error)) {
         Ok(text) if accepted.is_some_and(plain_text::is_wanted) => {
             let text = plain_text::from_open_metrics(&text);
             ([(CONTENT_TYPE, plain_text::CONTENT_TYPE)], text).into_response()

@@ -77,18 +77,24 @@ impl Replicated {
 
     /// `None` if the client of `session` is connected to the leader.
     pub fn followed(&self, session: &Session) -> Option<Followed> {
+        self.followed_by_node().or_else(|| {
+            session.is_tunnelled.then(|| self.following(self.leadership.views.newest().myself))
+        })
+    }
+
+    /// `None` if this node is the leader.
+    pub fn followed_by_node(&self) -> Option<Followed> {
+        self.leadership.term().is_none().then(|| self.following(self.leadership.other_leader()))
+    }
+
+    fn following(&self, leader: Option<NodeId>) -> Followed {
         let Leadership { shards, views, .. } = &*self.leadership;
         let view = views.newest();
-        let leader = match self.leadership.term() {
-            Some(_) if !session.is_tunnelled => return None,
-            Some(_) => view.myself,
-            None => self.leadership.other_leader(),
-        };
         let applied = shards.of(SHARD).group().and_then(|group| group.applied());
-        Some(Followed {
+        Followed {
             leader: leader.and_then(|node| view.client_address(node).cloned()),
             offset: applied.map_or(0, |applied| applied.index.0),
-        })
+        }
     }
 }
 

@@ -148,6 +148,28 @@ fn the_figures_can_be_read_and_are_right() {
 }
 
 #[test]
+fn the_metrics_of_redis_exporter_are_there() {
+    let service = Service::start(&[]);
+    let of = |name: &str, labels: &str| {
+        parse(&get(&service, "/metrics").1)[&(name.to_owned(), labels.to_owned())]
+    };
+    assert_eq!(of("redis_db_keys", "db=\"db0\""), 0.0);
+    let mut stream = service.connect();
+    ask(&mut stream, "SELECT 3\r\nSET a 1\r\nSET b 2 EX 900\r\n", "+OK\r\n+OK\r\n+OK\r\n");
+    ask(&mut stream, "GET a\r\nGET c\r\nGET d\r\n", "$1\r\n1\r\n$-1\r\n$-1\r\n");
+    assert_eq!(of("redis_up", ""), 1.0);
+    assert_eq!(of("redis_connected_clients", ""), 1.0);
+    assert_eq!(of("redis_commands_total", "cmd=\"get\""), 3.0);
+    assert_eq!(of("redis_keyspace_hits_total", ""), 1.0);
+    assert_eq!(of("redis_keyspace_misses_total", ""), 2.0);
+    assert_eq!(of("redis_db_keys", "db=\"db3\""), 2.0);
+    assert_eq!(of("redis_db_keys_expiring", "db=\"db3\""), 1.0);
+    assert!((800.0..=900.0).contains(&of("redis_db_avg_ttl_seconds", "db=\"db3\"")));
+    assert!(of("redis_memory_used_rss_bytes", "") > 1e6);
+    assert!(get(&service, "/metrics").1.contains("redis_instance_info{role=\"master\","));
+}
+
+#[test]
 fn all_pages_are_there() {
     let service = Service::start(&[]);
     assert_eq!(get(&service, "/healthz"), (200, "serving\n".to_owned()));

@@ -33,6 +33,9 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
         None,
         leaderless,
     )?;
+    let stopped = statuses.iter().filter(|status| status.leadership.role == Role::Stopped).count();
+    let help = "Replicas here that have stopped, as with a full disk";
+    page.gauge("aryavarth_cluster_stopped", help, None, stopped as u64)?;
     of_damage(page, cluster)?;
     of_clock(page, cluster)?;
     let view = cluster.views.newest();

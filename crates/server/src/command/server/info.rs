@@ -192,6 +192,12 @@ fn automaton(rule: u64) -> String {
     text
 }
 
+/// The text of `INFO ALL`, for metrics. It says nothing of waiting commands and refused writes.
+pub(crate) fn everything(server: &Server) -> String {
+    let followed = server.replicated.as_ref().and_then(|it| it.followed_by_node());
+    filled(Page { followed, ..Page::default() }, server, &BTreeSet::from(["all".to_owned()]))
+}
+
 fn filled(mut page: Page, server: &Server, names: &BTreeSet<String>) -> String {
     for section in SECTIONS.iter().filter(|section| section.is_shown(names)) {
         (section.write)(&mut page, server);

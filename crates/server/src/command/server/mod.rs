@@ -7,7 +7,7 @@ pub(super) mod databases;
 pub(super) mod debug;
 pub(super) mod flush;
 pub(super) mod followers;
-pub(super) mod info;
+pub(crate) mod info;
 pub(super) mod introspection;
 pub(super) mod latency;
 pub(super) mod lifecycle;
