@@ -124,6 +124,7 @@ impl Admin {
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
+            .thread_name("aryavarth-admin")
             .build()
             .map_err(Error::io("start the admin endpoint"))?;
         let thread = std::thread::Builder::new()
