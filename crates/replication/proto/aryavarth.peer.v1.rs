@@ -10,62 +10,65 @@ pub struct EntryId {
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Vote {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub node: u64,
-    #[prost(bool, tag = "3")]
-    pub committed: bool,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Parcel {
     #[prost(message, repeated, tag = "1")]
     pub requests: ::prost::alloc::vec::Vec<Request>,
 }
+/// The types of crates/raft describe the requests and answers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(uint32, tag = "2")]
     pub shard: u32,
-    #[prost(oneof = "request::Body", tags = "3, 4, 5, 6")]
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    #[prost(oneof = "request::Body", tags = "5, 6, 7, 8, 9, 10")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
 pub mod request {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
-        #[prost(message, tag = "3")]
-        Vote(super::VoteRequest),
-        #[prost(message, tag = "4")]
-        PreVote(super::VoteRequest),
         #[prost(message, tag = "5")]
-        Append(super::AppendRequest),
+        PreVote(super::VoteRequest),
         #[prost(message, tag = "6")]
-        Transfer(super::TransferRequest),
+        Vote(super::VoteRequest),
+        #[prost(message, tag = "7")]
+        TransferVote(super::VoteRequest),
+        #[prost(message, tag = "8")]
+        Append(super::AppendRequest),
+        #[prost(message, tag = "9")]
+        Heartbeat(super::HeartbeatRequest),
+        #[prost(message, tag = "10")]
+        TakeOver(super::Empty),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Empty {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteRequest {
     #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
     pub last: ::core::option::Option<EntryId>,
-    #[prost(bool, tag = "3")]
-    pub transfer: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendRequest {
     #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
     pub previous: ::core::option::Option<EntryId>,
-    #[prost(message, optional, tag = "3")]
+    #[prost(message, optional, tag = "2")]
     pub committed: ::core::option::Option<EntryId>,
-    #[prost(message, repeated, tag = "4")]
+    #[prost(message, repeated, tag = "3")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeartbeatRequest {
+    #[prost(message, optional, tag = "1")]
+    pub matched: ::core::option::Option<EntryId>,
+    #[prost(message, optional, tag = "2")]
+    pub committed: ::core::option::Option<EntryId>,
 }
 /// Neither effects nor config: a blank entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -88,101 +91,42 @@ pub mod entry {
         Config(::prost::bytes::Bytes),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferRequest {
-    #[prost(message, optional, tag = "1")]
-    pub from: ::core::option::Option<Vote>,
-    #[prost(uint64, tag = "2")]
-    pub to: u64,
-    #[prost(message, optional, tag = "3")]
-    pub last: ::core::option::Option<EntryId>,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answers {
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<Answer>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// How full the disk of the node is: 0 ample, 1 nearly, 2 tight, 3 full.
+    #[prost(uint32, tag = "6")]
+    pub fullness: u32,
+    /// An answer without a known body is a refusal.
     #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
 pub mod answer {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    /// An answer without a known body is a refusal.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "2")]
-        Vote(super::VoteAnswer),
+        Accepted(super::Empty),
         #[prost(message, tag = "3")]
-        Append(super::AppendAnswer),
+        Mismatch(super::Mismatch),
         #[prost(message, tag = "4")]
-        Transfer(super::TransferAnswer),
-        /// The shard is not here, or does not answer now.
-        #[prost(string, tag = "5")]
-        Unavailable(::prost::alloc::string::String),
+        Installed(super::EntryId),
+        /// A later term.
+        #[prost(uint64, tag = "5")]
+        Outdated(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VoteAnswer {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(bool, tag = "2")]
-    pub granted: bool,
-    #[prost(message, optional, tag = "3")]
-    pub last: ::core::option::Option<EntryId>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AppendAnswer {
-    /// How full the disk of the follower is: 0 ample, 1 nearly, 2 tight, 3 full.
-    #[prost(uint32, tag = "4")]
-    pub fullness: u32,
-    #[prost(oneof = "append_answer::Outcome", tags = "1, 2, 3")]
-    pub outcome: ::core::option::Option<append_answer::Outcome>,
-}
-/// Nested message and enum types in `AppendAnswer`.
-pub mod append_answer {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Outcome {
-        #[prost(bool, tag = "1")]
-        Accepted(bool),
-        #[prost(bool, tag = "2")]
-        Conflict(bool),
-        #[prost(message, tag = "3")]
-        Higher(super::Vote),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferAnswer {
-    #[prost(oneof = "transfer_answer::Outcome", tags = "1, 2, 3")]
-    pub outcome: ::core::option::Option<transfer_answer::Outcome>,
-}
-/// Nested message and enum types in `TransferAnswer`.
-pub mod transfer_answer {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Outcome {
-        #[prost(bool, tag = "1")]
-        Accepted(bool),
-        #[prost(message, tag = "2")]
-        VoteChanged(super::VoteChanged),
-        #[prost(message, tag = "3")]
-        LogBehind(super::LogBehind),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VoteChanged {
-    #[prost(message, optional, tag = "1")]
-    pub expected: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "2")]
-    pub actual: ::core::option::Option<Vote>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogBehind {
-    #[prost(message, optional, tag = "1")]
-    pub expected: ::core::option::Option<EntryId>,
-    #[prost(message, optional, tag = "2")]
-    pub actual: ::core::option::Option<EntryId>,
+pub struct Mismatch {
+    #[prost(uint64, optional, tag = "1")]
+    pub retry_after: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPart {
@@ -205,12 +149,12 @@ pub mod snapshot_part {
 pub struct SnapshotHead {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
-    #[prost(message, optional, tag = "2")]
-    pub vote: ::core::option::Option<Vote>,
-    #[prost(message, optional, tag = "3")]
-    pub base: ::core::option::Option<EntryId>,
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
     #[prost(message, optional, tag = "4")]
-    pub config_id: ::core::option::Option<EntryId>,
+    pub base: ::core::option::Option<EntryId>,
     #[prost(bytes = "bytes", tag = "5")]
     pub config: ::prost::bytes::Bytes,
     /// The shards that had been split off this one by the base.
@@ -230,11 +174,6 @@ pub struct SnapshotChunk {
 pub struct SnapshotEnd {
     #[prost(uint64, tag = "1")]
     pub chunks: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotReply {
-    #[prost(message, optional, tag = "1")]
-    pub vote: ::core::option::Option<Vote>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardRequest {
@@ -393,7 +332,7 @@ pub mod peer_client {
         pub async fn install_snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPart>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotReply>, tonic::Status> {
+        ) -> std::result::Result<tonic::Response<super::Answer>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -516,7 +455,7 @@ pub mod peer_server {
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPart>>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotReply>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::Answer>, tonic::Status>;
         /// Bytes that another layer understands.
         async fn forward(
             &self,
@@ -710,7 +649,7 @@ pub mod peer_server {
                         T: Peer,
                     > tonic::server::ClientStreamingService<super::SnapshotPart>
                     for InstallSnapshotSvc<T> {
-                        type Response = super::SnapshotReply;
+                        type Response = super::Answer;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

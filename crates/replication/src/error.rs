@@ -1,12 +1,6 @@
 //! The error of this crate. Each variant shows the caller what to do next.
 
-use openraft::errors::{
-    ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError,
-    LinearizableReadError, RaftError,
-};
-
 use crate::entry_log::ShardId;
-use crate::raft::types::TypeConfig;
 use crate::security::identity::{NodeId, Refusal};
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -78,68 +72,6 @@ impl Error {
             Error::Unknown { .. } => true,
             Error::Store(error) => error.is_outcome_unknown(),
             _ => false,
-        }
-    }
-}
-
-impl From<ForwardToLeader<TypeConfig>> for Error {
-    fn from(forward: ForwardToLeader<TypeConfig>) -> Error {
-        if forward.reason == ForwardReason::LeaseExpired {
-            return Error::QuorumLost;
-        }
-        let address = forward.leader_node.map(|member| member.address);
-        Error::NotLeader {
-            leader: forward.leader_id.map(|node| Leader { node: NodeId(node), address }),
-        }
-    }
-}
-
-impl From<Fatal<TypeConfig>> for Error {
-    fn from(fatal: Fatal<TypeConfig>) -> Error {
-        match fatal {
-            Fatal::Stopped => Error::Stopped,
-            Fatal::StorageError(error) => Error::Fenced { cause: error.to_string() },
-            Fatal::Panicked => Error::Fenced { cause: "the Raft task panicked".into() },
-        }
-    }
-}
-
-impl From<ClientWriteError<TypeConfig>> for Error {
-    fn from(error: ClientWriteError<TypeConfig>) -> Error {
-        match error {
-            ClientWriteError::ForwardToLeader(forward) => forward.into(),
-            ClientWriteError::LogEntryDiscarded(_) => {
-                Error::Unknown { cause: "leadership changed before a majority had the entry" }
-            }
-            other => Error::Change { cause: other.to_string() },
-        }
-    }
-}
-
-impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for Error {
-    fn from(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
-        match error {
-            RaftError::APIError(error) => error.into(),
-            RaftError::Fatal(fatal) => fatal.into(),
-        }
-    }
-}
-
-impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for Error {
-    fn from(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> Error {
-        match error {
-            RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => forward.into(),
-            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Error::Timeout,
-            RaftError::Fatal(fatal) => fatal.into(),
-        }
-    }
-}
-
-impl From<RaftError<TypeConfig, InitializeError<TypeConfig>>> for Error {
-    fn from(error: RaftError<TypeConfig, InitializeError<TypeConfig>>) -> Error {
-        match error {
-            RaftError::APIError(error) => Error::Change { cause: error.to_string() },
-            RaftError::Fatal(fatal) => fatal.into(),
         }
     }
 }

@@ -1,26 +1,26 @@
 //! Raft groups on the engine's log: each shard is a group, and all groups of a node share one log and one sync.
 //!
 //! ```text
-//!  propose ─▶ group ─▶ openraft ─▶ log ─▶ fsync, shared by all shards
+//!  propose ─▶ group ─▶ crates/raft ─▶ log ─▶ fsync, shared by all shards
 //!                         │  ▲                    │
 //!                         │  └─ durable, majority ┘
 //!                         └──▶ network ═ gRPC ═▶ the same on each follower
 //! ```
 //!
-//! This is the only crate that names `openraft` and `tonic`. It uses `engine` and `topology`. None of openraft's types
-//! reaches the disk or the wire. Begin with [`Group`] (`raft/group`): propose, read, change members.
+//! The crate `aryavarth-raft` decides; this crate gives it a disk, a network and a clock. It is the only
+//! one that names `tonic`. Begin with [`Group`] (`raft/group`): propose, read, change members.
 //!
 //! | path | content |
 //! |---|---|
 //! | `node.rs` | [`Node`]: starts, stops and lists the groups of a node |
-//! | `raft/` | one shard's group: elections, leases, reads, proposals, membership, applying entries |
-//! | `log/` | the Raft log: openraft's storage, cache of new entries, shared fsync, corrupt entries |
+//! | `raft/` | one shard's group: its lock, its tasks, leases, reads, proposals, membership |
+//! | `log/` | the Raft log: opening it, cache of new entries, shared fsync |
 //! | `snapshot/` | sending and receiving snapshots |
-//! | `network/` | requests between nodes: connections, replication pipeline, messages, server |
+//! | `network/` | requests between nodes: connections, messages, server |
 //! | `security/` | TLS, proof of the cluster's secret, identity of peers |
 //! | [`split`] | splitting a shard into two |
 //! | [`store`], [`engine`] | what the groups need from a store, as traits; their implementation by the engine |
-//! | `runtime.rs` | clock, timers and tasks for openraft |
+//! | `runtime.rs` | clock, timers and tasks |
 //! | `simulation/`, `testing.rs` | simulated clock and network; a store on a simulated disk |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]

@@ -18,14 +18,16 @@ use crate::entry_log::ShardId;
 use crate::error::{Error, Result};
 use crate::log::entry_cache::EntryCaches;
 use crate::log::syncer::Syncer;
-use crate::network::listener::{Listener, PeerHandler, ServedGroups};
+use crate::network::listener::{Listener, PeerHandler, ServedReplicas};
 use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
 use crate::network::pipe::Messages;
 use crate::network::probe::probe;
 use crate::proto::peer_server::{Peer, PeerServer};
-use crate::raft::group::{Group, NodeContext};
+use crate::raft::group::Group;
 use crate::raft::pledge;
+use crate::raft::replica::NodeContext;
 use crate::raft::status::Role;
+use crate::raft::ticker::Ticker;
 use crate::raft::timing::Timing;
 use crate::runtime;
 use crate::security::acceptor::Incoming;
@@ -57,7 +59,7 @@ pub struct NodeConfig {
 pub struct Node {
     identity_headers: Arc<IdentityHeaders>,
     context: NodeContext,
-    served: ServedGroups,
+    served: ServedReplicas,
     groups: Mutex<BTreeMap<ShardId, Group>>,
     /// Locked while a group is created or removed, so that each shard has one group.
     changing: tokio::sync::Mutex<()>,
@@ -99,15 +101,23 @@ impl Node {
             let address = socket.local_addr().map_err(|error| unusable(&error))?;
             let syncer = syncer(&store).map_err(|error| unusable(&error))?;
             let timing = config.timing;
-            runtime::align_ticks(Duration::from_millis(timing.heartbeat));
             let (me, caches) = (config.identity.node, EntryCaches::default());
-            let context =
-                NodeContext { node: me, store, syncer, caches, peers, timing, peer_handler };
+            let ticker = Ticker::default();
+            let context = NodeContext {
+                node: me,
+                store,
+                syncer,
+                caches,
+                peers,
+                timing,
+                ticker,
+                peer_handler,
+            };
             let node = Node::new(identity_headers, context, address);
             let incoming = Incoming::new(socket, tls, config.secret);
             let server = serve(incoming, node.listener(), node.stop.subscribe());
             *node.server.lock() = Some(server);
-            node.open_all().await?;
+            node.open_all()?;
             Ok(node)
         })
     }
@@ -140,11 +150,20 @@ impl Node {
                 cause: error.to_string(),
             })?;
             let caches = EntryCaches::default();
-            let context =
-                NodeContext { node: me, store, syncer, caches, peers, timing, peer_handler };
+            let ticker = Ticker::default();
+            let context = NodeContext {
+                node: me,
+                store,
+                syncer,
+                caches,
+                peers,
+                timing,
+                ticker,
+                peer_handler,
+            };
             let node = Node::new(identity_headers, context, config.listen);
             network.open(me, config.listen.to_string(), host, node.listener());
-            node.open_all().await?;
+            node.open_all()?;
             Ok(node)
         })
     }
@@ -154,14 +173,20 @@ impl Node {
         context: NodeContext,
         address: SocketAddr,
     ) -> Node {
+        let (served, stop) = (ServedReplicas::default(), watch::Sender::new(false));
+        runtime::spawn(context.ticker.clone().run(
+            served.clone(),
+            context.timing,
+            stop.subscribe(),
+        ));
         Node {
             identity_headers,
             context,
-            served: ServedGroups::default(),
+            served,
             groups: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             address,
-            stop: watch::Sender::new(false),
+            stop,
             server: Mutex::default(),
         }
     }
@@ -177,9 +202,9 @@ impl Node {
         }
     }
 
-    async fn open_all(&self) -> Result<()> {
+    fn open_all(&self) -> Result<()> {
         for shard in self.context.store.shards() {
-            self.open(shard).await?;
+            self.open(shard)?;
         }
         Ok(())
     }
@@ -224,7 +249,7 @@ impl Node {
             if self.group(shard).is_ok() {
                 return Err(Error::ShardExists { shard });
             }
-            self.open(shard).await
+            self.open(shard)
         })
     }
 
@@ -238,16 +263,16 @@ impl Node {
         if group.leadership().borrow().role != Role::Stopped {
             return Err(Error::ShardExists { shard });
         }
-        group.stop().await;
-        group.parts().gate.wait_installed().await;
-        // Openraft treats the entries in the log as durable, but they may not be synced yet.
+        group.replica().stop().await;
+        group.replica().gate.wait_installed().await;
+        // A store that cannot sync would stop the new group at once.
         self.context.syncer.sync().await?;
-        self.open(shard).await
+        self.open(shard)
     }
 
-    async fn open(&self, shard: ShardId) -> Result<Group> {
-        let group = Group::start(shard, &self.context).await?;
-        self.served.insert(shard, group.parts());
+    fn open(&self, shard: ShardId) -> Result<Group> {
+        let group = Group::start(shard, &self.context)?;
+        self.served.insert(Arc::clone(group.replica()));
         let mut groups = self.groups.lock();
         groups.insert(shard, group.clone());
         Ok(group)
@@ -262,9 +287,9 @@ impl Node {
             let _changing = self.changing.lock().await;
             let group = self.group(shard)?;
             self.served.remove(shard);
-            group.stop().await;
-            pledge::renew(group.log().as_ref())?;
-            group.log().forget()?;
+            group.replica().stop().await;
+            pledge::renew(group.replica().log.as_ref())?;
+            group.replica().log.forget()?;
             // Last, so that this can be retried if the disk is full.
             self.groups.lock().remove(&shard);
             Ok(self.context.syncer.sync().await?)
@@ -362,7 +387,7 @@ impl Node {
                     );
                 }
             }
-            join_all(groups.iter().map(Group::stop)).await;
+            join_all(groups.iter().map(|group| group.replica().stop())).await;
             // The receivers may be gone.
             let _ = self.stop.send(true);
             let server = self.server.lock().take();
@@ -377,6 +402,10 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        for replica in self.served.all() {
+            self.served.remove(replica.shard);
+            replica.halt(Error::Stopped);
+        }
         let _ = self.stop.send(true);
         if let Some(server) = self.server.get_mut().take() {
             server.abort();
@@ -389,7 +418,7 @@ fn timed_out(address: &str) -> Error {
 }
 
 fn identity_headers(config: &NodeConfig) -> Result<Arc<IdentityHeaders>> {
-    config.timing.config(ShardId(0))?;
+    config.timing.check()?;
     Ok(Arc::new(IdentityHeaders {
         identity: config.identity,
         roster: config.roster.clone(),

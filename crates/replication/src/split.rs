@@ -40,11 +40,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use aryavarth::{KvStore, Result, WriteBatch};
+use aryavarth_raft::Membership;
 
 use crate::entry_log::ShardId;
 use crate::error::Error;
 use crate::raft::membership;
-use crate::raft::types::{Member, Membership};
 use crate::security::identity::NodeId;
 
 const SPLIT: &[u8] = b"\0aryavarth\0split\0";
@@ -109,12 +109,8 @@ pub fn effects(
     if !behind.is_empty() {
         batch.set(split_key(into), encode(&behind));
     }
-    let address = |address: &String| Member { address: address.clone() };
-    let nodes = voters.iter().map(|(node, at)| (node.0, address(at)));
-    let ids: BTreeSet<u64> = voters.iter().map(|(node, _)| node.0).collect();
-    let group = Membership::new(vec![ids], nodes.collect::<std::collections::BTreeMap<_, _>>());
     let unusable = |error: &dyn fmt::Display| Error::Change { cause: error.to_string() };
-    let group = group.map_err(|error| unusable(&error))?;
+    let group = Membership::of_voters(voters).map_err(|error| unusable(&error))?;
     let config = membership::encode(&group).map_err(|error| unusable(&error))?;
     batch.set(born_key(into), config);
     Ok(batch)

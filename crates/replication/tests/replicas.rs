@@ -19,7 +19,7 @@ use aryavarth::{Durability, KvStore, Options, WriteBatch};
 use aryavarth_replication::engine::{EngineStore, Owner};
 use aryavarth_replication::entry_log::{EntryId, EntryIndex, NewEntry, Payload, ShardId, Term};
 use aryavarth_replication::store::{NodeStore, ShardData, ShardInstall};
-use aryavarth_replication::{NodeId, split};
+use aryavarth_replication::{EntryLog, NodeId, split};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
@@ -93,6 +93,10 @@ type Committed = Vec<(EntryId, Arc<WriteBatch>, Values)>;
 /// The shard that has a key, or would have another shard's, if there are these.
 fn owner(open: &BTreeSet<ShardId>, home: u16) -> ShardId {
     open.range(..=ShardId(home)).next_back().copied().unwrap_or(ShardId(1))
+}
+
+fn holds(log: &dyn EntryLog, id: EntryId) -> bool {
+    log.id_at(id.index) == Some(id)
 }
 
 fn home(key: u16) -> u16 {
@@ -276,7 +280,7 @@ impl World {
         }
         let (log, committed) = (node.data.log(shard).unwrap(), &self.committed[&shard]);
         let (last, applied) = (log.state().last?, log.state().applied?);
-        let has = |id: &EntryId| *id == applied || log.holds(*id);
+        let has = |id: &EntryId| *id == applied || holds(log.as_ref(), *id);
         let most = committed.len().min(last.index.0 as usize + 1);
         let common = committed[..most].iter().rposition(|(id, ..)| has(id)).unwrap();
         if last != committed[common].0 {
@@ -313,7 +317,7 @@ impl World {
             return;
         }
         let log = node.data.log(shard).unwrap();
-        let held = self.committed[&shard].iter().filter(|(id, ..)| log.holds(*id));
+        let held = self.committed[&shard].iter().filter(|(id, ..)| holds(log.as_ref(), *id));
         if let Some((id, ..)) = held.rev().nth(but)
             && Some(*id) > log.state().applied
         {
@@ -356,7 +360,10 @@ impl World {
         }
         let log = node.data.log(shard).unwrap();
         let is_here = log.state().applied.is_some_and(|applied| applied.index >= base.index);
-        if is_here || log.holds(base) || !node.data.can_install_snapshot(shard, &split_off) {
+        if is_here
+            || holds(log.as_ref(), base)
+            || !node.data.can_install_snapshot(shard, &split_off)
+        {
             return;
         }
         let mut install = node.data.begin_install(shard).unwrap();

@@ -135,12 +135,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // openraft logs unreachable and stopping nodes as errors. We log the important ones ourselves.
-    let consensus = if ours >= LevelFilter::DEBUG { LevelFilter::WARN } else { LevelFilter::OFF };
-    Targets::new()
-        .with_target(OURS, ours)
-        .with_target("openraft", consensus)
-        .with_default(ours.min(LevelFilter::WARN))
+    Targets::new().with_target(OURS, ours).with_default(ours.min(LevelFilter::WARN))
 }
 
 #[cfg(test)]
@@ -191,8 +186,5 @@ mod tests {
         assert!(!filter.would_enable("aryavarth_server::server", &tracing::Level::TRACE));
         assert!(filter.would_enable("hyper", &tracing::Level::WARN));
         assert!(!filter.would_enable("hyper", &tracing::Level::DEBUG));
-        assert!(filter.would_enable("openraft::core", &tracing::Level::WARN));
-        let filter = super::filter(LogLevel::Info);
-        assert!(!filter.would_enable("openraft::core", &tracing::Level::ERROR));
     }
 }

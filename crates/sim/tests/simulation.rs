@@ -108,31 +108,31 @@ fn applying_before_the_commit_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
-    find(Planted::TruncationForgotten, 12);
+    find(Planted::TruncationForgotten, 37);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock, 126);
+    find(Planted::LeaseOnStoppingClock, 129);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
-    find(Planted::ReadBeforeReady, 0);
+    find(Planted::ReadBeforeReady, 6);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay, 4);
+    find(Planted::StaleOverlay, 21);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 0);
+    find(Planted::SnapshotWithoutTail, 5);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_node_that_goes_by_its_own_clock_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
-    find(Planted::FollowerDoesNotWait, 0);
+    find(Planted::FollowerDoesNotWait, 3);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_snapshot_without_what_was_written_before_a_split_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
-    find(Planted::SplitNotBarred, 8);
+    find(Planted::SplitNotBarred, 5);
 }
 
 #[test]

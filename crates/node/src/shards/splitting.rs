@@ -236,7 +236,8 @@ async fn have_led(member: Arc<Member>, shard: ShardId) {
     for _ in 0..TRIES {
         tokio::time::sleep(ELECTION).await;
         let Ok(group) = member.node.group(shard) else { continue };
-        if group.leadership().borrow().leader.is_some() || group.campaign().await.is_err() {
+        let is_led = group.leadership().borrow().leader.is_some();
+        if is_led || group.campaign().is_err() {
             return;
         }
     }

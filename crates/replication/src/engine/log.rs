@@ -54,8 +54,8 @@ impl EntryLog for EngineLog {
         self.log.purge(up_to)
     }
 
-    fn holds(&self, id: EntryId) -> bool {
-        matches!(self.log.id_at(id.index), Ok(found) if found == Some(id))
+    fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
+        self.log.id_at(index).ok()?
     }
 
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<LoggedEntry>> {

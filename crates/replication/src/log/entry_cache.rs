@@ -1,15 +1,17 @@
 //! The newest entries of a shard, in memory.
 //!
-//! An entry is read again right after it was appended: once for each follower, and once to apply
-//! it. The cache shares its batch, so it costs little memory and saves decoding the log each time.
-//! Older entries are read from the log.
+//! The leader reads an entry again right after it was appended, once for each follower. The cache
+//! shares its batch, so it costs little memory and saves decoding the log each time. Older entries
+//! are read from the log.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::raft::types::{Entry, EntryPayload};
+use crate::entry_log::EntryIndex;
+use crate::raft::entry::{Entry, weight, work_of};
 
 /// Maximum bytes of keys and values for one shard.
 const MAX_BYTES: u64 = 2 << 20;
@@ -42,15 +44,6 @@ struct Kept {
     bytes: u64,
 }
 
-/// Approximate size of an entry in a message.
-pub(crate) fn weight(entry: &Entry) -> u64 {
-    match &entry.payload {
-        EntryPayload::Normal(effects) => 64 + effects.batch.bytes(),
-        EntryPayload::Blank => 64,
-        EntryPayload::Membership(_) => 1024,
-    }
-}
-
 impl EntryCache {
     pub fn new(all: &EntryCaches) -> EntryCache {
         EntryCache { kept: Mutex::default(), all: all.clone() }
@@ -65,7 +58,7 @@ impl EntryCache {
         let share = self.all.share();
         self.with(|kept| {
             for entry in entries {
-                if kept.next().is_some_and(|next| next != entry.log_id.index()) {
+                if kept.next().is_some_and(|next| next != entry.id.index) {
                     kept.clear();
                 }
                 kept.bytes += weight(&entry);
@@ -77,44 +70,34 @@ impl EntryCache {
         });
     }
 
-    /// Entries from `index` to before `end`, up to about `max_bytes`, at least one. If `index` is
-    /// too old for the cache, the index of its first entry before `end`.
-    pub fn read(&self, index: u64, end: u64, max_bytes: u64) -> Found {
-        self.with(|kept| {
-            let Some(first) = kept.entries.front().map(|entry| entry.log_id.index()) else {
-                return Found::None;
-            };
-            if index < first {
-                return if first < end { Found::From(first) } else { Found::None };
-            }
-            let mut bytes = 0;
-            let skip = usize::try_from(index - first).unwrap_or(usize::MAX);
-            let found: Vec<_> = kept
-                .entries
-                .range(skip.min(kept.entries.len())..)
-                .take_while(|entry| {
-                    let fits = entry.log_id.index() < end && (bytes == 0 || bytes < max_bytes);
-                    bytes += weight(entry);
-                    fits
-                })
-                .cloned()
-                .collect();
-            if found.is_empty() { Found::None } else { Found::Entries(found) }
-        })
+    /// The first entries of the range, up to about `max_bytes`. None if the cache lacks the first.
+    pub fn read(&self, indexes: Range<EntryIndex>, max_bytes: u64) -> Vec<Entry> {
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            let before = bytes;
+            bytes += weight(entry);
+            before < max_bytes
+        };
+        self.with(|kept| kept.range(indexes).take_while(fits).cloned().collect())
     }
 
-    pub fn truncate_after(&self, last: Option<u64>) {
+    /// How long these entries take to apply, see [`work_of`]. `None` if the cache lacks the first.
+    pub fn work(&self, indexes: Range<EntryIndex>) -> Option<usize> {
+        self.with(|kept| kept.range(indexes).map(work_of).reduce(usize::saturating_add))
+    }
+
+    pub fn truncate_after(&self, last: Option<EntryIndex>) {
         self.with(|kept| {
-            while kept.entries.back().is_some_and(|entry| Some(entry.log_id.index()) > last) {
+            while kept.entries.back().is_some_and(|entry| Some(entry.id.index) > last) {
                 kept.drop_last();
             }
         });
     }
 
     /// Removes all entries up to `up_to`.
-    pub fn purge(&self, up_to: u64) {
+    pub fn purge(&self, up_to: EntryIndex) {
         self.with(|kept| {
-            while kept.entries.front().is_some_and(|entry| entry.log_id.index() <= up_to) {
+            while kept.entries.front().is_some_and(|entry| entry.id.index <= up_to) {
                 kept.drop_first();
             }
         });
@@ -125,15 +108,18 @@ impl EntryCache {
     }
 }
 
-pub(crate) enum Found {
-    Entries(Vec<Entry>),
-    From(u64),
-    None,
-}
-
 impl Kept {
-    fn next(&self) -> Option<u64> {
-        self.entries.back().map(|entry| entry.log_id.index() + 1)
+    fn next(&self) -> Option<EntryIndex> {
+        self.entries.back().map(|entry| entry.id.index.next())
+    }
+
+    /// The entries in this range, if its first one is here.
+    fn range(&self, indexes: Range<EntryIndex>) -> impl Iterator<Item = &Entry> {
+        let first = self.entries.front().map(|entry| entry.id.index.0);
+        let skipped = first.and_then(|first| indexes.start.0.checked_sub(first));
+        let length = self.entries.len();
+        let from = skipped.map_or(length, |skipped| skipped.min(length as u64) as usize);
+        self.entries.range(from..).take_while(move |entry| entry.id.index < indexes.end)
     }
 
     fn drop_first(&mut self) {
@@ -152,70 +138,57 @@ impl Kept {
 
 #[cfg(test)]
 mod tests {
-
     use aryavarth::WriteBatch;
+    use aryavarth_raft::Payload;
 
     use super::*;
     use crate::entry_log::EntryId;
-    use crate::raft::types::{Effects, log_id};
 
-    fn entries(indexes: std::ops::Range<u64>, value: usize) -> Vec<Entry> {
-        indexes
-            .map(|index| {
-                let mut batch = WriteBatch::new();
-                batch.set("k", vec![0; value]);
-                let payload = EntryPayload::Normal(Effects::logged(batch));
-                Entry { log_id: log_id(EntryId::new(1, index)), payload }
-            })
-            .collect()
+    fn entries(indexes: Range<u64>, value: usize) -> Vec<Entry> {
+        let entry = |index| {
+            let mut batch = WriteBatch::new();
+            batch.set("k", vec![0; value]);
+            Entry { id: EntryId::new(1, index), payload: Payload::Data(Arc::new(batch)) }
+        };
+        indexes.map(entry).collect()
     }
 
-    fn read(
-        cache: &EntryCache,
-        index: u64,
-        end: u64,
-        max_bytes: u64,
-    ) -> Result<Vec<u64>, Option<u64>> {
-        match cache.read(index, end, max_bytes) {
-            Found::Entries(found) => Ok(found.iter().map(|entry| entry.log_id.index()).collect()),
-            Found::From(index) => Err(Some(index)),
-            Found::None => Err(None),
-        }
+    fn read(cache: &EntryCache, indexes: Range<u64>, max_bytes: u64) -> Vec<u64> {
+        let found = cache.read(EntryIndex(indexes.start)..EntryIndex(indexes.end), max_bytes);
+        found.iter().map(|entry| entry.id.index.0).collect()
     }
 
     #[test]
-    fn cached_entries_are_returned_or_where_they_begin() {
+    fn entries_are_returned_only_from_the_start_of_the_range() {
         let cache = EntryCache::new(&EntryCaches::default());
-        assert_eq!(read(&cache, 0, 9, 99), Err(None));
+        assert!(read(&cache, 0..9, 99).is_empty());
         cache.push(entries(5..9, 0));
-        assert_eq!(read(&cache, 6, 8, 999), Ok(vec![6, 7]));
-        assert_eq!(read(&cache, 6, 99, 1), Ok(vec![6]));
-        assert_eq!(read(&cache, 2, 99, 1), Err(Some(5)));
-        assert_eq!(read(&cache, 2, 5, 1), Err(None));
-        assert_eq!(read(&cache, 9, 99, 1), Err(None));
+        assert_eq!(read(&cache, 6..8, 999), [6, 7]);
+        assert_eq!(read(&cache, 6..99, 1), [6]);
+        assert!(read(&cache, 2..99, 999).is_empty());
+        assert!(read(&cache, 9..99, 999).is_empty());
+        assert_eq!(cache.work(EntryIndex(6)..EntryIndex(8)), Some(2));
+        assert_eq!(cache.work(EntryIndex(4)..EntryIndex(8)), None);
     }
 
     #[test]
     fn purged_and_truncated_entries_leave_the_cache() {
         let cache = EntryCache::new(&EntryCaches::default());
         cache.push(entries(0..9, 0));
-        cache.purge(2);
-        cache.truncate_after(Some(5));
-        assert_eq!(read(&cache, 3, 99, 999), Ok(vec![3, 4, 5]));
-        cache.push(entries(6..7, 0));
-        cache.truncate_after(None);
-        assert_eq!(read(&cache, 3, 99, 999), Err(None));
-        cache.push(entries(20..22, 0));
+        cache.purge(EntryIndex(2));
+        cache.truncate_after(Some(EntryIndex(5)));
+        assert!(read(&cache, 2..99, 999).is_empty());
+        assert_eq!(read(&cache, 3..99, 999), [3, 4, 5]);
         cache.push(entries(30..31, 0));
-        assert_eq!(read(&cache, 20, 99, 999), Err(Some(30)), "a gap empties the cache");
+        assert!(read(&cache, 3..99, 999).is_empty(), "a gap empties the cache");
     }
 
     #[test]
     fn the_cache_stays_within_its_limits() {
         let cache = EntryCache::new(&EntryCaches::default());
         cache.push(entries(0..10, 1 << 20));
-        assert!(read(&cache, 0, 10, u64::MAX).is_err());
-        assert!(read(&cache, 9, 10, u64::MAX).is_ok());
+        assert!(read(&cache, 0..10, u64::MAX).is_empty());
+        assert_eq!(read(&cache, 9..10, u64::MAX), [9]);
         cache.with(|kept| assert!(kept.bytes <= MAX_BYTES));
         let all = EntryCaches::default();
         let many: Vec<EntryCache> = (0..256).map(|_| EntryCache::new(&all)).collect();

@@ -45,15 +45,14 @@ pub trait EntryLog: Send + Sync + 'static {
     /// If the store is fenced or full.
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()>;
 
-    /// Removes all entries up to `up_to`. If the log ends before `up_to`, it is empty then and
-    /// continues after `up_to`.
+    /// Removes all entries up to `up_to`, which must be committed.
     ///
     /// # Errors
     /// If the store is fenced or full.
     fn purge(&self, up_to: EntryId) -> Result<()>;
 
-    /// Whether the log has exactly this entry.
-    fn holds(&self, id: EntryId) -> bool;
+    /// The id of the entry at `index`, if it exists and is not purged.
+    fn id_at(&self, index: EntryIndex) -> Option<EntryId>;
 
     /// Entries in this range, in order, up to about `max_bytes`, at least one.
     ///

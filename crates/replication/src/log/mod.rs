@@ -3,14 +3,12 @@
 //! | file | content |
 //! |---|---|
 //! | `entry_log.rs` | [`EntryLog`](entry_log::EntryLog): the engine's replicated log, as a trait |
-//! | `log_store.rs` | openraft's log storage on that trait: append, truncate, purge, save votes |
+//! | `stored.rs` | reads what a group needs to start |
 //! | `entry_cache.rs` | the newest entries in memory, for followers and for applying |
 //! | `syncer.rs` | one fsync for all shards of a node |
-//! | `corrupt_entries.rs` | a leader whose log has corrupt entries: it steps down and purges them |
 
 pub mod entry_log;
 
-pub(crate) mod corrupt_entries;
 pub(crate) mod entry_cache;
-pub(crate) mod log_store;
+pub(crate) mod stored;
 pub(crate) mod syncer;

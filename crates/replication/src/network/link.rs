@@ -1,8 +1,8 @@
 //! One stream to a peer, for the requests of all shards.
 //!
 //! ```text
-//!  ask ──▶ queue ──▶ writer: sends waiting requests together ──▶ ═══ stream ═══▶ the peer
-//!   ▲                    │ id, reply channel                                       │
+//!  send ─▶ queue ──▶ writer: sends waiting requests together ──▶ ═══ stream ═══▶ the peer
+//!   ▲                    │ id, callback                                            │
 //!   └──── reader ◀───────┴─────────────────────────────────── answers ◀════════════╛
 //! ```
 //!
@@ -19,13 +19,12 @@ use std::time::Duration;
 
 use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use crate::entry_log::ShardId;
 use crate::network::peers::{Client, Signer, describe};
-use crate::proto::{self, answer, request};
+use crate::proto::{self, request};
 use crate::runtime;
 #[cfg(feature = "simulation")]
 use crate::security::identity::NodeId;
@@ -33,12 +32,10 @@ use crate::security::identity::Refusal;
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimEndpoint};
 
-/// Capacity of the queue.
-const QUEUE: usize = 1024;
 /// Messages that wait for the transport.
 const PARCELS: usize = 4;
 /// Maximum number of requests in one message.
-const TOGETHER: usize = 64;
+const TOGETHER: usize = 256;
 
 /// Interval in which the same refusal is logged once.
 const QUIET: Duration = Duration::from_secs(60);
@@ -55,9 +52,9 @@ pub(crate) struct Weight {
 }
 
 impl BytesInFlight {
-    fn add(&self, body: &request::Body) -> Weight {
-        let bytes = match body {
-            request::Body::Append(append) => append.entries.iter().map(weight).sum(),
+    fn add(&self, request: &proto::Request) -> Weight {
+        let bytes = match &request.body {
+            Some(request::Body::Append(append)) => append.entries.iter().map(weight).sum(),
             _ => 0,
         };
         self.0.fetch_add(bytes, Ordering::Relaxed);
@@ -87,23 +84,21 @@ fn weight(entry: &proto::Entry) -> u64 {
 
 /// Why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
+enum Failure {
     /// The peer is unreachable. The request may have arrived.
     #[error("{0}")]
     Broken(String),
-    /// The peer does not serve this shard now.
-    #[error("{0}")]
-    Unavailable(String),
     #[error(transparent)]
     Refused(#[from] Refusal),
 }
 
-pub(crate) type Reply = oneshot::Sender<Result<answer::Body, Failure>>;
+/// Called with the answer, or with `None` if the request has failed. It must not block. It is never
+/// called if the node stops.
+pub(crate) type OnAnswer = Box<dyn FnOnce(Option<proto::Answer>) + Send>;
 
 pub(crate) struct QueuedRequest {
-    pub shard: ShardId,
-    pub body: request::Body,
-    pub reply: Reply,
+    pub request: proto::Request,
+    pub on_answer: OnAnswer,
     pub weight: Weight,
 }
 
@@ -121,7 +116,9 @@ pub(crate) struct LinkTimeouts {
 /// A stream to a peer. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    queue: mpsc::Sender<QueuedRequest>,
+    /// Raft limits the entries in flight. Heartbeats wait here at most until the peer counts as
+    /// silent.
+    queue: mpsc::UnboundedSender<QueuedRequest>,
     load: BytesInFlight,
     /// Set by tests to drop all requests.
     cut: Arc<AtomicBool>,
@@ -131,7 +128,7 @@ impl Link {
     /// A stream over the client from `dial`, which is called again if the connection hangs. It is
     /// opened by the first request.
     pub fn start(dial: Dial, signer: Signer, timeouts: LinkTimeouts) -> Link {
-        let (queue, asked) = mpsc::channel(QUEUE);
+        let (queue, asked) = mpsc::unbounded_channel();
         let load = BytesInFlight::default();
         runtime::spawn(serve(dial, signer, asked, (timeouts, load.clone())));
         Link { queue, load, cut: Arc::default() }
@@ -140,29 +137,18 @@ impl Link {
     /// A stream over a simulated network.
     #[cfg(feature = "simulation")]
     pub fn simulated(sim_endpoint: SimEndpoint, to: NodeId, connection: Connection) -> Link {
-        let (queue, asked) = mpsc::channel(QUEUE);
+        let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(sim_endpoint.serve(to, connection, asked));
         Link { queue, load: BytesInFlight::default(), cut: Arc::default() }
     }
 
-    /// Queues a request. Waits only if the queue is full.
-    pub async fn ask(
-        &self,
-        shard: ShardId,
-        body: request::Body,
-    ) -> oneshot::Receiver<Result<answer::Body, Failure>> {
-        let (reply, answer) = oneshot::channel();
-        if !self.cut.load(Ordering::Relaxed) {
-            // If the task has ended, it drops the reply channel, which reports the failure.
-            let weight = self.load.add(&body);
-            let _ = self.queue.send(QueuedRequest { shard, body, reply, weight }).await;
+    pub fn send(&self, request: proto::Request, on_answer: OnAnswer) {
+        if self.cut.load(Ordering::Relaxed) {
+            return on_answer(None);
         }
-        answer
-    }
-
-    /// Extra time for an answer, because of the bytes in flight before the request.
-    pub fn slack(&self) -> Duration {
-        self.load.slack()
+        let weight = self.load.add(&request);
+        // It fails only if the node stops.
+        let _ = self.queue.send(QueuedRequest { request, on_answer, weight });
     }
 
     /// Cuts or restores the connection.
@@ -177,8 +163,7 @@ impl Link {
 struct Waiting(Arc<Mutex<Outstanding>>);
 
 struct Outstanding {
-    /// The weight is `None` once the caller has timed out.
-    replies: HashMap<u64, (Reply, Option<Weight>)>,
+    replies: HashMap<u64, (OnAnswer, Weight)>,
     silent_since: Instant,
 }
 
@@ -197,12 +182,7 @@ impl Waiting {
     async fn fall_silent(&self, silence: Duration, load: &BytesInFlight) {
         loop {
             tokio::time::sleep(silence / 4).await;
-            let mut outstanding = self.outstanding();
-            for (reply, weight) in outstanding.replies.values_mut() {
-                if reply.is_closed() {
-                    *weight = None;
-                }
-            }
+            let outstanding = self.outstanding();
             let silent_for = outstanding.silent_since.elapsed();
             if !outstanding.replies.is_empty() && silent_for >= silence + load.slack() {
                 return;
@@ -228,17 +208,15 @@ impl From<Failure> for Ended {
 async fn serve(
     dial: Dial,
     signer: Signer,
-    mut asked: mpsc::Receiver<QueuedRequest>,
+    mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
     (timeouts, load): (LinkTimeouts, BytesInFlight),
 ) {
     let Some(mut client) = dial() else { return };
     let mut failed: Option<(Instant, Failure)> = None;
     let mut first = Vec::new();
     while asked.recv_many(&mut first, TOGETHER).await > 0 {
-        if let Some((at, failure)) = &failed
-            && at.elapsed() < timeouts.retry_delay
-        {
-            fail(first.drain(..).map(|asked| asked.reply), failure);
+        if failed.as_ref().is_some_and(|(at, _)| at.elapsed() < timeouts.retry_delay) {
+            fail(first.drain(..).map(|asked| asked.on_answer));
             continue;
         }
         let silence = (timeouts.silence, &load);
@@ -251,7 +229,7 @@ async fn serve(
                 silent()
             }
         };
-        fail(first.drain(..).map(|asked| asked.reply), &failure);
+        fail(first.drain(..).map(|asked| asked.on_answer));
         let is_told = |(at, known): &(Instant, Failure)| *known == failure && at.elapsed() < QUIET;
         let peer = signer.to();
         match &failure {
@@ -265,18 +243,15 @@ async fn serve(
     }
 }
 
-fn fail(replies: impl Iterator<Item = Reply>, failure: &Failure) {
-    for reply in replies {
-        // The caller may have stopped waiting.
-        let _ = reply.send(Err(failure.clone()));
-    }
+fn fail(requests: impl Iterator<Item = OnAnswer>) {
+    requests.for_each(|on_answer| on_answer(None));
 }
 
 /// Sends and receives until the stream breaks or the last [`Link`] is dropped.
 async fn converse(
     client: &mut Client,
     signer: &Signer,
-    asked: &mut mpsc::Receiver<QueuedRequest>,
+    asked: &mut mpsc::UnboundedReceiver<QueuedRequest>,
     first: &mut Vec<QueuedRequest>,
     (silence, load): (Duration, &BytesInFlight),
 ) -> Ended {
@@ -300,18 +275,14 @@ async fn converse(
         () = write(&parcels, asked, first, &waiting) => Ended::Unneeded,
         () = waiting.fall_silent(silence, load) => Ended::Silent,
     };
-    let failure = match &ended {
-        Ended::Unneeded => return ended,
-        Ended::Failed(failure) => failure.clone(),
-        Ended::Silent => silent(),
-    };
-    fail(waiting.outstanding().replies.drain().map(|(_, (reply, _))| reply), &failure);
+    let unanswered = std::mem::take(&mut waiting.outstanding().replies);
+    fail(unanswered.into_values().map(|(on_answer, _)| on_answer));
     ended
 }
 
 async fn write(
     parcels: &mpsc::Sender<proto::Parcel>,
-    asked: &mut mpsc::Receiver<QueuedRequest>,
+    asked: &mut mpsc::UnboundedReceiver<QueuedRequest>,
     first: &mut Vec<QueuedRequest>,
     waiting: &Waiting,
 ) {
@@ -325,9 +296,8 @@ async fn write(
             }
             for asked in first.drain(..) {
                 next_id += 1;
-                outstanding.replies.insert(next_id, (asked.reply, Some(asked.weight)));
-                let shard = u32::from(asked.shard.0);
-                requests.push(proto::Request { id: next_id, shard, body: Some(asked.body) });
+                outstanding.replies.insert(next_id, (asked.on_answer, asked.weight));
+                requests.push(proto::Request { id: next_id, ..asked.request });
             }
         }
         if parcels.send(proto::Parcel { requests }).await.is_err() {
@@ -344,26 +314,16 @@ async fn read(answers: &mut Streaming<proto::Answers>, waiting: &Waiting) -> Fai
     loop {
         match answers.message().await {
             Ok(Some(answers)) => {
-                let mut outstanding = waiting.outstanding();
-                outstanding.silent_since = Instant::now();
+                waiting.outstanding().silent_since = Instant::now();
                 for answer in answers.answers {
-                    if let Some((reply, _)) = outstanding.replies.remove(&answer.id) {
-                        let _ = reply.send(body(answer.body));
+                    let asked = waiting.outstanding().replies.remove(&answer.id);
+                    if let Some((on_answer, _)) = asked {
+                        on_answer(Some(answer));
                     }
                 }
             }
             Ok(None) => return Failure::Broken("connection closed by the peer".into()),
             Err(status) => return failure(&status),
-        }
-    }
-}
-
-pub(crate) fn body(body: Option<answer::Body>) -> Result<answer::Body, Failure> {
-    match body {
-        Some(answer::Body::Unavailable(why)) => Err(Failure::Unavailable(why)),
-        Some(body) => Ok(body),
-        None => {
-            Err(Failure::Unavailable("unknown answer: the peer may run a newer release".into()))
         }
     }
 }

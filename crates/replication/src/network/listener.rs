@@ -1,38 +1,34 @@
 //! Answers the requests of peers.
 //!
 //! The requests of a stream reach each group in the order in which they were sent: each is passed
-//! to its group before the next one is read. Only the answers are awaited in separate tasks.
+//! to its group before the next one is read. An answer that depends on a write follows after the
+//! sync.
 
-use std::collections::HashMap;
-use std::future::Future;
-use std::pin::Pin;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use aryavarth_raft::Answer;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft_rt::WatchReceiver as _;
 use parking_lot::RwLock;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::entry_log::{EntryId, EntryLog, ShardId};
+use crate::entry_log::{EntryId, ShardId};
 use crate::network::pipe::{self, Messages};
 use crate::network::wire;
-use crate::proto::{self, answer, peer_server, request};
-use crate::raft::apply_gate::Gate;
+use crate::proto::{self, peer_server};
 use crate::raft::group::Group;
-use crate::raft::pledge;
+use crate::raft::replica::{Replica, Respond};
 use crate::raft::timing::Timing;
-use crate::raft::types::{ShardRaft, TypeConfig, Vote, entry_id};
-use crate::runtime::{self, Moment};
+use crate::runtime;
 use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NodeId, Refusal};
 use crate::store::NodeStore;
 
-/// Answers that wait for the transport.
+/// Maximum number of answers in one message.
 const ANSWERS: usize = 256;
 /// Maximum length of entries that are decoded before other tasks of the thread continue, in bytes.
 const DECODED_INLINE: usize = 256 << 10;
@@ -60,76 +56,21 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn successor(&self, group: Group) -> BoxFuture<'static, Option<NodeId>>;
 }
 
-/// What requests need of a shard's group.
-#[derive(Clone)]
-pub(crate) struct GroupParts {
-    pub raft: ShardRaft,
-    pub log: Arc<dyn EntryLog>,
-    pub gate: Arc<Gate>,
-    /// After a restart this node must not vote until then, see [`Group::start`].
-    pub votes_withheld_until: Option<Moment>,
-    /// The newest vote of earlier replicas on this node, see [`pledge`].
-    pub promised_vote: Option<Vote>,
-    /// The newest entry that was known to be committed when the group was opened.
-    pub committed_before: Option<EntryId>,
-    /// The vote in the log when the group was opened.
-    pub vote_before: Option<Vote>,
-}
-
-impl GroupParts {
-    /// A committed entry of this node that the sender of a request does not have. A leader has all
-    /// committed entries, unless the disks of other nodes were restored to an older state.
-    fn contradicted(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<EntryId> {
-        let applied = self.raft.metrics().borrow_watched().last_applied.as_ref().map(entry_id);
-        let committed = applied.max(self.committed_before)?;
-        if self.has_other_leader(&request.vote) {
-            return Some(committed);
-        }
-        // A deposed leader may have other entries, which are not committed.
-        if request.vote.leader_id.term < committed.term.0 {
-            return None;
-        }
-        let entries = request.entries.iter().map(|entry| &entry.log_id);
-        let theirs = request.prev_log_id.iter().chain(entries).map(entry_id);
-        theirs.take_while(|id| id.index <= committed.index).find_map(|id| {
-            if id.index == committed.index {
-                return (id != committed).then_some(committed);
-            }
-            // A purged or corrupt entry cannot be compared.
-            let own = self.log.read(id.index.0..id.index.0 + 1, 1).ok()?;
-            own.first().map(|own| own.id).filter(|own| own.index == id.index && *own != id)
-        })
-    }
-
-    /// Whether this node knew another leader of the same term before its restart. A voter has then
-    /// forgotten its vote, and entries of that term with the same id may differ.
-    pub fn has_other_leader(&self, theirs: &Vote) -> bool {
-        self.vote_before.is_some_and(|ours| {
-            ours.committed
-                && theirs.committed
-                && ours.leader_id.term == theirs.leader_id.term
-                && ours.leader_id != theirs.leader_id
-        })
-    }
-
-    /// The vote with which to reject an outdated leader that an earlier replica on this node would
-    /// have rejected. Otherwise that leader could reach a majority of an outdated configuration.
-    pub fn newer_promised_vote(&self, theirs: &Vote) -> Option<Vote> {
-        self.promised_vote
-            .filter(|promised_vote| theirs.leader_id.term < promised_vote.leader_id.term)
-    }
-}
-
+/// The replicas that get requests and ticks.
 #[derive(Clone, Default)]
-pub(crate) struct ServedGroups(Arc<RwLock<HashMap<ShardId, GroupParts>>>);
+pub(crate) struct ServedReplicas(Arc<RwLock<BTreeMap<ShardId, Arc<Replica>>>>);
 
-impl ServedGroups {
-    pub fn get(&self, shard: ShardId) -> Option<GroupParts> {
+impl ServedReplicas {
+    pub fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.0.read().get(&shard).cloned()
     }
 
-    pub fn insert(&self, shard: ShardId, group: GroupParts) {
-        self.0.write().insert(shard, group);
+    pub fn all(&self) -> Vec<Arc<Replica>> {
+        self.0.read().values().cloned().collect()
+    }
+
+    pub fn insert(&self, replica: Arc<Replica>) {
+        self.0.write().insert(replica.shard, replica);
     }
 
     pub fn remove(&self, shard: ShardId) {
@@ -141,18 +82,12 @@ impl ServedGroups {
 #[derive(Clone)]
 pub(crate) struct Listener {
     pub identity_headers: Arc<IdentityHeaders>,
-    pub served: ServedGroups,
+    pub served: ServedReplicas,
     pub store: Arc<dyn NodeStore>,
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
     pub timing: Timing,
     /// Becomes true when the node stops.
     pub stopping: watch::Receiver<bool>,
-}
-
-type Answering = Pin<Box<dyn Future<Output = answer::Body> + Send>>;
-
-fn unavailable(why: impl ToString) -> answer::Body {
-    answer::Body::Unavailable(why.to_string())
 }
 
 impl Listener {
@@ -171,34 +106,26 @@ impl Listener {
         u16::try_from(number).ok().map(ShardId)
     }
 
-    /// Answers a request. Nothing happens before the first poll.
-    pub fn answer(&self, request: proto::Request) -> Answering {
-        let Some(group) = Listener::shard(request.shard).and_then(|shard| self.served.get(shard))
-        else {
-            return Box::pin(std::future::ready(unavailable("no replica of this shard here")));
+    /// Passes a request to its group, which calls `respond` once.
+    pub fn answer(&self, request: proto::Request, respond: Respond) {
+        let replica = Listener::shard(request.shard).and_then(|shard| self.served.get(shard));
+        let Some(replica) = replica else { return respond(self.refusal()) };
+        // On this thread: a later request must not reach the group before this one.
+        let request = match request.encoded_len() {
+            ..=DECODED_INLINE => wire::to_request(request),
+            _ => runtime::in_place(|| wire::to_request(request)),
         };
-        let Some(body) = request.body else {
-            return Box::pin(std::future::ready(unavailable(
-                "unknown request: the peer runs a newer release",
-            )));
-        };
-        let store = Arc::clone(&self.store);
-        let (shard, handler) = (Listener::shard(request.shard), self.peer_handler.clone());
-        Box::pin(async move {
-            match body {
-                request::Body::Append(request) => {
-                    append(&group, &*store, request, |entry| {
-                        handler.zip(shard).into_iter().for_each(|(handler, shard)| {
-                            handler.note_contradiction(shard, entry);
-                        });
-                    })
-                    .await
-                }
-                request::Body::Vote(request) => vote(&group, request, VoteKind::Real).await,
-                request::Body::PreVote(request) => vote(&group, request, VoteKind::Trial).await,
-                request::Body::Transfer(request) => transfer(&group, request).await,
+        match request {
+            Ok(request) => replica.receive(request, respond),
+            Err(error) => {
+                tracing::warn!("malformed request from a peer refused: {error}");
+                respond(self.refusal());
             }
-        })
+        }
+    }
+
+    fn refusal(&self) -> proto::Answer {
+        wire::answer(Answer::Refused, self.store.fullness())
     }
 
     async fn serve_link(self, mut parcels: Streaming<proto::Parcel>, answers: Answers) {
@@ -210,28 +137,11 @@ impl Listener {
                 parcel = parcels.message() => parcel,
             };
             let Ok(Some(parcel)) = parcel else { return };
-            let mut ready = Vec::new();
             for request in parcel.requests {
-                let id = request.id;
-                let mut answering = self.answer(request);
-                // The first poll passes the request to its group. Unconstrained, because a task
-                // that has used up its budget would do nothing, and the next request would overtake
-                // this one.
-                let now = tokio::task::unconstrained(poll_once(&mut answering)).await;
-                match now {
-                    Some(body) => ready.push(proto::Answer { id, body: Some(body) }),
-                    None => {
-                        let answers = answers.clone();
-                        runtime::spawn(async move {
-                            let body = Some(answering.await);
-                            // If the stream broke, the peer sends the request again.
-                            let _ = answers.send(vec![proto::Answer { id, body }]).await;
-                        });
-                    }
-                }
-            }
-            if !ready.is_empty() && answers.send(ready).await.is_err() {
-                return;
+                let (id, answers) = (request.id, answers.clone());
+                // If the stream broke, the peer sends the request again.
+                let respond = move |answer| _ = answers.send(proto::Answer { id, ..answer });
+                self.answer(request, Box::new(respond));
             }
         }
     }
@@ -264,89 +174,7 @@ impl Listener {
     }
 }
 
-async fn poll_once(answering: &mut Answering) -> Option<answer::Body> {
-    tokio::select! {
-        biased;
-        body = answering => Some(body),
-        () = std::future::ready(()) => None,
-    }
-}
-
-async fn append(
-    group: &GroupParts,
-    store: &dyn NodeStore,
-    request: proto::AppendRequest,
-    note_contradiction: impl FnOnce(EntryId),
-) -> answer::Body {
-    let answer = |response| answer::Body::Append(wire::append_answer(response, store.fullness()));
-    // On this thread: a later request must not reach the group before this one.
-    let length: usize = request.entries.iter().map(proto::Entry::encoded_len).sum();
-    let request = match length {
-        ..=DECODED_INLINE => wire::to_append_request(request),
-        _ => runtime::in_place(|| wire::to_append_request(request)),
-    };
-    let request = match request {
-        Ok(request) => request,
-        Err(error) => {
-            tracing::warn!("malformed log entries from a peer refused: {error}");
-            return unavailable(error);
-        }
-    };
-    if let Some(vote) = group.newer_promised_vote(&request.vote) {
-        return answer(AppendEntriesResponse::HigherVote(vote));
-    }
-    if let Some(entry) = group.contradicted(&request) {
-        note_contradiction(entry);
-        return unavailable("the leader lacks entries that are committed here");
-    }
-    match group.raft.append_entries(request).await {
-        Ok(response) => answer(response),
-        Err(error) => unavailable(error),
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum VoteKind {
-    Real,
-    Trial,
-}
-
-async fn vote(group: &GroupParts, request: proto::VoteRequest, kind: VoteKind) -> answer::Body {
-    let request = match wire::to_vote_request(request) {
-        Ok(request) => request,
-        Err(error) => return unavailable(error),
-    };
-    if !request.leadership_transfer
-        && let Some(until) = group.votes_withheld_until
-        && Moment::now() < until
-    {
-        return unavailable("restarted recently: the lease of the last leader may still be valid");
-    }
-    if group.log.state().pledge.is_some_and(|pledge| pledge::forbids(&pledge, &request)) {
-        return unavailable("an earlier replica on this node has voted otherwise");
-    }
-    let response = match kind {
-        VoteKind::Real => group.raft.vote(request).await,
-        VoteKind::Trial => group.raft.pre_vote(request).await,
-    };
-    match response {
-        Ok(response) => answer::Body::Vote(wire::vote_answer(&response)),
-        Err(error) => unavailable(error),
-    }
-}
-
-async fn transfer(group: &GroupParts, request: proto::TransferRequest) -> answer::Body {
-    let request = match wire::to_transfer_request(request) {
-        Ok(request) => request,
-        Err(error) => return unavailable(error),
-    };
-    match group.raft.handle_transfer_leader(request).await {
-        Ok(response) => answer::Body::Transfer(wire::transfer_answer(response)),
-        Err(error) => unavailable(error),
-    }
-}
-
-type Answers = mpsc::Sender<Vec<proto::Answer>>;
+type Answers = mpsc::UnboundedSender<proto::Answer>;
 
 #[tonic::async_trait]
 impl peer_server::Peer for Listener {
@@ -365,14 +193,14 @@ impl peer_server::Peer for Listener {
         request: Request<Streaming<proto::Parcel>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
         let caller = self.caller(&request)?;
-        let (answers, outgoing) = mpsc::channel(ANSWERS);
+        // The peer limits its requests without an answer.
+        let (answers, outgoing) = mpsc::unbounded_channel();
         runtime::spawn(self.clone().serve_link(request.into_inner(), answers));
         let outgoing = stream::unfold(outgoing, |mut outgoing| async {
-            let mut together: Vec<Vec<proto::Answer>> = Vec::new();
-            if outgoing.recv_many(&mut together, ANSWERS).await == 0 {
+            let mut answers = Vec::new();
+            if outgoing.recv_many(&mut answers, ANSWERS).await == 0 {
                 return None;
             }
-            let answers = together.into_iter().flatten().collect();
             Some((Ok(proto::Answers { answers }), outgoing))
         });
         Ok(self.signed(caller, Box::pin(outgoing)))
@@ -381,7 +209,7 @@ impl peer_server::Peer for Listener {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotPart>>,
-    ) -> Result<Response<proto::SnapshotReply>, Status> {
+    ) -> Result<Response<proto::Answer>, Status> {
         let caller = self.caller(&request)?;
         let reply = self.receive(request.into_inner()).await;
         if let Err(status) = &reply {

@@ -2,15 +2,13 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `raft_network.rs` | openraft's network: AppendEntries, votes, snapshots and leadership transfers to one peer |
-//! | `pipeline.rs` | replication to one follower: up to 16 messages in flight, and when it learns what is committed |
 //! | `peers.rs` | three connections to each peer |
 //! | `link.rs` | one stream that carries the requests of all shards |
 //! | `pipe.rs` | messages of the layer above, in both directions |
 //! | `listener.rs` | the server: answers the requests of peers |
 //! | `join_request.rs` | the request of a new node to join a cluster |
 //! | `probe.rs` | checks that a new node accepts connections |
-//! | `wire.rs` | conversion between protobuf messages and openraft's types |
+//! | `wire.rs` | conversion between protobuf messages and the types of Raft |
 //! | `codec.rs` | a checksum behind each message |
 
 pub(crate) mod codec;
@@ -19,7 +17,5 @@ pub(crate) mod link;
 pub(crate) mod listener;
 pub(crate) mod peers;
 pub(crate) mod pipe;
-pub(crate) mod pipeline;
 pub(crate) mod probe;
-pub(crate) mod raft_network;
 pub(crate) mod wire;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
@@ -100,6 +101,8 @@ struct Shared {
     /// `None` on a simulated network.
     connector: Option<Connector>,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
+    /// Runs the connections. Other threads send requests too.
+    runtime: Handle,
     #[cfg(feature = "simulation")]
     severed: Mutex<Vec<NodeId>>,
     #[cfg(feature = "simulation")]
@@ -152,7 +155,7 @@ impl Bulk {
         &self,
         parts: mpsc::Receiver<proto::SnapshotPart>,
         within: Duration,
-    ) -> std::result::Result<proto::SnapshotReply, Status> {
+    ) -> std::result::Result<proto::Answer, Status> {
         match self {
             Bulk::Real(renewed) => {
                 let parts = stream::unfold(parts, |mut parts| async {
@@ -222,6 +225,7 @@ impl Peers {
             from,
             connector: Some(connector),
             peers: Mutex::default(),
+            runtime: Handle::current(),
             #[cfg(feature = "simulation")]
             severed: Mutex::default(),
             #[cfg(feature = "simulation")]
@@ -242,6 +246,7 @@ impl Peers {
             from: IpAddr::from([0, 0, 0, 0]),
             connector: None,
             peers: Mutex::default(),
+            runtime: Handle::current(),
             severed: Mutex::default(),
             sim_endpoint: Some(sim_endpoint),
         }))
@@ -282,6 +287,7 @@ impl Peers {
     }
 
     fn reach(&self, node: NodeId, address: &str) -> Result<Peer> {
+        let _entered = self.0.runtime.enter();
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
             return Ok(Peer {
@@ -293,7 +299,7 @@ impl Peers {
         }
         let timeouts = LinkTimeouts {
             retry_delay: Duration::from_millis(self.0.timing.heartbeat),
-            silence: Duration::from_millis(self.0.timing.append),
+            silence: self.0.timing.append_timeout(),
         };
         let client = Mutex::new(self.client(node, address, Load::Heavy)?);
         let bulk = Bulk::Real(Reconnecting { client, dial: self.dial(node, address, Load::Heavy) });

@@ -107,7 +107,7 @@ impl peer_server::Peer for NoNodeYet {
     async fn install_snapshot(
         &self,
         _: Request<Streaming<proto::SnapshotPart>>,
-    ) -> Result<Response<proto::SnapshotReply>, Status> {
+    ) -> Result<Response<proto::Answer>, Status> {
         no_node()
     }
 

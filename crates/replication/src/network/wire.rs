@@ -1,46 +1,34 @@
-//! Conversion between protobuf messages and openraft's types.
+//! Conversion between protobuf messages and the types of Raft.
 //!
 //! A message from a peer is checked as far as possible. If a field is missing or the checksum of an
 //! entry is wrong, the message is refused.
 
+use std::sync::Arc;
+
 use aryavarth::{Fullness, WriteBatch};
+use aryavarth_raft::{Answer, Ballot, Body, Payload};
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
 
 use crate::effects;
-use crate::entry_log::EntryId;
-use crate::proto;
+use crate::entry_log::{EntryId, EntryIndex, ShardId, Term};
+use crate::proto::{self, answer, request};
+use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
-use crate::raft::types::{Effects, Entry, EntryPayload, LogId, TypeConfig, Vote, entry_id, log_id};
+use crate::security::identity::NodeId;
 
 /// A message that no correct peer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("a message has no field `{0}`")]
     Missing(&'static str),
+    #[error("entries are out of order")]
+    Order,
     #[error("wrong checksum of an entry or chunk")]
     Checksum,
     #[error(transparent)]
     Effects(#[from] effects::Malformed),
     #[error(transparent)]
     Config(#[from] membership::Malformed),
-}
-
-pub(crate) fn vote(vote: &Vote) -> Option<proto::Vote> {
-    let leader = vote.leader_id;
-    Some(proto::Vote { term: leader.term, node: leader.voted_for, committed: vote.committed })
-}
-
-pub(crate) fn to_vote(vote: Option<proto::Vote>) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed::Missing("vote"))?;
-    Ok(if vote.committed {
-        Vote::new_committed(vote.term, vote.node)
-    } else {
-        Vote::new(vote.term, vote.node)
-    })
 }
 
 pub(crate) fn id(id: EntryId) -> proto::EntryId {
@@ -51,94 +39,106 @@ pub(crate) fn to_id(id: proto::EntryId) -> EntryId {
     EntryId::new(id.term, id.index)
 }
 
-fn some_id(log_id: Option<&LogId>) -> Option<proto::EntryId> {
-    log_id.map(|log_id| id(entry_id(log_id)))
+pub(crate) fn request(
+    shard: ShardId,
+    request: &Request,
+) -> Result<proto::Request, membership::TooLarge> {
+    let body = match &request.body {
+        Body::Vote { ballot, last } => {
+            let vote = proto::VoteRequest { last: last.map(id) };
+            match ballot {
+                Ballot::PreVote => request::Body::PreVote(vote),
+                Ballot::Vote => request::Body::Vote(vote),
+                Ballot::Transfer => request::Body::TransferVote(vote),
+            }
+        }
+        Body::Append { previous, entries, committed } => {
+            request::Body::Append(proto::AppendRequest {
+                previous: previous.map(id),
+                committed: committed.map(id),
+                entries: entries.iter().map(entry).collect::<Result<_, _>>()?,
+            })
+        }
+        Body::Heartbeat { matched, committed } => {
+            let (matched, committed) = (matched.map(id), committed.map(id));
+            request::Body::Heartbeat(proto::HeartbeatRequest { matched, committed })
+        }
+        Body::TakeOver => request::Body::TakeOver(proto::Empty {}),
+    };
+    let (shard, from, term) = (u32::from(shard.0), request.from.0, request.term.0);
+    Ok(proto::Request { id: 0, shard, from, term, body: Some(body) })
 }
 
-fn to_log_id(id: Option<proto::EntryId>) -> Option<LogId> {
-    id.map(|id| log_id(to_id(id)))
-}
-
-pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>) -> proto::VoteRequest {
-    proto::VoteRequest {
-        vote: vote(&request.vote),
-        last: some_id(request.last_log_id.as_ref()),
-        transfer: request.leadership_transfer,
+pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> {
+    let (from, term) = (NodeId(request.from), Term(request.term));
+    let vote = |ballot, vote: proto::VoteRequest| Body::Vote { ballot, last: vote.last.map(to_id) };
+    let body = match request.body.ok_or(Malformed::Missing("body"))? {
+        request::Body::PreVote(request) => vote(Ballot::PreVote, request),
+        request::Body::Vote(request) => vote(Ballot::Vote, request),
+        request::Body::TransferVote(request) => vote(Ballot::Transfer, request),
+        request::Body::Append(append) => {
+            let (previous, committed) = (append.previous.map(to_id), append.committed.map(to_id));
+            let entries = append.entries.into_iter().map(to_entry);
+            let entries = entries.collect::<Result<Vec<_>, _>>()?;
+            check_order(previous, &entries, term)?;
+            Body::Append { previous, entries, committed }
+        }
+        request::Body::Heartbeat(heartbeat) => Body::Heartbeat {
+            matched: heartbeat.matched.map(to_id),
+            committed: heartbeat.committed.map(to_id),
+        },
+        request::Body::TakeOver(_) => Body::TakeOver,
+    };
+    match body {
+        Body::Append { committed: Some(id), .. } | Body::Heartbeat { committed: Some(id), .. }
+            if id.term > term =>
+        {
+            Err(Malformed::Order)
+        }
+        _ => Ok(Request { from, term, body }),
     }
 }
 
-pub(crate) fn to_vote_request(
-    request: proto::VoteRequest,
-) -> Result<VoteRequest<TypeConfig>, Malformed> {
-    let mut vote_request = VoteRequest::new(to_vote(request.vote)?, to_log_id(request.last));
-    vote_request.leadership_transfer = request.transfer;
-    Ok(vote_request)
-}
-
-pub(crate) fn vote_answer(response: &VoteResponse<TypeConfig>) -> proto::VoteAnswer {
-    proto::VoteAnswer {
-        vote: vote(&response.vote),
-        granted: response.vote_granted,
-        last: some_id(response.last_log_id.as_ref()),
+/// Checks that the leader of `term` can have these entries after `previous`.
+fn check_order(
+    mut previous: Option<EntryId>,
+    entries: &[Entry],
+    term: Term,
+) -> Result<(), Malformed> {
+    for &Entry { id, .. } in entries {
+        let follows = id.index.0.checked_sub(1) == previous.map(|previous| previous.index.0);
+        if !follows || Some(id) < previous || id.term > term {
+            return Err(Malformed::Order);
+        }
+        previous = Some(id);
     }
-}
-
-pub(crate) fn to_vote_answer(
-    answer: proto::VoteAnswer,
-) -> Result<VoteResponse<TypeConfig>, Malformed> {
-    Ok(VoteResponse::new(to_vote(answer.vote)?, to_log_id(answer.last), answer.granted))
-}
-
-pub(crate) fn append_request(
-    request: &AppendEntriesRequest<TypeConfig>,
-) -> Result<proto::AppendRequest, membership::TooLarge> {
-    Ok(proto::AppendRequest {
-        vote: vote(&request.vote),
-        previous: some_id(request.prev_log_id.as_ref()),
-        committed: some_id(request.leader_commit.as_ref()),
-        entries: request.entries.iter().map(entry).collect::<Result<_, _>>()?,
-    })
-}
-
-pub(crate) fn to_append_request(
-    request: proto::AppendRequest,
-) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
-    Ok(AppendEntriesRequest {
-        vote: to_vote(request.vote)?,
-        prev_log_id: to_log_id(request.previous),
-        entries: request.entries.into_iter().map(to_entry).collect::<Result<_, _>>()?,
-        leader_commit: to_log_id(request.committed),
-    })
+    Ok(())
 }
 
 fn entry(entry: &Entry) -> Result<proto::Entry, membership::TooLarge> {
-    use proto::entry::Payload;
+    use proto::entry::Payload::{Config, Effects};
     let payload = match &entry.payload {
-        EntryPayload::Blank => None,
-        EntryPayload::Normal(made) => Some(Payload::Effects(effects::encode(&made.batch))),
-        EntryPayload::Membership(group) => {
-            Some(Payload::Config(Bytes::from(membership::encode(group)?)))
-        }
+        Payload::Blank => None,
+        Payload::Data(batch) => Some(Effects(effects::encode(batch))),
+        Payload::Members(members) => Some(Config(Bytes::from(membership::encode(members)?))),
     };
-    let id = id(entry_id(&entry.log_id));
+    let id = id(entry.id);
     let checksum = checksum(&id, payload.as_ref());
     Ok(proto::Entry { id: Some(id), payload, checksum })
 }
 
 fn to_entry(entry: proto::Entry) -> Result<Entry, Malformed> {
-    use proto::entry::Payload;
+    use proto::entry::Payload::{Config, Effects};
     let id = entry.id.ok_or(Malformed::Missing("id"))?;
     if checksum(&id, entry.payload.as_ref()) != entry.checksum {
         return Err(Malformed::Checksum);
     }
     let payload = match entry.payload {
-        None => EntryPayload::Blank,
-        Some(Payload::Effects(bytes)) => {
-            EntryPayload::Normal(Effects::logged(effects::decode(&bytes)?))
-        }
-        Some(Payload::Config(bytes)) => EntryPayload::Membership(membership::decode(&bytes)?),
+        None => Payload::Blank,
+        Some(Effects(bytes)) => Payload::Data(Arc::new(effects::decode(&bytes)?)),
+        Some(Config(bytes)) => Payload::Members(Arc::new(membership::decode(&bytes)?)),
     };
-    Ok(Entry { log_id: log_id(to_id(id)), payload })
+    Ok(Entry { id: to_id(id), payload })
 }
 
 fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32 {
@@ -154,96 +154,39 @@ fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32
     crc32c::crc32c_append(sum, bytes)
 }
 
-pub(crate) fn append_answer(
-    response: AppendEntriesResponse<TypeConfig>,
-    fullness: Fullness,
-) -> proto::AppendAnswer {
-    use proto::append_answer::Outcome;
-    let outcome = match response {
-        AppendEntriesResponse::Success => Outcome::Accepted(true),
-        // Followers accept all entries or none. Reporting less than was accepted is safe.
-        AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::Conflict => {
-            Outcome::Conflict(true)
+pub(crate) fn answer(answer: Answer, fullness: Fullness) -> proto::Answer {
+    let body = match answer {
+        Answer::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
+        Answer::Mismatch { retry_after } => {
+            let retry_after = retry_after.map(|index| index.0);
+            Some(answer::Body::Mismatch(proto::Mismatch { retry_after }))
         }
-        AppendEntriesResponse::HigherVote(higher) => {
-            Outcome::Higher(vote(&higher).unwrap_or_default())
-        }
+        Answer::Installed(base) => Some(answer::Body::Installed(id(base))),
+        Answer::Outdated(term) => Some(answer::Body::Outdated(term.0)),
+        Answer::Refused | Answer::Contradiction(_) => None,
     };
-    proto::AppendAnswer { outcome: Some(outcome), fullness: fullness as u32 }
+    proto::Answer { id: 0, body, fullness: fullness as u32 }
+}
+
+pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
+    match answer.body {
+        Some(answer::Body::Accepted(_)) => Answer::Accepted,
+        Some(answer::Body::Mismatch(mismatch)) => {
+            Answer::Mismatch { retry_after: mismatch.retry_after.map(EntryIndex) }
+        }
+        Some(answer::Body::Installed(base)) => Answer::Installed(to_id(base)),
+        Some(answer::Body::Outdated(term)) => Answer::Outdated(Term(term)),
+        None => Answer::Refused,
+    }
 }
 
 /// How full the follower's disk is.
-pub(crate) fn to_fullness(answer: &proto::AppendAnswer) -> Fullness {
+pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
     match answer.fullness {
         0 => Fullness::Ample,
         1 => Fullness::Nearly,
         2 => Fullness::Tight,
         _ => Fullness::Full,
-    }
-}
-
-pub(crate) fn to_append_answer(
-    answer: proto::AppendAnswer,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
-    use proto::append_answer::Outcome;
-    match answer.outcome {
-        Some(Outcome::Accepted(_)) => Ok(AppendEntriesResponse::Success),
-        Some(Outcome::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
-        Some(Outcome::Higher(vote)) => Ok(AppendEntriesResponse::HigherVote(to_vote(Some(vote))?)),
-        None => Err(Malformed::Missing("outcome")),
-    }
-}
-
-pub(crate) fn transfer_request(
-    request: &TransferLeaderRequest<TypeConfig>,
-) -> proto::TransferRequest {
-    proto::TransferRequest {
-        from: vote(request.from_leader()),
-        to: *request.to_node_id(),
-        last: some_id(request.last_log_id()),
-    }
-}
-
-pub(crate) fn to_transfer_request(
-    request: proto::TransferRequest,
-) -> Result<TransferLeaderRequest<TypeConfig>, Malformed> {
-    let from = to_vote(request.from)?;
-    Ok(TransferLeaderRequest::new(from, request.to, to_log_id(request.last)))
-}
-
-pub(crate) fn transfer_answer(
-    response: TransferLeaderResponse<TypeConfig>,
-) -> proto::TransferAnswer {
-    use proto::transfer_answer::Outcome;
-    let outcome = match response {
-        Ok(()) => Outcome::Accepted(true),
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-            let changed = proto::VoteChanged { expected: vote(&expected), actual: vote(&actual) };
-            Outcome::VoteChanged(changed)
-        }
-        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-            let expected = some_id(expected.as_ref());
-            Outcome::LogBehind(proto::LogBehind { expected, actual: some_id(actual.as_ref()) })
-        }
-    };
-    proto::TransferAnswer { outcome: Some(outcome) }
-}
-
-pub(crate) fn to_transfer_answer(
-    answer: proto::TransferAnswer,
-) -> Result<TransferLeaderResponse<TypeConfig>, Malformed> {
-    use proto::transfer_answer::Outcome;
-    match answer.outcome {
-        Some(Outcome::Accepted(_)) => Ok(Ok(())),
-        Some(Outcome::VoteChanged(changed)) => Ok(Err(TransferLeaderError::VoteChanged {
-            expected: to_vote(changed.expected)?,
-            actual: to_vote(changed.actual)?,
-        })),
-        Some(Outcome::LogBehind(behind)) => Ok(Err(TransferLeaderError::LogNotFlushed {
-            expected: to_log_id(behind.expected),
-            actual: to_log_id(behind.actual),
-        })),
-        None => Err(Malformed::Missing("outcome")),
     }
 }
 
@@ -267,66 +210,83 @@ fn chunk_checksum(number: u64, effects: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::raft::types::{Member, Membership};
+    use aryavarth_raft::Membership;
 
-    fn request() -> AppendEntriesRequest<TypeConfig> {
+    use super::*;
+
+    const SHARD: ShardId = ShardId(1);
+
+    /// Entries with these ids after entry 3 of term 2, from the leader of term 3.
+    fn append(ids: [(u64, u64); 3]) -> Request {
         let mut batch = WriteBatch::new();
         batch.set("key", "value").remove("gone");
-        let group = Membership::new(
-            vec![[1].into()],
-            [(1, Member { address: "a:1".into() })]
-                .into_iter()
-                .collect::<std::collections::BTreeMap<_, _>>(),
-        )
-        .unwrap();
-        let payloads = [
-            EntryPayload::Blank,
-            EntryPayload::Normal(Effects::logged(batch)),
-            EntryPayload::Membership(group),
-        ];
-        let entries = (4..).zip(payloads);
-        AppendEntriesRequest {
-            vote: Vote::new_committed(3, 1),
-            prev_log_id: Some(log_id(EntryId::new(2, 3))),
-            entries: entries
-                .map(|(index, payload)| Entry { log_id: log_id(EntryId::new(3, index)), payload })
-                .collect(),
-            leader_commit: None,
+        // In the form that decoding gives, so that `Debug` shows the same.
+        let batch = effects::decode(&effects::encode(&batch)).unwrap();
+        let members = Membership::of_voters(&[(NodeId(1), "a:1".into())]).unwrap();
+        let payloads =
+            [Payload::Blank, Payload::Data(batch.into()), Payload::Members(members.into())];
+        let entry = |((term, index), payload)| Entry { id: EntryId::new(term, index), payload };
+        let entries = ids.into_iter().zip(payloads).map(entry).collect();
+        let body = Body::Append { previous: Some(EntryId::new(2, 3)), entries, committed: None };
+        Request { from: NodeId(1), term: Term(3), body }
+    }
+
+    const IN_ORDER: [(u64, u64); 3] = [(2, 4), (3, 5), (3, 6)];
+
+    #[test]
+    fn requests_survive_their_encoding() {
+        let (early, late) = (Some(EntryId::new(1, 2)), Some(EntryId::new(3, 4)));
+        let ballots = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer];
+        let votes = ballots.map(|ballot| Body::Vote { ballot, last: early });
+        let heartbeat = Body::Heartbeat { matched: late, committed: early };
+        for body in votes.into_iter().chain([heartbeat, Body::TakeOver, append(IN_ORDER).body]) {
+            let before = Request { from: NodeId(1), term: Term(3), body };
+            let after = to_request(request(SHARD, &before).unwrap()).unwrap();
+            assert_eq!(format!("{before:?}"), format!("{after:?}"));
         }
     }
 
     #[test]
-    fn appends_survive_their_encoding() {
-        let before = request();
-        let after = to_append_request(append_request(&before).unwrap()).unwrap();
-        assert_eq!(format!("{before:?}"), format!("{after:?}"));
-        let EntryPayload::Normal(Effects { batch, .. }) = &after.entries[1].payload else {
-            panic!()
-        };
-        assert_eq!(batch.operation(0).key, b"key");
+    fn answers_survive_their_encoding() {
+        let mismatch = |retry_after| Answer::Mismatch { retry_after };
+        for before in [
+            Answer::Accepted,
+            Answer::Refused,
+            mismatch(None),
+            mismatch(Some(EntryIndex(0))),
+            Answer::Installed(EntryId::new(1, 2)),
+            Answer::Outdated(Term(7)),
+        ] {
+            let sent = answer(before, Fullness::Tight);
+            assert_eq!((to_answer(&sent), to_fullness(&sent)), (before, Fullness::Tight));
+        }
     }
 
     #[test]
-    fn corrupt_and_misplaced_entries_are_refused() {
-        let good = append_request(&request()).unwrap();
-        let mut moved = good.clone();
-        moved.entries[1].id = Some(proto::EntryId { term: 3, index: 6 });
-        assert_eq!(to_append_request(moved).unwrap_err(), Malformed::Checksum);
-        let mut damaged = good.clone();
-        damaged.entries[1].checksum ^= 1;
-        assert_eq!(to_append_request(damaged).unwrap_err(), Malformed::Checksum);
-        let mut blank = good;
-        blank.entries[1].payload = None;
-        assert_eq!(to_append_request(blank).unwrap_err(), Malformed::Checksum);
+    fn corrupt_entries_are_refused() {
+        let changes: [fn(&mut proto::Entry); 3] = [
+            |entry| entry.id = Some(proto::EntryId { term: 2, index: 5 }),
+            |entry| entry.checksum ^= 1,
+            |entry| entry.payload = None,
+        ];
+        for change in changes {
+            let mut sent = request(SHARD, &append(IN_ORDER)).unwrap();
+            let Some(request::Body::Append(append)) = &mut sent.body else { panic!() };
+            change(&mut append.entries[1]);
+            assert_eq!(to_request(sent).unwrap_err(), Malformed::Checksum);
+        }
+        assert!(to_request(proto::Request::default()).is_err());
     }
 
     #[test]
-    fn messages_with_missing_fields_are_refused() {
-        assert!(to_append_request(proto::AppendRequest::default()).is_err());
-        assert!(to_vote_request(proto::VoteRequest::default()).is_err());
-        assert!(to_append_answer(proto::AppendAnswer::default()).is_err());
-        assert!(to_transfer_answer(proto::TransferAnswer::default()).is_err());
+    fn entries_that_no_leader_can_have_are_refused() {
+        let gap = [(3, 4), (3, 6), (3, 7)];
+        let falling_term = [(3, 4), (2, 5), (3, 6)];
+        let later_term = [(3, 4), (3, 5), (4, 6)];
+        for ids in [gap, falling_term, later_term, [(3, 0), (3, 1), (3, 2)]] {
+            let sent = request(SHARD, &append(ids)).unwrap();
+            assert_eq!(to_request(sent).unwrap_err(), Malformed::Order);
+        }
     }
 
     #[test]

@@ -1,20 +1,11 @@
 //! Who may write a shard's records: committed entries, or a snapshot that is being received.
 //!
-//! ```text
-//!           begin_snapshot            received                end_install
-//!  Open ─────────────────▶ Receiving ─────────▶ Received ───────────────▶ Open
-//!    ▲                         │                   │
-//!    └──────── aborted ────────┴── not accepted ───┘
-//! ```
-//!
 //! While a snapshot is received, no entry is applied: an entry older than the snapshot's records
-//! would overwrite them for good. After the last chunk, entries up to the snapshot's base need not
-//! be applied. If the group then rejects the snapshot, they are applied when the gate opens. A
-//! snapshot that was received in part may leave newer records behind, which is harmless, see
-//! [`store`](crate::store).
+//! would overwrite them for good. A snapshot that was received in part may leave newer records
+//! behind, which is harmless, see [`store`](crate::store).
 //!
-//! Entries with many effects are applied on a thread for blocking work, without the lock on the
-//! state: meanwhile the group appends entries, votes, and answers heartbeats.
+//! Entries with many effects are applied on a thread for blocking work. Meanwhile the group appends
+//! entries, votes, and answers heartbeats.
 //!
 //! Of two records of a key, the later written one counts. So no record of a snapshot may be written
 //! after an entry that is newer than the snapshot's base. If such an entry arrives from a newer
@@ -50,23 +41,25 @@ fn is_lost(error: &Error) -> bool {
 
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    state: Arc<Mutex<State>>,
-    opened: Notify,
-    has_lost_snapshot: AtomicBool,
-    /// Write-locked while the records change, read-locked by reads of several keys.
+    receiving: parking_lot::Mutex<Option<Receiving>>,
+    /// Write-locked while the records change, read-locked by reads of several keys. A snapshot holds
+    /// it from its first chunk until it is installed.
     records: Arc<RwLock<()>>,
-    /// Locked while entries are applied. Locked before `state`.
+    /// Locked while entries are applied.
     applying: Arc<Mutex<()>>,
-    /// Counts openings and closings: odd while a snapshot is received.
+    /// Locked while entries or a chunk are written.
+    writing: Arc<Mutex<()>>,
+    installing: Mutex<()>,
+    /// Counts the beginnings and ends of snapshots: odd while one is received.
     turns: AtomicU64,
     /// Notified when a snapshot is overtaken.
     overtaken_signal: Notify,
     /// Whether an entry cannot be applied.
     blocked: AtomicBool,
-    ended: AtomicBool,
     /// Whether the group has stopped, so that no record is written any more.
     sealed: AtomicBool,
-    installing: Mutex<()>,
+    /// Notified when the gate is blocked or sealed.
+    changed: Notify,
 }
 
 /// The records do not change while it is held.
@@ -75,24 +68,14 @@ pub struct RecordsLock {
     _records: OwnedRwLockReadGuard<()>,
 }
 
-#[derive(Debug, Default)]
-enum State {
-    #[default]
-    Open,
-    Receiving {
-        /// The term of the leader that sends the snapshot.
-        term: Term,
-        base: EntryIndex,
-        /// Whether entries after the base arrived, or a snapshot of a later leader.
-        overtaken: bool,
-        records: OwnedRwLockWriteGuard<()>,
-    },
-    Received {
-        base: EntryIndex,
-        _records: OwnedRwLockWriteGuard<()>,
-        /// Committed entries up to here were not applied, because the snapshot contains them.
-        skipped: Option<EntryIndex>,
-    },
+/// A snapshot that is being received.
+#[derive(Debug)]
+struct Receiving {
+    /// The term of the leader that sends it.
+    term: Term,
+    base: EntryIndex,
+    /// Whether entries after the base arrived, or a snapshot of a later leader.
+    overtaken: bool,
 }
 
 /// Entries after the base arrived before the last chunk, or the group has stopped.
@@ -106,33 +89,36 @@ pub(crate) struct Busy;
 
 impl Gate {
     /// Closes the gate for a snapshot with the last entry `base`. Returns once no entry is being
-    /// applied. The gate opens when the permit is dropped, or by [`Gate::end_install`].
+    /// applied or written. The gate opens when the permit is dropped.
     pub async fn begin_snapshot(
         self: &Arc<Gate>,
-        log: Arc<dyn EntryLog>,
-        (term, base): (Term, EntryIndex),
+        term: Term,
+        base: EntryIndex,
     ) -> std::result::Result<SnapshotPermit, Busy> {
-        match &mut *self.state.lock().await {
-            _ if self.is_sealed() => return Err(Busy),
-            State::Open => {}
-            // The old leader may be gone without closing the stream. The new leader retries.
-            State::Receiving { term: before, overtaken, .. } if *before < term => {
-                *overtaken = true;
-                self.overtaken_signal.notify_one();
-                return Err(Busy);
+        // The old leader may be gone without closing the stream. The new leader retries.
+        self.overtake_if(|running| running.term < term);
+        match &mut *self.receiving.lock() {
+            free @ None if !self.is_sealed() => {
+                *free = Some(Receiving { term, base, overtaken: false });
             }
             _ => return Err(Busy),
         }
-        let records = Arc::clone(&self.records).write_owned().await;
-        let mut state = self.state.lock().await;
-        // No other snapshot can have begun: it would hold the lock on the records.
-        *state = State::Receiving { term, base, overtaken: false, records };
+        let mut permit = SnapshotPermit { gate: Arc::clone(self), records: None };
+        permit.records = Some(Arc::clone(&self.records).write_owned().await);
         self.turns.fetch_add(1, Ordering::AcqRel);
-        Ok(SnapshotPermit { gate: Arc::clone(self), log: Some(log) })
+        drop(self.writing.lock().await);
+        Ok(permit)
     }
 
-    /// Applies entries up to `up_to` once the gate permits it, or leaves them to the snapshot.
-    /// `work` is how many effects they have, see [`work_of`](crate::raft::types::work_of).
+    fn overtake_if(&self, is_overtaken: impl Fn(&Receiving) -> bool) {
+        if let Some(running) = self.receiving.lock().as_mut().filter(|it| is_overtaken(it)) {
+            running.overtaken = true;
+            self.overtaken_signal.notify_one();
+        }
+    }
+
+    /// Applies entries up to `up_to` once the gate permits it. `work` is how many effects they have,
+    /// see [`work_of`](crate::raft::entry::work_of).
     ///
     /// In a store with corrupt records, an entry may be impossible to apply. It is retried until
     /// the node is replaced. Meanwhile the group still votes and stores entries, which other nodes
@@ -143,78 +129,48 @@ impl Gate {
         up_to: EntryIndex,
         work: usize,
     ) -> Result<()> {
-        let applied = self.apply_patiently(log, up_to, work).await;
-        self.blocked.store(false, Ordering::Release);
-        applied
+        loop {
+            match self.apply_once(log, up_to, work).await {
+                Err(error) if is_lost(&error) && log.hides_keys() => self.block(&error),
+                applied => {
+                    self.blocked.store(false, Ordering::Release);
+                    return applied;
+                }
+            }
+            let _ = tokio::time::timeout(RETRY_DELAY, self.wait_until(|| self.is_sealed())).await;
+        }
     }
 
-    async fn apply_patiently(
+    async fn apply_once(
         &self,
         log: &Arc<dyn EntryLog>,
         up_to: EntryIndex,
         work: usize,
     ) -> Result<()> {
-        loop {
-            let opened = self.opened.notified();
-            tokio::pin!(opened);
-            // From here on no notification is missed.
-            opened.as_mut().enable();
-            let records = match self.is_open().await {
-                true => tokio::select! {
-                    records = Arc::clone(&self.records).write_owned() => Some(records),
-                    // A snapshot began after the check, and holds the records.
-                    () = opened.as_mut() => continue,
-                },
-                false => None,
-            };
-            let applying = Arc::clone(&self.applying).lock_owned().await;
-            // A new snapshot waits for the lock on the records, and its end for the other one.
-            let is_permitted = match &mut *self.state.lock().await {
-                _ if self.is_sealed() => return Err(Error::Closed),
-                State::Received { base, skipped, .. } if up_to <= *base => {
-                    *skipped = Some(up_to);
-                    return Ok(());
-                }
-                State::Received { .. } => true,
-                // Without the lock on the records, the gate opened after the check.
-                State::Open => records.is_some(),
-                State::Receiving { .. } => false,
-            };
-            if !is_permitted {
-                drop(applying);
-                opened.await;
-                continue;
-            }
-            let applied = apply_now(log, up_to, work, (records, applying)).await;
-            let Err(error) = applied else { return Ok(()) };
-            if !is_lost(&error) || !log.hides_keys() {
-                return Err(error);
-            }
-            if !self.blocked.swap(true, Ordering::AcqRel) {
-                let place = error.place();
-                tracing::error!(
-                    place,
-                    "log corrupt: a committed entry cannot be applied; this node steps down"
-                );
-                self.opened.notify_waiters();
-            }
-            if self.ended.load(Ordering::Acquire) {
-                return Err(error);
-            }
-            let _ = tokio::time::timeout(RETRY_DELAY, opened).await;
+        let records = Arc::clone(&self.records).write_owned().await;
+        let applying = Arc::clone(&self.applying).lock_owned().await;
+        if self.is_sealed() {
+            return Err(Error::Closed);
+        }
+        apply_now(log, up_to, work, (records, applying)).await
+    }
+
+    fn block(&self, error: &Error) {
+        if !self.blocked.swap(true, Ordering::AcqRel) {
+            let place = error.place();
+            tracing::error!(
+                place,
+                "log corrupt: a committed entry cannot be applied; this node steps down"
+            );
+            self.changed.notify_waiters();
         }
     }
 
     /// Must be called before entries up to `last` are appended. Hold the result until they are.
     pub async fn begin_append(&self, last: EntryIndex) -> Writing {
-        let mut state = Arc::clone(&self.state).lock_owned().await;
-        if let State::Receiving { base, overtaken, .. } = &mut *state
-            && last > *base
-        {
-            *overtaken = true;
-            self.overtaken_signal.notify_one();
-        }
-        Writing { _state: state }
+        let writing = Arc::clone(&self.writing).lock_owned().await;
+        self.overtake_if(|running| last > running.base);
+        Writing { _lock: writing }
     }
 
     /// Whether a committed entry cannot be applied.
@@ -224,38 +180,37 @@ impl Gate {
 
     /// Waits until a committed entry cannot be applied. Returns false when the group stops.
     pub async fn blocked(&self) -> bool {
+        self.wait_until(|| self.is_blocked() || self.is_sealed()).await;
+        !self.is_sealed()
+    }
+
+    async fn wait_until(&self, is_reached: impl Fn() -> bool) {
         loop {
-            let changed = self.opened.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
-            if self.ended.load(Ordering::Acquire) {
-                return false;
-            }
-            if self.is_blocked() {
-                return true;
+            // From here on no notification is missed.
+            let changed = self.changed.notified();
+            if is_reached() {
+                return;
             }
             changed.await;
         }
     }
 
-    /// The group stops: entries that cannot be applied fail.
-    pub fn end(&self) {
-        self.ended.store(true, Ordering::Release);
-        self.opened.notify_waiters();
-    }
-
-    /// Returns once no record is being written, and prevents all later writes: the next group of
-    /// the shard on this node starts from the current records.
-    pub async fn seal(&self) {
+    /// Prevents all later writes of records: the next group of the shard on this node starts from
+    /// the current ones.
+    pub fn seal(&self) {
         self.sealed.store(true, Ordering::Release);
-        // Writers hold one of these locks.
-        drop(self.applying.lock().await);
-        drop(self.state.lock().await);
-        self.overtaken_signal.notify_one();
+        self.changed.notify_waiters();
+        self.overtake_if(|_| true);
     }
 
     pub fn is_sealed(&self) -> bool {
         self.sealed.load(Ordering::Acquire)
+    }
+
+    /// After [`seal`](Gate::seal): waits until no entry is applied and no chunk is written.
+    pub async fn wait_quiet(&self) {
+        drop(self.applying.lock().await);
+        drop(self.writing.lock().await);
     }
 
     /// Must be called before a snapshot is installed. Hold the result until it is.
@@ -270,6 +225,11 @@ impl Gate {
     /// After [`seal`](Gate::seal): waits until no snapshot is being installed, which may take long.
     pub async fn wait_installed(&self) {
         drop(self.installing.lock().await);
+    }
+
+    /// As [`lock_records`](Gate::lock_records), but waits.
+    pub async fn records(&self) -> RwLockReadGuard<'_, ()> {
+        self.records.read().await
     }
 
     /// Keeps the records unchanged. `None` if they are changing now.
@@ -287,68 +247,6 @@ impl Gate {
     pub fn snapshots(&self) -> Option<u64> {
         let turns = self.turns.load(Ordering::Acquire);
         turns.is_multiple_of(2).then_some(turns / 2)
-    }
-
-    /// Whether no snapshot is being received or installed.
-    pub async fn is_open(&self) -> bool {
-        matches!(*self.state.lock().await, State::Open)
-    }
-
-    /// An accepted snapshot could not be installed.
-    pub fn lose_snapshot(&self) {
-        self.has_lost_snapshot.store(true, Ordering::Release);
-    }
-
-    /// Whether an accepted snapshot could not be installed. The group is about to stop, and no
-    /// entry after the snapshot may be appended.
-    pub fn has_lost_snapshot(&self) -> bool {
-        self.has_lost_snapshot.load(Ordering::Acquire)
-    }
-
-    /// Opens the gate after a snapshot was installed, or could not be.
-    pub async fn end_install(&self) {
-        self.open(self.state.lock().await);
-    }
-
-    fn open(&self, mut state: MutexGuard<'_, State>) {
-        if !matches!(std::mem::take(&mut *state), State::Open) {
-            self.turns.fetch_add(1, Ordering::AcqRel);
-        }
-        drop(state);
-        self.opened.notify_waiters();
-    }
-
-    /// Waits until `reached` returns true, or until there is no snapshot to wait for.
-    pub async fn wait_until(&self, reached: impl Fn() -> bool) {
-        loop {
-            let opened = self.opened.notified();
-            tokio::pin!(opened);
-            opened.as_mut().enable();
-            if reached() || self.is_open().await {
-                return;
-            }
-            opened.await;
-        }
-    }
-
-    /// Opens the gate after a snapshot was aborted or rejected.
-    async fn abandon_snapshot(&self, log: &Arc<dyn EntryLog>) {
-        // Locked until the gate is open: otherwise the next entries would be skipped too.
-        let applying = Arc::new(Arc::clone(&self.applying).lock_owned().await);
-        let turn = self.turns.load(Ordering::Acquire);
-        let skipped = match *self.state.lock().await {
-            State::Received { skipped, .. } if !self.is_sealed() => skipped,
-            _ => None,
-        };
-        if let Some(skipped) = skipped
-            && let Err(error) = apply_now(log, skipped, usize::MAX, Arc::clone(&applying)).await
-        {
-            tracing::error!(%error, "committed entries not applied after an aborted snapshot");
-        }
-        let state = self.state.lock().await;
-        if self.turns.load(Ordering::Acquire) == turn {
-            self.open(state);
-        }
     }
 }
 
@@ -393,74 +291,41 @@ fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Re
 #[derive(Debug)]
 pub(crate) struct SnapshotPermit {
     gate: Arc<Gate>,
-    log: Option<Arc<dyn EntryLog>>,
-}
-
-impl std::fmt::Debug for dyn EntryLog {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("EntryLog")
-    }
+    /// `None` while the snapshot waits for the lock.
+    records: Option<OwnedRwLockWriteGuard<()>>,
 }
 
 /// Held while entries or a chunk are written. Excludes other writers and new snapshots.
 #[derive(Debug)]
 pub(crate) struct Writing {
-    _state: OwnedMutexGuard<State>,
+    _lock: OwnedMutexGuard<()>,
 }
 
 impl SnapshotPermit {
+    fn is_overtaken(&self) -> bool {
+        self.gate.receiving.lock().as_ref().is_none_or(|running| running.overtaken)
+    }
+
     /// Must be called before each chunk. Hold the result until the chunk is written.
     pub async fn write(&self) -> std::result::Result<Writing, Overtaken> {
-        let state = Arc::clone(&self.gate.state).lock_owned().await;
-        match *state {
-            _ if self.gate.is_sealed() => Err(Overtaken),
-            State::Receiving { overtaken: false, .. } => Ok(Writing { _state: state }),
-            _ => Err(Overtaken),
-        }
+        let writing = Arc::clone(&self.gate.writing).lock_owned().await;
+        if self.is_overtaken() { Err(Overtaken) } else { Ok(Writing { _lock: writing }) }
     }
 
     /// Returns once the snapshot is overtaken.
     pub async fn overtaken(&self) {
-        while !self.gate.is_sealed()
-            && !matches!(*self.gate.state.lock().await, State::Receiving { overtaken: true, .. })
-        {
+        while !self.is_overtaken() {
             self.gate.overtaken_signal.notified().await;
-        }
-    }
-
-    /// The last chunk of the snapshot was written.
-    pub async fn received(&self, base: EntryIndex) {
-        let mut state = self.gate.state.lock().await;
-        if let State::Receiving { records, .. } = std::mem::take(&mut *state) {
-            *state = State::Received { base, skipped: None, _records: records };
-        }
-        drop(state);
-        self.gate.opened.notify_waiters();
-    }
-
-    /// The group has accepted or rejected the snapshot. The gate is open when this returns.
-    pub async fn finish(mut self) {
-        if let Some(log) = self.log.take()
-            && !self.gate.is_open().await
-        {
-            self.gate.abandon_snapshot(&log).await;
         }
     }
 }
 
 impl Drop for SnapshotPermit {
     fn drop(&mut self) {
-        // The stream broke, or its task was cancelled.
-        if let Some(log) = self.log.take() {
-            let gate = Arc::clone(&self.gate);
-            if tokio::runtime::Handle::try_current().is_ok() {
-                crate::runtime::spawn(async move {
-                    if !gate.is_open().await {
-                        gate.abandon_snapshot(&log).await;
-                    }
-                });
-            }
+        if self.records.is_some() {
+            self.gate.turns.fetch_add(1, Ordering::AcqRel);
         }
+        *self.gate.receiving.lock() = None;
     }
 }
 
@@ -495,12 +360,9 @@ mod tests {
         let (gate, log) = (Arc::new(Gate::default()), log_of(9));
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
         drop(gate.lock_records().unwrap());
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
+        let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
         assert!(gate.lock_records().is_none());
-        assert_eq!(
-            gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap_err(),
-            Busy
-        );
+        assert_eq!(gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap_err(), Busy);
         let applying = gate.apply(&log, EntryIndex(5), 1);
         tokio::pin!(applying);
         assert!(tokio::time::timeout(SHORT, &mut applying).await.is_err());
@@ -513,48 +375,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_in_a_snapshot_are_applied_only_if_it_is_rejected() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(9));
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
-        permit.received(EntryIndex(6)).await;
-        gate.apply(&log, EntryIndex(4), 1).await.unwrap();
-        assert_eq!(applied(&log), None, "old values must not be written over the snapshot's");
-        permit.finish().await;
-        assert_eq!(applied(&log), Some(4), "the group did not accept it");
-        assert!(gate.is_open().await);
-    }
-
-    #[tokio::test]
-    async fn an_installed_snapshot_opens_the_gate() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(9));
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
-        permit.received(EntryIndex(6)).await;
-        gate.apply(&log, EntryIndex(4), 1).await.unwrap();
-        let reset = || log.state().purged.is_some();
-        let waiting = gate.wait_until(reset);
-        tokio::pin!(waiting);
-        assert!(tokio::time::timeout(SHORT, &mut waiting).await.is_err());
-        log.reset(EntryId::new(1, 6), &[]).unwrap();
-        gate.end_install().await;
-        waiting.await;
-        permit.finish().await;
-        assert_eq!(applied(&log), Some(6));
-    }
-
-    #[tokio::test]
-    async fn entries_beyond_the_snapshot_are_applied() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(9));
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
-        permit.received(EntryIndex(3)).await;
-        gate.apply(&log, EntryIndex(5), 1).await.unwrap();
-        permit.finish().await;
-        assert_eq!(applied(&log), Some(5));
-    }
-
-    #[tokio::test]
     async fn entries_after_its_base_overtake_a_snapshot() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(0));
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
+        let gate = Arc::new(Gate::default());
+        let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
         let writing = permit.write().await.unwrap();
         let coming = gate.begin_append(EntryIndex(6));
         tokio::pin!(coming);
@@ -565,16 +388,15 @@ mod tests {
         drop(gate.begin_append(EntryIndex(7)).await);
         assert_eq!(permit.write().await.unwrap_err(), Overtaken);
         drop(permit);
-        gate.wait_until(|| false).await;
-        assert!(gate.is_open().await);
+        assert!(gate.lock_records().is_some());
     }
 
     /// Otherwise the snapshot would miss that it is overtaken.
     #[tokio::test]
     async fn no_snapshot_begins_while_entries_are_appended() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(0));
+        let gate = Arc::new(Gate::default());
         let appending = gate.begin_append(EntryIndex(9)).await;
-        let beginning = gate.begin_snapshot(log, (Term(1), EntryIndex(6)));
+        let beginning = gate.begin_snapshot(Term(1), EntryIndex(6));
         tokio::pin!(beginning);
         assert!(tokio::time::timeout(SHORT, &mut beginning).await.is_err());
         drop(appending);
@@ -618,7 +440,7 @@ mod tests {
         drop(lock);
         applying.await.unwrap();
         let lock = gate.lock_records().unwrap();
-        let beginning = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(2)));
+        let beginning = gate.begin_snapshot(Term(1), EntryIndex(2));
         tokio::pin!(beginning);
         assert!(tokio::time::timeout(SHORT, &mut beginning).await.is_err());
         drop(lock);
@@ -626,38 +448,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_entry_that_waits_for_the_lock_notices_a_snapshot() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(3));
-        let lock = gate.lock_records().unwrap();
-        let beginning = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(2)));
-        tokio::pin!(beginning);
-        assert!(tokio::time::timeout(SHORT, &mut beginning).await.is_err());
-        // The gate is still open.
-        let applying = gate.apply(&log, EntryIndex(1), 1);
-        tokio::pin!(applying);
-        assert!(tokio::time::timeout(SHORT, &mut applying).await.is_err());
-        drop(lock);
-        let permit = beginning.await.unwrap();
-        permit.received(EntryIndex(2)).await;
-        // The snapshot contains the entry.
-        tokio::time::timeout(10 * SHORT, applying).await.unwrap().unwrap();
-    }
-
-    #[tokio::test]
     async fn a_later_leader_replaces_the_snapshot_of_an_earlier_one() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(3));
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(2), EntryIndex(2))).await.unwrap();
-        let outdated = permit.overtaken();
-        tokio::pin!(outdated);
+        let gate = Arc::new(Gate::default());
+        let permit = gate.begin_snapshot(Term(2), EntryIndex(2)).await.unwrap();
+        let mut outdated = Box::pin(permit.overtaken());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
-        assert!(gate.begin_snapshot(Arc::clone(&log), (Term(2), EntryIndex(2))).await.is_err());
+        assert!(gate.begin_snapshot(Term(2), EntryIndex(2)).await.is_err());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
-        assert!(gate.begin_snapshot(Arc::clone(&log), (Term(3), EntryIndex(2))).await.is_err());
+        assert!(gate.begin_snapshot(Term(3), EntryIndex(2)).await.is_err());
         tokio::time::timeout(10 * SHORT, &mut outdated).await.unwrap();
         assert_eq!(gate.snapshots(), None);
-        gate.end_install().await;
-        assert_eq!(gate.snapshots(), Some(1));
-        gate.end_install().await;
+        drop(outdated);
+        drop(permit);
         assert_eq!(gate.snapshots(), Some(1));
     }
 
@@ -667,13 +469,11 @@ mod tests {
     async fn a_sealed_gate_rejects_all_writes() {
         let (gate, log) = (Arc::new(Gate::default()), log_of(9));
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
-        let permit = gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.unwrap();
-        permit.received(EntryIndex(6)).await;
-        gate.apply(&log, EntryIndex(4), 1).await.unwrap();
-        gate.seal().await;
+        let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
+        gate.seal();
         assert!(permit.write().await.is_err());
-        permit.finish().await;
-        assert!(gate.begin_snapshot(Arc::clone(&log), (Term(1), EntryIndex(6))).await.is_err());
+        drop(permit);
+        assert!(gate.begin_snapshot(Term(1), EntryIndex(6)).await.is_err());
         assert!(gate.apply(&log, EntryIndex(5), 1).await.is_err());
         assert_eq!(applied(&log), Some(2));
     }

@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_raft::Membership;
 use bytes::{Buf, TryGetError};
 
-use crate::raft::types::{Member, Membership};
+use crate::security::identity::NodeId;
 
 const VERSION: u8 = 1;
 /// The longest configuration that the log accepts.
@@ -45,20 +46,20 @@ pub(crate) struct TooLarge;
 
 pub(crate) fn encode(membership: &Membership) -> Result<Vec<u8>, TooLarge> {
     let mut bytes = vec![VERSION];
-    let members: Vec<_> = membership.nodes().collect();
+    let members = membership.addresses();
     bytes.extend(count16(members.len())?);
-    for (node, member) in members {
-        let length = u8::try_from(member.address.len()).map_err(|_| TooLarge)?;
-        bytes.extend(node.to_le_bytes());
+    for (node, address) in members {
+        let length = u8::try_from(address.len()).map_err(|_| TooLarge)?;
+        bytes.extend(node.0.to_le_bytes());
         bytes.push(length);
-        bytes.extend(member.address.as_bytes());
+        bytes.extend(address.as_bytes());
     }
-    let sets = membership.get_joint_config();
+    let sets = membership.voter_sets();
     bytes.push(u8::try_from(sets.len()).map_err(|_| TooLarge)?);
     for voters in sets {
         bytes.extend(count16(voters.len())?);
         for node in voters {
-            bytes.extend(node.to_le_bytes());
+            bytes.extend(node.0.to_le_bytes());
         }
     }
     if bytes.len() > MAX_LENGTH { Err(TooLarge) } else { Ok(bytes) }
@@ -76,18 +77,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Membership, Malformed> {
     }
     let mut members = BTreeMap::new();
     for _ in 0..rest.try_get_u16_le()? {
-        let node = rest.try_get_u64_le()?;
+        let node = NodeId(rest.try_get_u64_le()?);
         let length = rest.try_get_u8()?;
         let address = rest.split_off(..usize::from(length)).ok_or(Malformed::Length)?;
         let address = std::str::from_utf8(address).map_err(|_| Malformed::Address)?;
-        members.insert(node, Member { address: address.to_owned() });
+        members.insert(node, address.to_owned());
     }
     let sets = rest.try_get_u8()?;
     let mut config = Vec::new();
     for _ in 0..sets {
         let mut voters = BTreeSet::new();
         for _ in 0..rest.try_get_u16_le()? {
-            voters.insert(rest.try_get_u64_le()?);
+            voters.insert(NodeId(rest.try_get_u64_le()?));
         }
         config.push(voters);
     }
@@ -107,11 +108,9 @@ mod tests {
     use super::*;
 
     fn group(sets: &[&[u64]], members: &[(u64, &str)]) -> Membership {
-        let sets = sets.iter().map(|voters| voters.iter().copied().collect()).collect();
-        let members: BTreeMap<_, _> = members
-            .iter()
-            .map(|(node, address)| (*node, Member { address: (*address).to_owned() }))
-            .collect();
+        let sets = sets.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect();
+        let members: BTreeMap<_, _> =
+            members.iter().map(|(node, address)| (NodeId(*node), (*address).to_owned())).collect();
         Membership::new(sets, members).unwrap()
     }
 

@@ -11,23 +11,27 @@
 //! [`Pledge`] of the old replica: its last vote and its last entry.
 
 use aryavarth::Pledge;
+use aryavarth_raft::{Answer, Body, Choice, Vote};
 
-use crate::entry_log::EntryLog;
-use crate::raft::types::{TypeConfig, entry_id};
+use crate::entry_log::{EntryLog, Term};
+use crate::raft::entry::Request;
 use crate::raft::vote;
 
-type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+/// The answer to a request that the old replica would have refused.
+pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Answer> {
+    let Body::Vote { last, .. } = request.body else { return outdated(pledge, request.term) };
+    let given = vote::decode(&pledge.vote).unwrap_or_default();
+    if !given.allows(request.term, request.from) {
+        return Some(Answer::Outdated(given.term));
+    }
+    (last < pledge.last).then_some(Answer::Refused)
+}
 
-/// Whether the old replica would have refused its vote.
-pub(crate) fn forbids(pledge: &Pledge, request: &VoteRequest) -> bool {
-    let given = vote::decode(&pledge.vote);
-    let candidate = &request.vote.leader_id;
-    let voted = given.is_some_and(|given| {
-        let given = given.leader_id;
-        candidate.term < given.term
-            || (candidate.term == given.term && candidate.voted_for != given.voted_for)
-    });
-    voted || request.last_log_id.as_ref().map(entry_id) < pledge.last
+/// The answer to a leader of `term`, if the old replica knew a later term. Otherwise that leader
+/// could reach a majority of an outdated configuration.
+pub(crate) fn outdated(pledge: &Pledge, term: Term) -> Option<Answer> {
+    let given = vote::decode(&pledge.vote)?;
+    (term < given.term).then_some(Answer::Outdated(given.term))
 }
 
 /// Called before a replica is removed: passes on the newest vote of all replicas that this node
@@ -36,9 +40,10 @@ pub(crate) fn renew(log: &dyn EntryLog) -> aryavarth::Result<()> {
     let state = log.state();
     let own = state.vote.as_deref().and_then(vote::decode);
     let earlier = state.pledge.and_then(|pledge| vote::decode(&pledge.vote));
+    let rank = |vote: Vote| (vote.term, vote.choice != Choice::Open);
     match earlier {
-        Some(earlier) if own.is_none_or(|own| own.leader_id.term < earlier.leader_id.term) => {
-            log.save_vote(&vote::encode(&earlier))
+        Some(earlier) if own.is_none_or(|own| rank(own) < rank(earlier)) => {
+            log.save_vote(&vote::encode(earlier))
         }
         _ => Ok(()),
     }
@@ -47,21 +52,24 @@ pub(crate) fn renew(log: &dyn EntryLog) -> aryavarth::Result<()> {
 #[cfg(test)]
 mod tests {
     use aryavarth::EntryId;
+    use aryavarth_raft::Ballot;
 
     use super::*;
-    use crate::raft::types::{Vote, log_id};
+    use crate::security::identity::NodeId;
 
-    fn request(term: u64, node: u64, last: Option<(u64, u64)>) -> VoteRequest {
-        let last = last.map(|(term, index)| log_id(EntryId::new(term, index)));
-        VoteRequest::new(Vote::new(term, node), last)
+    fn request(term: u64, node: u64, last: Option<(u64, u64)>) -> Request {
+        let last = last.map(|(term, index)| EntryId::new(term, index));
+        let body = Body::Vote { ballot: Ballot::Vote, last };
+        Request { from: NodeId(node), term: Term(term), body }
     }
 
     #[test]
     fn a_new_replica_votes_as_the_old_one_would_have() {
-        let vote = vote::encode(&Vote::new_committed(5, 1)).to_vec();
+        let vote = Vote { term: Term(5), choice: Choice::Candidate(NodeId(1)) };
+        let vote = vote::encode(vote).to_vec();
         let pledge =
             Pledge { vote, last: Some(EntryId::new(5, 90)), until: aryavarth::Sequence(0) };
-        let forbidden = |request| forbids(&pledge, &request);
+        let forbidden = |request| refusal(&pledge, &request).is_some();
         assert!(forbidden(request(6, 2, Some((5, 89)))), "it has less");
         assert!(forbidden(request(6, 2, None)), "it has nothing");
         assert!(forbidden(request(4, 1, Some((5, 90)))), "the term is over");
@@ -69,6 +77,8 @@ mod tests {
         assert!(!forbidden(request(5, 1, Some((5, 90)))));
         assert!(!forbidden(request(6, 2, Some((5, 90)))));
         assert!(!forbidden(request(6, 2, Some((6, 3)))), "what it has is of a later leader");
-        assert!(!forbids(&Pledge::default(), &request(1, 2, None)));
+        assert_eq!(refusal(&Pledge::default(), &request(1, 2, None)), None);
+        assert_eq!(outdated(&pledge, Term(4)), Some(Answer::Outdated(Term(5))));
+        assert_eq!(outdated(&pledge, Term(5)), None);
     }
 }

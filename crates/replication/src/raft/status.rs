@@ -1,13 +1,10 @@
 //! The state of a group and its members.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
-
-use openraft::{RaftMetrics, ServerState};
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId, Term};
 use crate::error::Leader;
-use crate::raft::types::{TypeConfig, entry_id};
+use crate::raft::entry::Raft;
 use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 use crate::snapshot::progress::SnapshotProgress;
@@ -90,73 +87,32 @@ impl GroupStatus {
     }
 }
 
-pub(crate) fn leadership(metrics: &RaftMetrics<TypeConfig>) -> Leadership {
-    let role = match (&metrics.running_state, metrics.state) {
-        (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
-        (_, ServerState::Learner) => Role::Learner,
-        (_, ServerState::Follower) => Role::Follower,
-        (_, ServerState::Candidate) => Role::Candidate,
-        (_, ServerState::Leader) => Role::Leader,
-    };
-    let term = metrics.current_term;
-    let members = metrics.membership_config.membership();
-    let leader = metrics.current_leader.map(|node| Leader {
-        node: NodeId(node),
-        address: members.get_node(&node).map(|member| member.address.clone()),
-    });
-    Leadership { term: Term(term), role, leader, ready: is_ready_leader(metrics) }
+/// The leader that `raft` knows.
+pub(crate) fn leader(raft: &Raft) -> Option<Leader> {
+    let node = raft.leader()?;
+    Some(Leader { node, address: raft.members().addresses().get(&node).cloned() })
 }
 
-/// Whether this node leads and has applied all entries of earlier leaders.
-pub(crate) fn is_ready_leader(metrics: &RaftMetrics<TypeConfig>) -> bool {
-    let leads = metrics.running_state.is_ok()
-        && metrics.state == ServerState::Leader
-        && metrics.current_leader == Some(metrics.id);
-    #[cfg(feature = "simulation")]
-    if aryavarth::planted::is_planted(aryavarth::planted::Planted::ReadBeforeReady) {
-        return leads;
-    }
-    let applied = metrics.last_applied.map(|applied| applied.committed_leader_id().term);
-    leads && applied == Some(metrics.current_term)
-}
-
-pub(crate) fn status(
-    shard: ShardId,
-    metrics: &RaftMetrics<TypeConfig>,
-    transfers: &[(NodeId, SnapshotProgress)],
-) -> GroupStatus {
-    let group = metrics.membership_config.membership();
-    let voters: BTreeSet<u64> = group.voter_ids().collect();
+pub(crate) fn members(raft: &Raft, snapshots: &[(NodeId, SnapshotProgress)]) -> Vec<MemberStatus> {
     let now = Moment::now();
-    let members = group
-        .nodes()
-        .map(|(node, member)| MemberStatus {
-            node: NodeId(*node),
-            address: member.address.clone(),
-            role: if voters.contains(node) { MemberRole::Voter } else { MemberRole::Learner },
-            matched: metrics
-                .replication
-                .as_ref()
-                .and_then(|replication| replication.get(node).copied().flatten())
-                .map(|matched| EntryIndex(matched.index())),
-            silent_for: metrics
-                .heartbeat
-                .as_ref()
-                .and_then(|heartbeat| heartbeat.get(node).copied().flatten())
-                .map(|acknowledged| now - acknowledged.into_inner()),
-            snapshot: transfers.iter().find(|(to, _)| to.0 == *node).map(|(_, sending)| *sending),
-        })
-        .collect();
-    GroupStatus {
-        shard,
-        leadership: leadership(metrics),
-        last: metrics.last_log_index.map(EntryIndex),
-        committed: metrics.local_committed.as_ref().map(entry_id),
-        applied: metrics.last_applied.as_ref().map(entry_id),
-        purged: metrics.purged.as_ref().map(entry_id),
-        config: metrics.committed_membership_config.log_id().as_ref().map(entry_id),
-        changing: group.get_joint_config().len() > 1
-            || metrics.membership_config.log_id() != metrics.committed_membership_config.log_id(),
-        members,
+    let member = |(&node, address): (&NodeId, &String)| MemberStatus {
+        node,
+        address: address.clone(),
+        role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
+        matched: raft.matched(node).map(|matched| matched.index),
+        silent_for: raft.progress(node).and_then(|it| Some(now - Moment::from(it.answered_at?))),
+        snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
+    };
+    raft.members().addresses().iter().map(member).collect()
+}
+
+impl From<aryavarth_raft::Role> for Role {
+    fn from(role: aryavarth_raft::Role) -> Role {
+        match role {
+            aryavarth_raft::Role::Learner => Role::Learner,
+            aryavarth_raft::Role::Follower => Role::Follower,
+            aryavarth_raft::Role::Candidate => Role::Candidate,
+            aryavarth_raft::Role::Leader => Role::Leader,
+        }
     }
 }

@@ -1,30 +1,58 @@
-//! A leader that cannot apply an entry, because its log is corrupt, steps down.
+//! A leader with a corrupt log steps down.
 //!
 //! ```text
-//!  entry 7 ─ cannot be applied ─▶ retried (see `apply_gate`), still votes ─▶ leads? ─ yes ─▶ steps down, until another leads
+//!  an entry cannot be applied ─▶ retried (see `apply_gate`), still votes ─▶ steps down whenever it leads
+//!  an entry cannot be read for a follower ─▶ steps down ─▶ purges all applied entries
 //! ```
 //!
-//! Writes after that entry would never be answered. Pending proposals get an unknown outcome. The
-//! node may still win an election, if only it has all entries. Then it leads long enough to send
-//! them to the others.
+//! Writes after an entry that cannot be applied would never be answered. The node may still win an
+//! election, if only it has all entries. Then it leads long enough to send them to the others.
+//!
+//! If an entry cannot be read, another node may have it intact. If this node leads again, followers
+//! are sent a snapshot: the records contain all applied entries.
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::raft::apply_gate::Gate;
-use crate::raft::group::{Group, Shared};
+use crate::entry_log::EntryIndex;
+use crate::error::Error;
+use crate::raft::group::Group;
+use crate::raft::status::Role;
 
 /// Interval between attempts to step down.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Steps down whenever `gate` is blocked, until the group stops.
-pub(crate) async fn step_down_while_blocked(group: Weak<Shared>, gate: Arc<Gate>) {
-    while gate.blocked().await {
-        let Some(group) = group.upgrade().map(Group::from) else { return };
-        if let Err(error) = group.step_down_and_fail_pending().await {
-            tracing::warn!("shard {}: no other node has become leader yet: {error}", group.shard());
+/// Steps down whenever an entry cannot be applied, until the group stops.
+pub(crate) async fn step_down_while_blocked(group: Group) {
+    let lost = Error::Unknown {
+        cause: "the log is corrupt on this node, which can no longer apply the entry",
+    };
+    while group.replica().gate.blocked().await {
+        step_down(&group).await;
+        if group.leadership().borrow().role != Role::Leader {
+            let _ = group.replica().step(|state| state.fail_pending_after(None, &lost));
         }
-        drop(group);
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Steps down and purges the log, because a follower needs entries that cannot be read.
+pub(crate) async fn purge_corrupt_entries(group: Group) {
+    // The only voter continues to lead: no other node has the entries.
+    if !group.is_only_voter() {
+        step_down(&group).await;
+        let _ = group.replica().step(|state| state.raft.resign());
+    }
+    let shard = group.shard();
+    match group.purge(EntryIndex(u64::MAX)).await {
+        Ok(()) => tracing::warn!(
+            "shard {shard}: corrupt log entries purged; followers that need them are sent a snapshot"
+        ),
+        Err(error) => tracing::error!("shard {shard}: corrupt log entries not purged: {error}"),
+    }
+}
+
+async fn step_down(group: &Group) {
+    if let Err(error) = group.step_down().await {
+        tracing::warn!("shard {}: no other node has become leader yet: {error}", group.shard());
     }
 }

@@ -1,26 +1,14 @@
-//! Election timeout, heartbeat interval, lease, and all other settings of openraft.
+//! Election timeout, heartbeat interval, lease, and the timeouts of connections.
 //!
 //! ```text
 //!  leader fails         lease expires         election timeout              new leader
 //!     ├─── up to `election_max` ──┤├── `election_min..max` ──┤├─ votes, one sync each ─┤
 //! ```
-//!
-//! Settings that differ from openraft's defaults, and why:
-//!
-//! - *pre-vote*: a node that was cut off must not depose the leader when it returns.
-//! - *quorum-loss probe*: otherwise a leader that reaches only a minority keeps that minority from
-//!   electing a leader that all can reach.
-//! - *no leader restored at restart*: the leader may have lost entries that it sent to others, and
-//!   would reuse their ids in the same term.
-//! - *no automatic snapshots, no automatic purge*: a snapshot costs nothing until it is sent, and
-//!   the log is the store. `node` decides how many entries stay.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{Config, SnapshotPolicy, StepDownPolicy};
+use aryavarth_raft::Timeouts;
 
-use crate::entry_log::ShardId;
 use crate::error::{Error, Result};
 
 /// Times in milliseconds, the same on all nodes of a cluster.
@@ -36,7 +24,8 @@ pub struct Timing {
     /// If set, followers do not wait for the election timeout after the lease: they campaign in a
     /// fixed order, this far apart. Nodes may differ in it.
     pub turn: Option<u64>,
-    /// How long a follower may take to store entries before the leader sends them again.
+    /// How long a peer may be silent while requests wait, before its connection is replaced. Also
+    /// how long a write to the log may take, before a leader resigns.
     pub append: u64,
     /// Maximum time without progress while a snapshot is sent.
     pub snapshot_idle: u64,
@@ -85,58 +74,35 @@ impl Timing {
         Duration::from_millis(self.election_max)
     }
 
-    /// The lease as the leader counts it: shorter, because the rates of clocks may differ by a
-    /// tenth.
-    pub(crate) fn trusted_lease(self) -> Duration {
-        Duration::from_millis(self.election_max - self.election_max.div_ceil(10))
-    }
-
-    /// How long a node may take to become leader in a transfer: three syncs and as many messages.
-    pub(crate) fn transfer_timeout(self) -> Duration {
-        Duration::from_millis(self.election_min)
-    }
-
     pub(crate) fn append_timeout(self) -> Duration {
         Duration::from_millis(self.append)
     }
 
-    /// How long a follower may not know that an entry is committed, if no further entry follows.
+    /// Maximum delay of a commit update if no entry follows.
     pub(crate) fn commit_update_delay(self) -> Duration {
         Duration::from_millis((self.heartbeat / 8).max(1))
     }
 
-    /// Openraft's settings for the group of `shard`.
-    ///
+    pub(crate) fn timeouts(self) -> Timeouts {
+        let span = Duration::from_millis;
+        Timeouts {
+            lease: self.lease(),
+            election: span(self.election_min)..span(self.election_max),
+            turn: self.turn.map(span),
+        }
+    }
+
     /// # Errors
     /// If the times contradict each other.
-    pub(crate) fn config(self, shard: ShardId) -> Result<Arc<Config>> {
-        let config = Config {
-            cluster_name: format!("shard {shard}"),
-            // A group checks the time once in a heartbeat interval. The heartbeat must be due by
-            // then even if the last one was late.
-            heartbeat_interval: self.heartbeat * 7 / 8,
-            heartbeat_min_interval: Some(self.heartbeat / 2),
-            election_timeout_min: self.election_min,
-            election_timeout_max: self.election_max,
-            enable_pre_vote: Some(true),
-            quorum_loss_probe_interval: Some(2 * self.election_max + self.heartbeat),
-            enable_leader_restore: Some(false),
-            // A follower whose disk was restored to an older state is sent what it lacks. Otherwise
-            // its shards would silently have one copy less.
-            allow_log_reversion: Some(true),
-            removed_leader_step_down: StepDownPolicy::After(2 * self.heartbeat),
-            snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: u64::MAX,
-            replication_lag_threshold: 64,
-            max_payload_entries: 1024,
-            install_snapshot_timeout: self.snapshot_idle,
-            // If an entry cannot be applied, later ones wait here while the group continues to
-            // vote.
-            state_machine_channel_size: Some(1 << 20),
-            backoff: "20ms 40ms 80ms ...500ms".into(),
-            ..Config::default()
-        };
-        config.validate().map(Arc::new).map_err(|error| Error::Timing(error.to_string()))
+    pub(crate) fn check(self) -> Result<()> {
+        let wrong = |why: &str| Err(Error::Timing(why.to_owned()));
+        if self.heartbeat == 0 || self.election_min <= 2 * self.heartbeat {
+            return wrong("the election timeout must be longer than two heartbeats");
+        }
+        if self.election_max <= self.election_min {
+            return wrong("the maximum election timeout must be longer than the minimum");
+        }
+        Ok(())
     }
 }
 
@@ -146,15 +112,8 @@ mod tests {
 
     #[test]
     fn both_timings_are_valid() {
-        for timing in [Timing::default(), Timing::quick()] {
-            let config = timing.config(ShardId(3)).unwrap();
-            assert_eq!(config.enable_pre_vote, Some(true));
-            assert_eq!(config.enable_leader_restore, Some(false));
-            assert_eq!(config.allow_log_reversion, Some(true));
-            assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
-            assert!(config.quorum_loss_probe_interval >= Some(2 * timing.election_max));
-            assert!(timing.trusted_lease() < timing.lease());
-        }
+        Timing::default().check().unwrap();
+        Timing::quick().check().unwrap();
         let timing = Timing::default();
         let worst = 2 * timing.election_max + 2 * timing.heartbeat;
         assert!(worst < 2_000, "a lost leader is replaced within 2 seconds");
@@ -163,6 +122,6 @@ mod tests {
     #[test]
     fn contradictory_times_are_refused() {
         let timing = Timing { heartbeat: 600, ..Timing::default() };
-        assert!(matches!(timing.config(ShardId(1)), Err(Error::Timing(_))));
+        assert!(matches!(timing.check(), Err(Error::Timing(_))));
     }
 }

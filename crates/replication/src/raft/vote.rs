@@ -1,22 +1,30 @@
 //! A vote, as bytes on the disk.
 //!
 //! ```text
-//!  byte   0        1 … 8    9 … 16   17
-//!         version  term     node     0: given, 1: won by that node
+//!  byte   0        1 … 8    9 … 16          17
+//!         version  term     node; 0: none   0: given, 1: won by that node
 //!         (1)      little-endian
 //! ```
 
-use crate::raft::types::Vote;
+use aryavarth_raft::{Choice, Vote};
+
+use crate::entry_log::Term;
+use crate::security::identity::{NO_NODE, NodeId};
 
 const VERSION: u8 = 1;
 const LENGTH: usize = 18;
 
-pub(crate) fn encode(vote: &Vote) -> [u8; LENGTH] {
+pub(crate) fn encode(vote: Vote) -> [u8; LENGTH] {
+    let (node, won) = match vote.choice {
+        Choice::Open => (NO_NODE, 0),
+        Choice::Candidate(node) => (node, 0),
+        Choice::Leader(node) => (node, 1),
+    };
     let mut bytes = [0; LENGTH];
     bytes[0] = VERSION;
-    bytes[1..9].copy_from_slice(&vote.leader_id.term.to_le_bytes());
-    bytes[9..17].copy_from_slice(&vote.leader_id.voted_for.to_le_bytes());
-    bytes[17] = u8::from(vote.committed);
+    bytes[1..9].copy_from_slice(&vote.term.0.to_le_bytes());
+    bytes[9..17].copy_from_slice(&node.0.to_le_bytes());
+    bytes[17] = won;
     bytes
 }
 
@@ -25,13 +33,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vote> {
     if bytes[0] != VERSION {
         return None;
     }
-    let term = u64::from_le_bytes(bytes[1..9].try_into().ok()?);
-    let node = u64::from_le_bytes(bytes[9..17].try_into().ok()?);
-    match bytes[17] {
-        0 => Some(Vote::new(term, node)),
-        1 => Some(Vote::new_committed(term, node)),
-        _ => None,
-    }
+    let term = Term(u64::from_le_bytes(bytes[1..9].try_into().ok()?));
+    let choice = match (NodeId(u64::from_le_bytes(bytes[9..17].try_into().ok()?)), bytes[17]) {
+        (NO_NODE, 0) => Choice::Open,
+        (node, 0) => Choice::Candidate(node),
+        (node, 1) => Choice::Leader(node),
+        _ => return None,
+    };
+    Some(Vote { term, choice })
 }
 
 #[cfg(test)]
@@ -39,15 +48,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn votes_survive_their_encoding() {
-        for vote in [Vote::new(0, 0), Vote::new(u64::MAX, 3), Vote::new_committed(7, u64::MAX)] {
-            assert_eq!(decode(&encode(&vote)), Some(vote));
+    fn the_bytes_are_these() {
+        for (choice, node, won) in [
+            (Choice::Open, 0, 0),
+            (Choice::Candidate(NodeId(3)), 3, 0),
+            (Choice::Leader(NodeId(3)), 3, 1),
+        ] {
+            let vote = Vote { term: Term(7), choice };
+            let bytes = [1, 7, 0, 0, 0, 0, 0, 0, 0, node, 0, 0, 0, 0, 0, 0, 0, won];
+            assert_eq!((encode(vote), decode(&bytes)), (bytes, Some(vote)));
         }
     }
 
     #[test]
     fn malformed_votes_are_refused() {
-        let good = encode(&Vote::new(1, 2));
+        let good = encode(Vote::default());
         assert_eq!(decode(&good[1..]), None);
         assert_eq!(decode(&[]), None);
         for (place, value) in [(0, 2), (17, 2)] {

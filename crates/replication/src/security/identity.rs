@@ -27,7 +27,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with a newer one are refused.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 
 /// The cluster of a process that is not a node yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use aryavarth_raft::Choice;
+
 use crate::entry_log::Term;
 use crate::raft::{membership, vote};
 use crate::security::identity::NodeId;
@@ -9,21 +11,23 @@ use crate::security::identity::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeenVote {
     pub term: Term,
-    /// The candidate.
-    pub node: NodeId,
+    /// The candidate. `None` if the node knows the term and has not voted.
+    pub node: Option<NodeId>,
     /// Whether the candidate is known to have won.
     pub won: bool,
 }
 
 pub fn read_vote(bytes: &[u8]) -> Option<SeenVote> {
     let vote = vote::decode(bytes)?;
-    let (term, node) = (Term(vote.leader_id.term), NodeId(vote.leader_id.voted_for));
-    Some(SeenVote { term, node, won: vote.committed })
+    let (node, won) = match vote.choice {
+        Choice::Open => (None, false),
+        Choice::Candidate(node) => (Some(node), false),
+        Choice::Leader(node) => (Some(node), true),
+    };
+    Some(SeenVote { term: vote.term, node, won })
 }
 
 /// The voters of a configuration: one set, or two during a change of voters.
 pub fn read_voters(config: &[u8]) -> Option<Vec<BTreeSet<NodeId>>> {
-    let group = membership::decode(config).ok()?;
-    let sets = group.get_joint_config().iter();
-    Some(sets.map(|voters| voters.iter().map(|node| NodeId(*node)).collect()).collect())
+    Some(membership::decode(config).ok()?.voter_sets().to_vec())
 }

@@ -27,11 +27,11 @@ use tonic::{Request, Response, Status};
 use super::Host;
 use crate::entry_log::ShardId;
 use crate::error::{self, Error};
-use crate::network::link::{Failure, QueuedRequest, Reply, body};
+use crate::network::link::{OnAnswer, QueuedRequest};
 use crate::network::listener::Listener;
 use crate::network::pipe::Messages;
 use crate::proto::peer_server::Peer;
-use crate::proto::{self, answer, request, snapshot_part};
+use crate::proto::{self, request, snapshot_part};
 use crate::runtime;
 use crate::security::identity::{Incarnation, NO_NODE, NodeId};
 
@@ -55,6 +55,7 @@ pub enum Kind {
     Vote,
     PreVote,
     Append,
+    Heartbeat,
     Transfer,
     Answer,
     SnapshotHead,
@@ -221,14 +222,16 @@ pub(crate) struct SimEndpoint {
     pub node: NodeId,
 }
 
-/// The reply channel of a request, which may arrive twice but is answered once.
-type Waiting = Arc<Mutex<Option<Reply>>>;
+/// The sender of a request, which may arrive twice but is answered once.
+#[derive(Clone, Default)]
+struct Waiting(Arc<Mutex<Option<(Host, OnAnswer)>>>);
 
-fn tell(waiting: &Waiting, outcome: Result<answer::Body, Failure>) {
-    let reply = waiting.lock().take();
-    if let Some(reply) = reply {
-        // The caller may have stopped waiting.
-        let _ = reply.send(outcome);
+impl Waiting {
+    fn notify(&self, answer: Option<proto::Answer>) {
+        let sender = self.0.lock().take();
+        if let Some((host, on_answer)) = sender {
+            host.spawn(async move { on_answer(answer) });
+        }
     }
 }
 
@@ -238,7 +241,7 @@ impl SimEndpoint {
         self,
         to: NodeId,
         connection: Connection,
-        mut asked: mpsc::Receiver<QueuedRequest>,
+        mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
     ) {
         while let Some(asked) = asked.recv().await {
             self.ask(to, connection, asked);
@@ -257,18 +260,18 @@ impl SimEndpoint {
     }
 
     fn ask(&self, to: NodeId, connection: Connection, asked: QueuedRequest) {
-        let QueuedRequest { shard, body, reply, .. } = asked;
-        let kind = match &body {
-            request::Body::Vote(_) => Kind::Vote,
-            request::Body::PreVote(_) => Kind::PreVote,
-            request::Body::Append(_) => Kind::Append,
-            request::Body::Transfer(_) => Kind::Transfer,
+        let QueuedRequest { request, on_answer, .. } = asked;
+        let kind = match &request.body {
+            Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
+            Some(request::Body::PreVote(_)) => Kind::PreVote,
+            Some(request::Body::Append(_)) => Kind::Append,
+            Some(request::Body::Heartbeat(_)) => Kind::Heartbeat,
+            Some(request::Body::TakeOver(_)) | None => Kind::Transfer,
         };
-        let request = proto::Request { id: 0, shard: u32::from(shard.0), body: Some(body) };
+        let shard = Listener::shard(request.shard);
         let checksum = crc32c::crc32c(&request.encode_to_vec());
-        let message =
-            SimMessage { from: self.node, to, connection, kind, shard: Some(shard), checksum };
-        let waiting = Waiting::new(Mutex::new(Some(reply)));
+        let message = SimMessage { from: self.node, to, connection, kind, shard, checksum };
+        let waiting = Waiting(Arc::new(Mutex::new(Host::current().zip(Some(on_answer)))));
         let delivery = self.network.0.model.delivery(&message);
         for journey in delivery.stale_copies {
             let (network, request) = (self.network.clone(), request.clone());
@@ -280,36 +283,19 @@ impl SimEndpoint {
             });
         }
         if let Some(journey) = delivery.arrives {
-            let (network, waiting) = (self.network.clone(), Arc::clone(&waiting));
+            let (network, waiting) = (self.network.clone(), waiting.clone());
             self.network.deliver(message, journey, move || match network.inbox(message.to) {
                 Some(inbox) => inbox.answer(&network, message, request, waiting),
-                None => tell(&waiting, Err(Failure::Broken("connection refused".into()))),
+                None => waiting.notify(None),
             });
         }
         if let Some(breaks) = delivery.breaks {
-            let waiting = Arc::clone(&waiting);
             tokio::spawn(async move {
                 tokio::time::sleep(breaks).await;
-                tell(&waiting, Err(Failure::Broken("the connection broke".into())));
+                waiting.notify(None);
             });
         }
-        // A lost message must not look like a failed one: the caller waits until its timeout.
-        keep(waiting);
     }
-}
-
-/// Keeps a reply channel open until the caller gives up.
-fn keep(waiting: Waiting) {
-    tokio::spawn(async move {
-        std::future::poll_fn(|context| {
-            let mut reply = waiting.lock();
-            match reply.as_mut() {
-                Some(reply) => reply.poll_closed(context),
-                None => std::task::Poll::Ready(()),
-            }
-        })
-        .await;
-    });
 }
 
 impl Inbox {
@@ -322,17 +308,18 @@ impl Inbox {
     ) {
         let (network, listener) = (network.clone(), self.listener.clone());
         self.host.spawn(async move {
-            let answer = listener.answer(request).await;
-            let said = proto::Answer { id: 0, body: Some(answer.clone()) };
+            let (respond, answer) = oneshot::channel();
+            listener.answer(request, Box::new(move |answer| _ = respond.send(answer)));
+            let Ok(answer) = answer.await else { return };
             let message = SimMessage {
                 from: asked.to,
                 to: asked.from,
                 kind: Kind::Answer,
-                checksum: crc32c::crc32c(&said.encode_to_vec()),
+                checksum: crc32c::crc32c(&answer.encode_to_vec()),
                 ..asked
             };
             if let Some(journey) = network.0.model.delivery(&message).arrives {
-                let arrive = move || tell(&waiting, body(Some(answer)));
+                let arrive = move || waiting.notify(Some(answer));
                 network.deliver(message, journey, arrive);
             }
         });
@@ -378,7 +365,7 @@ impl SimBulk {
     pub async fn install_snapshot(
         &self,
         mut parts: mpsc::Receiver<proto::SnapshotPart>,
-    ) -> Result<proto::SnapshotReply, Status> {
+    ) -> Result<proto::Answer, Status> {
         let lost = || Status::unavailable("the stream broke");
         let (arriving, arrived) = mpsc::channel(PARTS);
         let mut arrived = Some(arrived);

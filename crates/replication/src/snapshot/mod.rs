@@ -4,11 +4,9 @@
 //! |---|---|
 //! | `sender.rs` | the leader reads the records and sends them |
 //! | `receiver.rs` | the follower writes and installs them |
-//! | `data.rs` | what openraft passes between the two: a snapshot to read, or one that was received |
 //! | `progress.rs` | how many bytes were sent |
 //! | `throttle.rs` | pauses, so that clients keep the processor and the disk |
 
-pub(crate) mod data;
 pub(crate) mod progress;
 pub(crate) mod receiver;
 pub(crate) mod sender;

@@ -1,27 +1,42 @@
 //! How a follower receives a snapshot: it writes each chunk as it comes, and installs the snapshot after the last one.
 //!
 //! ```text
-//!  head ─▶ gate closed: no entry is applied ─▶ chunks, written at once ─▶ end ─▶ openraft installs it ─▶ gate open
+//!  head ─▶ gate closed: no entry is applied ─▶ chunks, written at once ─▶ end ─▶ the log is reset ─▶ gate open
 //! ```
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_raft::{Answer, Membership};
 use futures_util::{Stream, StreamExt};
-use openraft::async_runtime::WatchReceiver;
-use openraft::storage::Snapshot;
-use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::entry_log::{EntryId, EntryLog, ShardId, Term};
-use crate::network::listener::{GroupParts, Listener};
+use crate::error::Error;
+use crate::network::listener::Listener;
 use crate::network::wire;
 use crate::proto::{self, snapshot_part};
-use crate::raft::apply_gate::Overtaken;
-use crate::raft::membership;
-use crate::raft::types::{SnapshotMeta, StoredMembership, Vote, log_id};
+use crate::raft::apply_gate::{Overtaken, SnapshotPermit};
+use crate::raft::replica::Replica;
+use crate::raft::{membership, pledge};
 use crate::runtime;
-use crate::snapshot::data::{Incoming, SnapshotData};
+use crate::security::identity::NodeId;
+use crate::store::ShardInstall;
+
+/// What a leader says about its snapshot.
+struct Head {
+    leader: NodeId,
+    term: Term,
+    base: EntryId,
+    config: Vec<u8>,
+    members: Membership,
+}
+
+/// A snapshot whose chunks are being written.
+struct Incoming {
+    install: Box<dyn ShardInstall>,
+    permit: SnapshotPermit,
+}
 
 /// The parts of a snapshot that is being received.
 pub(crate) trait Parts: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin {}
@@ -30,34 +45,41 @@ impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> Parts for S 
 
 impl Listener {
     /// Receives and installs a snapshot from a leader.
-    pub async fn receive(&self, mut parts: impl Parts) -> Result<proto::SnapshotReply, Status> {
-        let Some(snapshot_part::Part::Head(head)) = self.next_part(&mut parts).await? else {
-            return Err(Status::invalid_argument(
-                "the first part of a snapshot must be its header",
-            ));
+    pub async fn receive(&self, parts: impl Parts) -> Result<proto::Answer, Status> {
+        Ok(wire::answer(self.answer_snapshot(parts).await?, self.store.fullness()))
+    }
+
+    async fn answer_snapshot(&self, mut parts: impl Parts) -> Result<Answer, Status> {
+        let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
+            return Err(invalid("the first part of a snapshot must be its header"));
         };
-        let group = Listener::shard(head.shard).and_then(|shard| self.served.get(shard));
-        let group = group.ok_or_else(|| Status::not_found("no replica of this shard here"))?;
-        let vote = wire::to_vote(head.vote).map_err(invalid)?;
-        if group.has_other_leader(&vote) {
-            // The next heartbeat of that leader ends this node.
-            return Err(Status::failed_precondition("this node knows another leader of the term"));
+        let replica = Listener::shard(sent.shard).and_then(|shard| self.served.get(shard));
+        let replica = replica.ok_or_else(|| Status::not_found("no replica of this shard here"))?;
+        let head = Head {
+            leader: NodeId(sent.from),
+            term: Term(sent.term),
+            base: sent.base.map(wire::to_id).ok_or_else(|| invalid("the base is missing"))?,
+            config: sent.config.to_vec(),
+            members: membership::decode(&sent.config).map_err(invalid)?,
+        };
+        let (shard, base) = (replica.shard, head.base);
+        if let Some(refusal) = pledge::outdated(&replica.pledge, head.term) {
+            return Ok(refusal);
         }
-        let base = head.base.map(wire::to_id).ok_or_else(|| invalid("the base is missing"))?;
-        let members = membership::decode(&head.config).map_err(invalid)?;
-        let config_id = head.config_id.map(|id| log_id(wire::to_id(id)));
-        let leader = Term(vote.leader_id.term);
-        let permit = group.gate.begin_snapshot(Arc::clone(&group.log), (leader, base.index)).await;
+        if let Err(refusal) = replica.step(|state| state.raft.follow(head.leader, head.term))? {
+            return Ok(refusal);
+        }
+        let permit = replica.gate.begin_snapshot(head.term, base.index).await;
         let permit = permit.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        if let Some(vote) = early_answer(&group, &vote, base) {
+        // Old records must not overwrite newer ones. No entry is applied while the permit is held.
+        if is_in_log(replica.log.as_ref(), base) {
             // The records may be here but not yet durable, for example after an installation whose
             // sync failed.
             let store = Arc::clone(&self.store);
             blocking(move || store.sync()).await?;
-            return Ok(proto::SnapshotReply { vote: wire::vote(&vote) });
+            return Ok(Answer::Installed(base));
         }
-        let shard = ShardId(u16::try_from(head.shard).unwrap_or_default());
-        let split_off = head.split_off.iter().filter_map(|shard| u16::try_from(*shard).ok());
+        let split_off = sent.split_off.iter().filter_map(|shard| u16::try_from(*shard).ok());
         if !self.store.can_install_snapshot(shard, &split_off.map(ShardId).collect()) {
             return Err(Status::failed_precondition(
                 "this node has a shard whose split it has not applied yet",
@@ -66,12 +88,23 @@ impl Listener {
         let store = Arc::clone(&self.store);
         let install = blocking(move || store.begin_install(shard)).await?;
         tracing::debug!(%shard, index = base.index.0, "receiving a snapshot");
-        let mut incoming = Incoming { install, permit };
+        let incoming = self.write_chunks(Incoming { install, permit }, parts).await?;
+        // The installation continues even if the sender gives up.
+        let installing = runtime::spawn(install_snapshot(replica, head, incoming));
+        Ok(installing.await.unwrap_or(Err(Error::Stopped))?)
+    }
+
+    async fn write_chunks(
+        &self,
+        mut incoming: Incoming,
+        mut parts: impl Parts,
+    ) -> Result<Incoming, Status> {
         let mut received = 0;
         loop {
             let part = tokio::select! {
-                part = self.next_part(&mut parts) => part?,
+                biased;
                 () = incoming.permit.overtaken() => return Err(Status::aborted(Overtaken.to_string())),
+                part = self.next_part(&mut parts) => part?,
             };
             match part {
                 Some(snapshot_part::Part::Chunk(chunk)) if chunk.number == received => {
@@ -86,29 +119,12 @@ impl Listener {
                     })
                     .await?;
                 }
-                Some(snapshot_part::Part::End(end)) if end.chunks == received => break,
+                Some(snapshot_part::Part::End(end)) if end.chunks == received => {
+                    return Ok(incoming);
+                }
                 _ => return Err(invalid("the parts of a snapshot are out of order")),
             }
         }
-        let Incoming { install, permit } = incoming;
-        permit.received(base.index).await;
-        let meta = SnapshotMeta {
-            last_log_id: Some(log_id(base)),
-            last_membership: StoredMembership::new(config_id, members),
-        };
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(install) };
-        let (done, response) = oneshot::channel();
-        // The installation continues even if the sender gives up. The gate stays closed until it
-        // ends.
-        runtime::spawn(async move {
-            let response = group.raft.install_full_snapshot(vote, snapshot).await;
-            permit.finish().await;
-            let _ = done.send(response);
-        });
-        let response = response.await.map_err(|_| Status::unavailable("the node is stopping"))?;
-        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        tracing::debug!(%shard, "snapshot installed");
-        Ok(proto::SnapshotReply { vote: wire::vote(&response.vote) })
     }
 
     async fn next_part(
@@ -122,21 +138,46 @@ impl Listener {
     }
 }
 
-/// The vote to answer with at once, because the sender no longer leads or this log already has the
-/// last entry of the snapshot. Old records must not overwrite newer ones. No entry is applied while
-/// the permit is held.
-fn early_answer(group: &GroupParts, theirs: &Vote, base: EntryId) -> Option<Vote> {
-    if let Some(vote) = group.newer_promised_vote(theirs) {
-        return Some(vote);
+/// Replaces the log by a snapshot whose chunks are all written. The gate stays closed until then.
+async fn install_snapshot(
+    replica: Arc<Replica>,
+    Head { leader, term, base, config, members }: Head,
+    Incoming { install, permit: _permit }: Incoming,
+) -> Result<Answer, Error> {
+    let _installing = replica.gate.install().await?;
+    let (begun, written) = replica.step(|state| {
+        let begun = state.raft.follow(leader, term).map(|()| state.raft.begin_install(base));
+        (begun, state.raft.written())
+    })?;
+    replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
+    match begun {
+        Err(refusal) => return Ok(refusal),
+        // The entries arrived through the log meanwhile.
+        Ok(false) => {}
+        Ok(true) => {
+            let finished = runtime::blocking(move || install.finish(base, &config)).await;
+            if let Err(error) = finished.unwrap_or(Err(aryavarth::Error::Closed)) {
+                replica.fail(&error);
+                return Err(error.into());
+            }
+            replica.cache.clear();
+            replica.step(|state| state.installed(base, members))?;
+            tracing::debug!(shard = %replica.shard, "snapshot installed");
+        }
     }
-    let ours = group.raft.metrics().borrow_watched().vote;
-    let deposed = theirs.partial_cmp(&ours) == Some(std::cmp::Ordering::Less);
-    (deposed || is_in_log(group.log.as_ref(), base)).then_some(ours)
+    Ok(Answer::Installed(base))
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        Status::unavailable(error.to_string())
+    }
 }
 
 /// Whether this replica can reach the snapshot's state from its own log.
 fn is_in_log(log: &dyn EntryLog, base: EntryId) -> bool {
-    log.state().applied.is_some_and(|applied| applied.index >= base.index) || log.holds(base)
+    log.state().applied.is_some_and(|applied| applied.index >= base.index)
+        || log.id_at(base.index) == Some(base)
 }
 
 fn invalid(why: impl ToString) -> Status {

@@ -6,82 +6,104 @@
 //!        └── pauses, see `throttle.rs`
 //! ```
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::errors::{StreamingError, Unreachable};
-use openraft::raft::SnapshotResponse;
+use aryavarth_raft::{Answer, Ticket};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::entry_log::ShardId;
+use crate::entry_log::{EntryId, ShardId};
 use crate::network::peers::{Peer, describe};
-use crate::network::raft_network::SnapshotOf;
 use crate::network::wire;
 use crate::proto::{self, snapshot_part};
-use crate::raft::membership;
-use crate::raft::timing::Timing;
-use crate::raft::types::{TypeConfig, Vote, entry_id};
+use crate::raft::replica::Replica;
 #[cfg(feature = "simulation")]
 use crate::runtime;
-use crate::snapshot::data::SnapshotData;
-use crate::snapshot::progress::{ActiveTransfer, SentBytes};
+use crate::snapshot::progress::SentBytes;
 use crate::snapshot::throttle::Throttle;
+use crate::store::NodeStore;
 
 /// Capacity of the queue.
 const PARTS: usize = 4;
 
-/// Sends a snapshot to a peer and waits until it is installed there.
-///
-/// # Errors
-/// If it could not be sent, or the peer did not take it.
-pub(crate) async fn send_snapshot(
-    peer: &Peer,
-    shard: ShardId,
-    vote: Vote,
-    snapshot: SnapshotOf,
-    timing: Timing,
-    progress: ActiveTransfer,
-) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    let broken = |message: String| StreamingError::Unreachable(Unreachable::from_string(message));
-    let Some(base) = snapshot.meta.last_log_id else {
-        return Err(broken("the shard has no entries".into()));
-    };
-    let members = &snapshot.meta.last_membership;
-    let config = membership::encode(members.membership()).map_err(|e| broken(e.to_string()))?;
-    let split_off = snapshot.snapshot.split_off().map_err(|error| broken(error.to_string()))?;
-    let head = proto::SnapshotHead {
-        shard: u32::from(shard.0),
-        vote: wire::vote(&vote),
-        base: Some(wire::id(entry_id(&base))),
-        config_id: members.log_id().as_ref().map(|id| wire::id(entry_id(id))),
-        config: config.into(),
-        split_off: split_off.iter().map(|shard| u32::from(shard.0)).collect(),
-    };
-    let (parts, outgoing) = mpsc::channel(PARTS);
-    let idle = Duration::from_millis(timing.snapshot_idle);
-    let outlet = Outlet { parts, sent: progress.sent() };
-    tracing::debug!(%shard, "sending a snapshot");
-    let reading = outlet.start(snapshot.snapshot, head);
-    // The receiver aborts if the sender is silent. This timeout is for a receiver that never
-    // answers.
-    let reply = peer.bulk.install_snapshot(outgoing, idle.saturating_mul(1_000)).await;
-    // The receiver needs no further entries while it installs the snapshot, which may take longer
-    // than sending it.
-    drop(progress);
-    // The reader ends when the stream is dropped.
-    match reading.await {
-        Ok(Err(error)) => {
-            tracing::error!("shard {shard}: snapshot not sent, records cannot be read: {error}")
-        }
-        Ok(Ok(())) => {}
-        Err(error) => {
-            tracing::error!("shard {shard}: snapshot not sent, the reader panicked: {error}")
+/// Sends a snapshot to a follower, and passes its answer to Raft. Ends early if this node no longer
+/// leads, or the follower has left.
+pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: Ticket) {
+    let unneeded = replica.wait(|raft| (!raft.awaits_snapshot(ticket)).then_some(()));
+    tokio::select! {
+        biased;
+        _ = unneeded => {}
+        answer = send(&replica, &peer, ticket) => {
+            let _ = replica.step(|state| state.raft.answered(ticket, answer));
         }
     }
-    let reply = reply.map_err(|status| broken(describe(&status)))?;
-    let vote = wire::to_vote(reply.vote).map_err(|error| broken(error.to_string()))?;
-    tracing::debug!(%shard, "snapshot sent");
-    Ok(SnapshotResponse::new(vote))
+}
+
+async fn send(replica: &Replica, peer: &Peer, ticket: Ticket) -> Answer {
+    let shard = replica.shard;
+    let unreadable = |error: &dyn std::fmt::Display| {
+        tracing::error!("shard {shard}: snapshot not sent, records cannot be read: {error}");
+    };
+    let snapshot = match Snapshot::of(replica).await {
+        Ok(snapshot) => snapshot,
+        Err(error) => {
+            unreadable(&error);
+            return Answer::Refused;
+        }
+    };
+    let head = proto::SnapshotHead {
+        shard: u32::from(shard.0),
+        from: replica.node.0,
+        term: ticket.term.0,
+        base: Some(wire::id(snapshot.base)),
+        config: snapshot.config.clone().into(),
+        split_off: snapshot.split_off.iter().map(|shard| u32::from(shard.0)).collect(),
+    };
+    let progress = replica.transfers.begin(ticket.to, snapshot.base.index);
+    let (parts, outgoing) = mpsc::channel(PARTS);
+    tracing::debug!(%shard, "sending a snapshot");
+    let reading = Outlet { parts, sent: progress.sent() }.start(snapshot, head);
+    // The receiver aborts if the sender is silent. This timeout is for a receiver that never
+    // answers.
+    let within = Duration::from_millis(replica.timing.snapshot_idle).saturating_mul(1_000);
+    let answer = peer.bulk.install_snapshot(outgoing, within).await;
+    // The reader ends when the stream is dropped.
+    match reading.await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => unreadable(&error),
+        Err(panic) => unreadable(&panic),
+    }
+    match answer {
+        Ok(answer) => wire::to_answer(&answer),
+        Err(status) => {
+            tracing::debug!(%shard, "snapshot not sent: {}", describe(&status));
+            Answer::Refused
+        }
+    }
+}
+
+/// The applied state of a shard. Its records are read only when they are sent.
+struct Snapshot {
+    store: Arc<dyn NodeStore>,
+    shard: ShardId,
+    base: EntryId,
+    config: Vec<u8>,
+    /// The shards that were split off by then.
+    split_off: BTreeSet<ShardId>,
+}
+
+impl Snapshot {
+    async fn of(replica: &Replica) -> aryavarth::Result<Snapshot> {
+        let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+        let _unchanged = replica.gate.records().await;
+        let state = replica.log.state();
+        let applied = state.applied.zip(state.config);
+        let (base, (_, config)) = applied.ok_or(aryavarth::Error::NoReplica { shard })?;
+        let split_off = store.split_off(shard)?;
+        Ok(Snapshot { store, shard, base, config, split_off })
+    }
 }
 
 struct Outlet {
@@ -93,13 +115,13 @@ impl Outlet {
     /// Reads and sends the records. Blocks on the disk and on a slow receiver.
     fn start(
         self,
-        snapshot: SnapshotData,
+        snapshot: Snapshot,
         head: proto::SnapshotHead,
     ) -> JoinHandle<aryavarth::Result<()>> {
         #[cfg(feature = "simulation")]
         if crate::simulation::Host::current().is_some() {
             return runtime::spawn(async move {
-                for part in parts(&snapshot, head)? {
+                for part in parts(snapshot, head)? {
                     let part = proto::SnapshotPart { part: Some(self.noted(part?)) };
                     if self.parts.send(part).await.is_err() {
                         break;
@@ -110,7 +132,7 @@ impl Outlet {
         }
         tokio::task::spawn_blocking(move || {
             let mut throttle = Throttle::begin();
-            for part in parts(&snapshot, head)? {
+            for part in parts(snapshot, head)? {
                 let part = proto::SnapshotPart { part: Some(self.noted(part?)) };
                 if self.parts.blocking_send(part).is_err() {
                     break;
@@ -136,13 +158,14 @@ struct OnePart {
 /// The parts of a snapshot. The records are read from this call on, so all entries applied before
 /// it are included.
 fn parts(
-    snapshot: &SnapshotData,
+    snapshot: Snapshot,
     head: proto::SnapshotHead,
 ) -> aryavarth::Result<impl Iterator<Item = aryavarth::Result<OnePart>> + Send + use<>> {
+    let Snapshot { store, shard, split_off, .. } = snapshot;
     let small = |part| Some(Ok(OnePart { part, bytes: 0 }));
     let mut head = Some(head);
-    let mut chunks = snapshot.export()?.into_iter().flatten().fuse();
-    let is_whole = snapshot.unsplit_check();
+    let mut chunks = store.export(shard)?.fuse();
+    let is_whole = move || store.split_off(shard).map(|now| now == split_off);
     let mut number = 0;
     let mut ended = false;
     Ok(std::iter::from_fn(move || {

@@ -173,6 +173,7 @@ async fn a_graceful_shutdown_transfers_leadership() {
     let now = cluster.processes[next].group().status().leadership;
     assert_eq!(now.term, Term(term.0 + 1), "one election, and no lost time");
     assert_eq!(role(&stopping), Role::Stopped);
+    assert!(stopping.group().leadership().has_changed().is_err(), "watchers would wait for ever");
     let lost = stopping.group().propose(batch("k", "2"), Basis::Anything).await;
     assert!(lost.is_err());
     cluster.put("k", "3").await;

@@ -17,11 +17,11 @@ async fn two_of_five_are_no_majority() {
     for _ in 0..3 {
         cluster.kill(0);
     }
-    let committed = keep.group().committed();
+    let committed = keep.group().status().committed;
     let proposal = keep.group().propose(batch("k", "2"), Basis::Anything);
     let outcome = tokio::time::timeout(Duration::from_secs(2), proposal).await;
     assert!(!matches!(outcome, Ok(Ok(_))), "acknowledged by two of five");
-    assert_eq!(keep.group().committed(), committed);
+    assert_eq!(keep.group().status().committed, committed);
     assert_eq!(keep.records()[&b"k"[..]], b"1");
 }
 

@@ -255,8 +255,8 @@ impl EntryLog for WatchedLog {
         Ok(())
     }
 
-    fn holds(&self, id: EntryId) -> bool {
-        self.log.holds(id)
+    fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
+        self.log.id_at(index)
     }
 
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<LoggedEntry>> {

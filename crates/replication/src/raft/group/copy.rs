@@ -26,7 +26,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aryavarth::{UnixMillis, WriteBatch};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::Group;
 use crate::engine::EngineStore;
 use crate::entry_log::{EntryId, EntryIndex, EntryLog, LoggedPayload, ShardId};
 use crate::raft::apply_gate::Gate;
@@ -76,7 +75,7 @@ impl Copies {
         self.0.lock()
     }
 
-    fn oldest(&self) -> Option<EntryIndex> {
+    pub fn oldest(&self) -> Option<EntryIndex> {
         self.lock().values().min().copied()
     }
 
@@ -130,24 +129,8 @@ impl fmt::Debug for ShardCopy {
     }
 }
 
-impl Group {
-    /// Begins a copy of the shard. `store` is this node's.
-    ///
-    /// # Errors
-    /// [`CopyError`].
-    pub fn copy(&self, store: &EngineStore) -> Result<ShardCopy, CopyError> {
-        let (log, gate) = (Arc::clone(&self.0.log), Arc::clone(&self.0.gate));
-        ShardCopy::begin(self.0.shard, store, (log, gate), &self.0.copies)
-    }
-
-    /// The oldest log entry that a running copy still needs.
-    pub fn oldest_copied(&self) -> Option<EntryIndex> {
-        self.0.copies.oldest()
-    }
-}
-
 impl ShardCopy {
-    fn begin(
+    pub(super) fn begin(
         shard: ShardId,
         store: &EngineStore,
         (log, gate): (Arc<dyn EntryLog>, Arc<Gate>),

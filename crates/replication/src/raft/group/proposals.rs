@@ -3,24 +3,18 @@
 //! A proposal can be bound to a term: it was computed from the writes in flight on the leader of
 //! that term, so no later leader may append it, not even the same node in a later term. Proposals
 //! that were computed from each other form a [`Chain`]. If one of them is refused, all later ones
-//! are refused too. So the next proposal of a chain is submitted only after the previous one was
-//! accepted.
+//! are refused too.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::Group;
-use crate::entry_log::{EntryIndex, Term};
+use crate::entry_log::{EntryId, EntryIndex, Term};
 use crate::error::{Error, Result};
-use crate::raft::acceptance::{Acceptance, AcceptanceSender};
-use crate::raft::pending_proposals::Done;
-use crate::raft::responder::OutcomeCallback;
-use crate::raft::types::{Effects, ShardRaft, TypeConfig};
-
-const LOST: Error = Error::Unknown { cause: "the group stopped before the entry was applied" };
+use crate::raft::state::{Done, State};
 
 /// What a proposal was computed from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,12 +45,6 @@ impl Basis {
     }
 }
 
-pub(super) struct Proposal {
-    batch: Arc<WriteBatch>,
-    basis: Basis,
-    done: Done,
-}
-
 impl Group {
     /// Proposes `batch`. Proposals are appended in the order of the calls. `done` is called with
     /// the outcome once `batch` is applied here or has failed; it must be quick and must not block.
@@ -66,11 +54,7 @@ impl Group {
         basis: Basis,
         done: impl FnOnce(Result<EntryIndex>) + Send + 'static,
     ) {
-        let done = Box::new(self.0.pending_proposals.add(Box::new(done)));
-        let proposal = Proposal { batch, basis, done };
-        if let Err(mpsc::error::SendError(proposal)) = self.0.proposals.send(proposal) {
-            (proposal.done)(Err(Error::Stopped));
-        }
+        self.submit(|state| append(state, batch, basis), Box::new(done));
     }
 
     /// Proposes `batch`, and waits until it is applied here. Proposals are appended in the order of
@@ -80,54 +64,43 @@ impl Group {
         batch: Arc<WriteBatch>,
         basis: Basis,
     ) -> impl Future<Output = Result<EntryIndex>> + Send + 'static + use<> {
-        let (done, outcome) = oneshot::channel();
-        self.propose_then(batch, basis, move |result| {
-            // The caller may be gone.
-            let _ = done.send(result);
+        let (done, outcome) = outcome();
+        self.submit(|state| append(state, batch, basis), done);
+        outcome
+    }
+
+    /// Calls `done` with the outcome of the entry that `append` proposes.
+    pub(super) fn submit(&self, append: impl FnOnce(&mut State) -> Result<EntryId>, done: Done) {
+        let mut done = Some(done);
+        let _ = self.0.step(|state| {
+            let proposed = append(state);
+            done.take().map(|done| state.await_outcome(proposed, done))
         });
-        async move { outcome.await.unwrap_or(Err(LOST)) }
+        if let Some(done) = done {
+            done(Err(Error::Stopped));
+        }
     }
 }
 
-/// Submits proposals to openraft, in order.
-pub(super) async fn submit_proposals(
-    raft: ShardRaft,
-    mut queue: mpsc::UnboundedReceiver<Proposal>,
-) {
-    let mut broken: Option<Chain> = None;
-    while let Some(Proposal { batch, basis, done }) = queue.recv().await {
-        if let Basis::Chain(chain) = basis
-            && broken == Some(chain)
-        {
-            done(Err(Error::NotLeader { leader: None }));
-            continue;
-        }
-        let (acceptance_sender, acceptance) = AcceptanceSender::new();
-        let answered = Arc::clone(&acceptance_sender);
-        let answer = OutcomeCallback::new(move |outcome| {
-            answered.answered();
-            done(match outcome {
-                Some(Ok(written)) => {
-                    let written: openraft::raft::ClientWriteResponse<TypeConfig> = written;
-                    Ok(EntryIndex(written.log_id.index()))
-                }
-                Some(Err(error)) => Err(Error::from(error)),
-                None => Err(LOST),
-            });
-        });
-        let write = raft.write(Effects::proposed(batch, acceptance_sender)).responder(answer);
-        let write = match basis.term() {
-            None => write,
-            Some(Term(term)) => {
-                write.with_leader(openraft::vote::leader_id_std::CommittedLeaderId::new(term))
-            }
-        };
-        // If the group has stopped, dropping the callback reports it.
-        let _ = write.await;
-        if let Basis::Chain(chain) = basis
-            && acceptance.await == Acceptance::Refused
-        {
-            broken = Some(chain);
-        }
+fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) -> Result<EntryId> {
+    let chain = if let Basis::Chain(chain) = basis { Some(chain) } else { None };
+    let is_outdated = basis.term().is_some_and(|term| term != state.raft.term())
+        || (chain.is_some() && chain == state.broken_chain);
+    let proposed = match is_outdated {
+        true => Err(aryavarth_raft::Error::NotLeader),
+        false => state.raft.propose(batch),
+    };
+    if proposed.is_err() && chain.is_some_and(|chain| chain.term == state.raft.term()) {
+        state.broken_chain = chain;
     }
+    proposed.map_err(|refusal| state.error(refusal))
+}
+
+/// A callback for the outcome of a proposal, and a future that waits for it.
+pub(super) fn outcome() -> (Done, impl Future<Output = Result<EntryIndex>> + Send + use<>) {
+    let (done, outcome) = oneshot::channel();
+    // The caller may be gone.
+    let done = Box::new(move |result| _ = done.send(result));
+    let lost = Error::Unknown { cause: "the group stopped before the entry was applied" };
+    (done, async move { outcome.await.unwrap_or(Err(lost)) })
 }

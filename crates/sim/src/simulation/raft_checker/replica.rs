@@ -88,8 +88,8 @@ impl Replica {
             }
         }
         self.durable.vote = self.live.vote;
-        if let Some(vote) = self.live.vote.filter(|vote| !vote.won) {
-            self.given.entry(vote.term).or_insert(vote.node);
+        if let Some(SeenVote { term, node: Some(candidate), won: false }) = self.live.vote {
+            self.given.entry(term).or_insert(candidate);
         }
         self.unsynced.clear();
     }

@@ -96,17 +96,20 @@ impl Shard {
         let replica = self.replicas.entry(node).or_default();
         if let Some(old) = replica.live.vote {
             // A candidate, which voted for itself, may learn that another one has won.
-            let same =
-                if old.node == vote.node { old.won <= vote.won } else { !old.won && vote.won };
+            let same = match old.node == vote.node {
+                true => old.won <= vote.won,
+                false => old.node.is_none() || (!old.won && vote.won),
+            };
             if vote.term < old.term || (vote.term == old.term && !same) {
                 reporter.violation(format_args!("its vote went from {old:?} to {vote:?}"));
             }
         }
         replica.live.vote = Some(vote);
+        let Some(candidate) = vote.node else { return };
         if vote.won {
-            return self.won(vote.node, vote.term, reporter);
+            return self.won(candidate, vote.term, reporter);
         }
-        if let Some(given) = replica.given.get(&vote.term).filter(|given| **given != vote.node) {
+        if let Some(given) = replica.given.get(&vote.term).filter(|given| **given != candidate) {
             reporter.violation(format_args!("it voted for node {given} and now gives {vote:?}"));
         }
     }

@@ -197,8 +197,7 @@ fn a_replica_that_is_removed_ends_a_copy() {
     let mut replica = Replica::new();
     replica.write(&[(1, Some(9))]);
     let mut copy = replica.copy();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(replica.gate.seal());
+    replica.gate.seal();
     assert!(matches!(finish(&mut copy, || ()), Err(CopyError::Replaced)));
 }
 

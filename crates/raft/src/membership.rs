@@ -1,0 +1,162 @@
+//! The members of a group, their majorities, and changes of them by joint consensus.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth_topology::NodeId;
+
+use crate::Error;
+
+/// A configuration. Members in no set of voters are learners. The default has no members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// Peer addresses, as `host:port`.
+    addresses: BTreeMap<NodeId, String>,
+    /// One set; two during a change of voters, when both must agree.
+    voters: Vec<BTreeSet<NodeId>>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// A node that is a member already keeps its address and its vote.
+    AddLearner(NodeId, String),
+    RemoveLearner(NodeId),
+    /// One step towards these voters: first they vote together with the present ones, then alone.
+    /// Former voters leave the group.
+    Voters(BTreeSet<NodeId>),
+}
+
+impl Membership {
+    /// # Errors
+    /// If there are no voters, or voters without an address.
+    pub fn new(
+        voters: Vec<BTreeSet<NodeId>>,
+        addresses: BTreeMap<NodeId, String>,
+    ) -> Result<Membership, Error> {
+        if voters.is_empty() || voters.iter().any(BTreeSet::is_empty) {
+            return Err(Error::Change("a group needs at least one voter"));
+        }
+        if !voters.iter().flatten().all(|voter| addresses.contains_key(voter)) {
+            return Err(Error::Change("a new voter must be a learner first"));
+        }
+        Ok(Membership { addresses, voters })
+    }
+
+    /// A group in which all members vote.
+    ///
+    /// # Errors
+    /// If there are no members.
+    pub fn of_voters(voters: &[(NodeId, String)]) -> Result<Membership, Error> {
+        let addresses: BTreeMap<NodeId, String> = voters.iter().cloned().collect();
+        Membership::new(vec![addresses.keys().copied().collect()], addresses)
+    }
+
+    /// All members.
+    pub fn addresses(&self) -> &BTreeMap<NodeId, String> {
+        &self.addresses
+    }
+
+    pub fn voter_sets(&self) -> &[BTreeSet<NodeId>] {
+        &self.voters
+    }
+
+    /// The members of any set, in order.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.addresses.keys().copied().filter(|node| self.is_voter(*node))
+    }
+
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.iter().any(|set| set.contains(&node))
+    }
+
+    pub fn is_only_voter(&self, node: NodeId) -> bool {
+        self.voters().eq([node])
+    }
+
+    /// During a change of voters: the new voters.
+    pub fn goal(&self) -> Option<&BTreeSet<NodeId>> {
+        self.voters.get(1)
+    }
+
+    /// The configuration after `change`.
+    ///
+    /// # Errors
+    /// If it would not be valid.
+    pub fn changed(&self, change: &Change) -> Result<Membership, Error> {
+        let Membership { mut addresses, mut voters } = self.clone();
+        match change {
+            Change::AddLearner(node, address) => {
+                addresses.entry(*node).or_insert_with(|| address.clone());
+            }
+            Change::RemoveLearner(node) if self.is_voter(*node) => {
+                return Err(Error::Change("the node is a voter"));
+            }
+            Change::RemoveLearner(node) => _ = addresses.remove(node),
+            Change::Voters(goal) => {
+                voters = match voters.last() {
+                    Some(last) if !voters.contains(goal) && !planted!(JointSkipped) => {
+                        vec![last.clone(), goal.clone()]
+                    }
+                    _ => vec![goal.clone()],
+                };
+                let still_votes = |node: &NodeId| voters.iter().any(|set| set.contains(node));
+                addresses.retain(|node, _| still_votes(node) || !self.is_voter(*node));
+            }
+        }
+        Membership::new(voters, addresses)
+    }
+
+    /// The greatest value that a majority of each set of voters has reached.
+    pub(crate) fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> Option<T>) -> Option<T> {
+        let of_set = |set: &BTreeSet<NodeId>| {
+            let values = || set.iter().filter_map(|node| value(*node));
+            let has_majority = |own: &T| 2 * values().filter(|it| it >= own).count() > set.len();
+            values().filter(has_majority).max()
+        };
+        self.voters.iter().map(of_set).min().flatten()
+    }
+
+    pub(crate) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.reached(|node| nodes.contains(&node).then_some(())).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
+        nodes.iter().copied().map(NodeId).collect()
+    }
+
+    fn group(voters: &[&[u64]], members: &[u64]) -> Membership {
+        let addresses = members.iter().map(|node| (NodeId(*node), String::new())).collect();
+        Membership::new(voters.iter().map(|nodes| set(nodes)).collect(), addresses).unwrap()
+    }
+
+    #[test]
+    fn each_set_needs_its_own_majority() {
+        let number = |node: NodeId| (node.0 < 6).then_some(node.0);
+        let all = [1, 2, 3, 4, 5, 6, 7];
+        assert_eq!(group(&[&[1, 2, 3]], &all).reached(number), Some(2));
+        assert_eq!(group(&[&[1, 2, 3, 4]], &all).reached(number), Some(2));
+        assert_eq!(group(&[&[3, 4, 5], &[1, 2, 5]], &all).reached(number), Some(2));
+        assert_eq!(group(&[&[1, 2, 3], &[5, 6, 7]], &all).reached(number), None);
+        assert_eq!(Membership::default().reached(number), None);
+    }
+
+    #[test]
+    fn voters_change_in_two_steps_and_learners_stay() {
+        let change = Change::Voters(set(&[2, 3]));
+        let joint = group(&[&[1, 2]], &[1, 2, 3, 4]).changed(&change).unwrap();
+        assert_eq!(joint, group(&[&[1, 2], &[2, 3]], &[1, 2, 3, 4]));
+        assert_eq!(joint.changed(&change).unwrap(), group(&[&[2, 3]], &[2, 3, 4]));
+    }
+
+    #[test]
+    fn invalid_changes_are_refused() {
+        let members = group(&[&[1]], &[1, 2]);
+        assert!(members.changed(&Change::Voters(set(&[]))).is_err());
+        assert!(members.changed(&Change::Voters(set(&[1, 9]))).is_err());
+        assert!(members.changed(&Change::RemoveLearner(NodeId(1))).is_err());
+    }
+}

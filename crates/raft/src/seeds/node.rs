@@ -1,0 +1,190 @@
+//! A simulated node: a disk that loses unsynced writes, a clock with its own rate, and the values.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{EntryId, EntryIndex};
+use aryavarth_check::{Answer, Request};
+use aryavarth_topology::NodeId;
+
+use crate::log::after;
+use crate::{Log, Membership, Payload, Reply, Stored, Ticket, Time, Timeouts, Vote, WriteCount};
+
+pub const KEYS: usize = 4;
+
+/// The data of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Command {
+    /// Its place in the history.
+    pub call: usize,
+    pub key: usize,
+    pub request: Request,
+}
+
+pub type Entry = crate::Entry<Command>;
+pub type Raft = crate::Raft<Command>;
+pub type Write = crate::Write<Command>;
+
+/// The result of all entries up to `last`; also a snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Applied {
+    pub last: Option<EntryId>,
+    pub config: Option<(EntryId, Arc<Membership>)>,
+    pub values: [Option<u64>; KEYS],
+}
+
+impl Applied {
+    /// Applies the next entry. Returns its call and the reply.
+    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
+        self.last = Some(entry.id);
+        match &entry.payload {
+            Payload::Blank => {}
+            Payload::Members(members) => self.config = Some((entry.id, Arc::clone(members))),
+            Payload::Data(Command { call, key, request }) => {
+                let (answer, value) = request.apply(self.values[*key]);
+                self.values[*key] = value;
+                return Some((*call, answer));
+            }
+        }
+        None
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Disk {
+    pub vote: Vote,
+    /// The purged entries.
+    pub base: Applied,
+    pub log: Vec<Entry>,
+}
+
+impl Disk {
+    /// The number of entries in `log` before `index`.
+    fn place(&self, index: EntryIndex) -> usize {
+        (index.0 - after(self.base.last).0) as usize
+    }
+
+    /// The entries from `index` on, which is not purged.
+    pub fn from(&self, index: EntryIndex) -> &[Entry] {
+        &self.log[self.place(index)..]
+    }
+
+    /// Whether the log has this committed entry, or has purged it.
+    pub fn has(&self, id: EntryId) -> bool {
+        id.index < after(self.base.last)
+            || self.log.get(self.place(id.index)).is_some_and(|entry| entry.id == id)
+    }
+
+    fn write(&mut self, write: &Write) {
+        match write {
+            Write::Vote(vote) => self.vote = *vote,
+            Write::Append(entries) => {
+                assert_eq!(self.place(entries[0].id.index), self.log.len(), "a gap in the log");
+                self.log.extend_from_slice(entries);
+            }
+            Write::TruncateAfter(last) => self.log.truncate(self.place(after(*last))),
+            Write::Purge(up_to) => {
+                let count = self.place(up_to.index.next());
+                self.log.drain(..count).for_each(|entry| _ = self.base.apply(&entry));
+            }
+            Write::Commit(_) | Write::Sync(_) => {}
+        }
+    }
+}
+
+pub struct Node {
+    id: NodeId,
+    timeouts: Timeouts,
+    /// The rate of its clock, in percent.
+    rate: u32,
+    /// `None` while the node is down.
+    pub raft: Option<Raft>,
+    /// Counts the starts, so that events from before a crash are ignored.
+    pub run: u64,
+    pub durable: Disk,
+    /// The disk as the process reads it.
+    pub cached: Disk,
+    unsynced: VecDeque<Write>,
+    pub applied: Applied,
+    /// Answers that wait for a sync, each with the node that has asked and its run.
+    pub held: Vec<(Reply, (usize, u64), Ticket)>,
+    pub is_receiving_snapshot: bool,
+}
+
+impl Node {
+    pub fn new(id: NodeId, timeouts: Timeouts, rate: u32) -> Node {
+        Node {
+            id,
+            timeouts,
+            rate,
+            raft: None,
+            run: 0,
+            durable: Disk::default(),
+            cached: Disk::default(),
+            unsynced: VecDeque::new(),
+            applied: Applied::default(),
+            held: Vec::new(),
+            is_receiving_snapshot: false,
+        }
+    }
+
+    pub fn clock(&self, milliseconds: u64) -> Time {
+        Time(Duration::from_millis(milliseconds) * self.rate / 100)
+    }
+
+    pub fn start(&mut self, now: u64, seed: u64) {
+        let Disk { vote, base, log: entries } = &self.durable;
+        let mut log = Log::new(base.last, base.config.clone());
+        for entry in entries {
+            log.extend_to(entry.id);
+            if let Payload::Members(members) = &entry.payload {
+                log.add_config(entry.id, Arc::clone(members));
+            }
+        }
+        let stored = Stored { vote: *vote, log, committed: None, applied: base.last };
+        self.applied = base.clone();
+        self.raft = Some(Raft::new(self.id, self.timeouts.clone(), stored, self.clock(now), seed));
+    }
+
+    /// A power failure: a random prefix of the unsynced writes survives.
+    pub fn crash(&mut self, random: &mut fastrand::Rng) {
+        let kept = random.usize(..=self.unsynced.len());
+        self.unsynced.iter().take(kept).for_each(|write| self.durable.write(write));
+        let durable = std::mem::take(&mut self.durable);
+        let empty = Node::new(self.id, self.timeouts.clone(), self.rate);
+        *self = Node { run: self.run + 1, cached: durable.clone(), durable, ..empty };
+    }
+
+    pub fn write(&mut self, write: Write) {
+        self.cached.write(&write);
+        self.unsynced.push_back(write);
+    }
+
+    /// Makes the writes before this [`Write::Sync`] durable.
+    pub fn sync(&mut self, count: WriteCount) {
+        let is_end = |write: &Write| matches!(write, Write::Sync(it) if *it == count);
+        let end = self.unsynced.iter().position(is_end).unwrap_or(0);
+        self.unsynced.drain(..end).for_each(|write| self.durable.write(&write));
+    }
+
+    /// Replaces the log by a snapshot, durably.
+    pub fn install(&mut self, snapshot: Applied) {
+        self.unsynced.drain(..).for_each(|write| self.durable.write(&write));
+        self.durable = Disk { vote: self.durable.vote, base: snapshot.clone(), log: Vec::new() };
+        self.cached = self.durable.clone();
+        self.applied = snapshot;
+    }
+
+    pub fn describe(&self) -> String {
+        let Some(raft) = &self.raft else { return "down".to_owned() };
+        let (vote, last, applied) = (self.cached.vote, raft.log().last(), self.applied.last);
+        format!("{:?} {vote:?} {last:?} {applied:?} {:?}", raft.role(), raft.members())
+    }
+
+    /// Whether it may answer a read alone.
+    pub fn has_lease(&self, now: u64) -> bool {
+        let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease);
+        lease.is_some_and(|until| self.clock(now) < until)
+    }
+}

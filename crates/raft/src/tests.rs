@@ -1,0 +1,163 @@
+//! Cases that the seeds seldom reach, step by step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{EntryId, Term};
+use aryavarth_topology::NodeId;
+
+use crate::{
+    Answer, Ballot, Body, Change, Choice, Entry, Error, Log, Membership, Output, Payload, Raft,
+    Request, Role, Stored, Ticket, Time, Timeouts, Vote,
+};
+
+const LEASE: Duration = Duration::from_millis(100);
+
+/// Node 1 of three. Its log has the committed entries up to 1.5, and none of them is purged.
+fn member() -> Raft<()> {
+    restarted(Choice::Open)
+}
+
+/// The same, with this choice in term 1.
+fn restarted(choice: Choice) -> Raft<()> {
+    let voters = [1, 2, 3].map(|node| (NodeId(node), String::new()));
+    let members = Arc::new(Membership::of_voters(&voters).unwrap());
+    let (first, last) = (EntryId::new(0, 0), EntryId::new(1, 5));
+    let mut log = Log::new(None, Some((first, members)));
+    log.extend_to(first);
+    log.extend_to(last);
+    let vote = Vote { term: Term(1), choice };
+    let stored = Stored { vote, log, committed: Some(last), applied: Some(last) };
+    let timeouts = Timeouts { lease: LEASE, election: LEASE / 2..LEASE, turn: None };
+    let mut raft = Raft::new(NodeId(1), timeouts, stored, Time::default(), 0);
+    raft.synced(raft.written());
+    raft
+}
+
+/// Syncs all writes, and returns the requests without entries.
+fn requests(raft: &mut Raft<()>) -> Vec<Ticket> {
+    raft.synced(raft.written());
+    let ticket = |output| if let Output::Send(it) = output { Some(it.ticket) } else { None };
+    raft.outputs().filter_map(ticket).collect()
+}
+
+fn accept_all(raft: &mut Raft<()>) {
+    requests(raft).into_iter().for_each(|ticket| raft.answered(ticket, Answer::Accepted));
+}
+
+/// The leader of term 2, before any follower has answered it.
+fn leader() -> Raft<()> {
+    let mut raft = member();
+    raft.campaign();
+    accept_all(&mut raft);
+    accept_all(&mut raft);
+    assert_eq!((raft.role(), raft.term()), (Role::Leader, Term(2)));
+    raft
+}
+
+/// Ticks twice in each lease, from the start until `leases` have passed.
+fn wait(raft: &mut Raft<()>, leases: u32) {
+    for tick in 0..=2 * leases {
+        raft.set_time(Time(LEASE * tick / 2));
+        raft.tick();
+    }
+}
+
+/// Makes node 2 acknowledge the leader's first entry, which commits it.
+fn commit_blank(raft: &mut Raft<()>) {
+    raft.synced(raft.written());
+    let delivery = raft.deliveries().next().unwrap();
+    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::Blank };
+    let sent = raft.send_entries(&delivery, vec![blank]).unwrap();
+    raft.answered(sent.ticket, Answer::Accepted);
+}
+
+#[test]
+fn a_restarted_follower_keeps_its_promise() {
+    let mut raft = restarted(Choice::Leader(NodeId(2)));
+    let mut ask = |candidate, now| {
+        raft.set_time(Time(now));
+        let body = Body::Vote { ballot: Ballot::PreVote, last: Some(EntryId::new(1, 5)) };
+        raft.receive(Request { from: NodeId(candidate), term: Term(2), body }).answer
+    };
+    assert_eq!(ask(3, LEASE / 2), Answer::Refused);
+    assert_eq!(ask(2, LEASE / 2), Answer::Accepted, "the leader itself may campaign again");
+    assert_eq!(ask(3, LEASE), Answer::Accepted);
+}
+
+/// Its new replica may be empty.
+#[test]
+fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {
+    let mut raft = leader();
+    commit_blank(&mut raft);
+    let learner = NodeId(4);
+    let add = Change::AddLearner(learner, String::new());
+    let added = raft.change_members(&add).unwrap();
+    let probe = raft.deliveries().last().unwrap();
+    let early = raft.send_entries(&probe, Vec::new()).unwrap().ticket;
+    assert_eq!(early.to, learner);
+    raft.commit(Some(added));
+    raft.change_members(&add).unwrap();
+    raft.answered(early, Answer::Accepted);
+    assert_eq!(raft.matched(learner), None);
+}
+
+#[test]
+fn members_change_only_after_the_leader_has_committed_an_entry() {
+    let mut raft = leader();
+    let change = Change::AddLearner(NodeId(4), String::new());
+    assert!(matches!(raft.change_members(&change), Err(Error::Change(_))));
+    commit_blank(&mut raft);
+    assert_eq!(raft.change_members(&change), Ok(EntryId::new(2, 7)));
+}
+
+#[test]
+fn a_leader_waits_longer_for_the_first_answer_than_for_later_ones() {
+    let role_after = |mut raft: Raft<()>, leases| {
+        wait(&mut raft, leases);
+        raft.role()
+    };
+    assert_eq!(role_after(leader(), 7), Role::Leader);
+    assert_eq!(role_after(leader(), 9), Role::Follower);
+    let mut answered = leader();
+    answered.heartbeat();
+    accept_all(&mut answered);
+    assert_eq!(role_after(answered, 3), Role::Follower);
+}
+
+#[test]
+fn a_leader_that_was_stalled_keeps_its_term_and_has_no_lease() {
+    let mut raft = leader();
+    raft.heartbeat();
+    accept_all(&mut raft);
+    let later = Time(LEASE * 20);
+    raft.set_time(later);
+    raft.tick();
+    assert_eq!(raft.role(), Role::Leader);
+    assert!(raft.lease() < Some(later));
+}
+
+#[test]
+fn a_committed_entry_is_never_replaced() {
+    let mut raft = member();
+    let entries = vec![Entry { id: EntryId::new(3, 4), payload: Payload::Blank }];
+    let body = Body::Append { previous: Some(EntryId::new(1, 3)), entries, committed: None };
+    let reply = raft.receive(Request { from: NodeId(2), term: Term(3), body });
+    assert_eq!(reply.answer, Answer::Contradiction(EntryId::new(1, 4)));
+    assert_eq!(raft.log().last(), Some(EntryId::new(1, 5)));
+}
+
+#[test]
+fn a_heartbeat_does_not_wait_for_the_sync_of_entries() {
+    let mut raft = member();
+    let request = |body| Request { from: NodeId(2), term: Term(1), body };
+    let heartbeat = || request(Body::Heartbeat { matched: None, committed: None });
+    let first = raft.receive(heartbeat());
+    assert!(!raft.is_synced(first.after), "the promise to a new leader must be durable");
+    raft.synced(raft.written());
+    let entries = vec![Entry { id: EntryId::new(1, 6), payload: Payload::Blank }];
+    let previous = Some(EntryId::new(1, 5));
+    let stored = raft.receive(request(Body::Append { previous, entries, committed: None }));
+    let second = raft.receive(heartbeat());
+    assert!(!raft.is_synced(stored.after) && raft.is_synced(second.after));
+}

@@ -1,0 +1,71 @@
+//! Reads what a group needs to start: its vote, the terms of its entries, and its configurations.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use aryavarth_raft::{Log, Stored, Vote};
+
+use crate::entry_log::{EntryId, EntryIndex, EntryLog, LoggedPayload};
+use crate::error::{Error, Result};
+use crate::raft::{membership, vote};
+
+/// Approximate bytes of entries that are read at once.
+const READ_AT_ONCE: u64 = 4 << 20;
+
+/// # Errors
+/// [`Error::Fenced`] if the log cannot be read or understood.
+pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<Stored> {
+    let state = entries.state();
+    let vote = match state.vote {
+        None => Vote::default(),
+        Some(bytes) => vote::decode(&bytes)
+            .ok_or_else(|| unusable("the vote in the log has an unknown format"))?,
+    };
+    let decode = |bytes: &[u8]| membership::decode(bytes).map(Arc::new).map_err(unusable);
+    let config = match state.config {
+        Some((id, bytes)) => Some((id, decode(&bytes)?)),
+        None => None,
+    };
+    let mut log = Log::new(state.purged, config);
+    let end = after(state.last);
+    while after(log.last()) < end {
+        log.extend_to(last_of_term(entries, after(log.last()), end)?);
+    }
+    // The store knows only the configurations that are applied.
+    let mut next = after(state.applied);
+    while next < end {
+        let read = entries.read(next..end, READ_AT_ONCE).map_err(unusable)?;
+        next = after(Some(read.last().ok_or_else(|| missing(next))?.id));
+        for entry in read {
+            if let LoggedPayload::Config(bytes) = entry.payload {
+                log.add_config(entry.id, decode(&bytes)?);
+            }
+        }
+    }
+    Ok(Stored { vote, log, committed: state.committed, applied: state.applied })
+}
+
+fn after(id: Option<EntryId>) -> u64 {
+    id.map_or(0, |id| id.index.0 + 1)
+}
+
+/// The last entry before `end` with the term of the entry at `start`, by binary search.
+fn last_of_term(entries: &dyn EntryLog, start: u64, mut end: u64) -> Result<EntryId> {
+    let id_at = |index| entries.id_at(EntryIndex(index)).ok_or_else(|| missing(index));
+    let mut last = id_at(start)?;
+    while last.index.0 + 1 < end {
+        match id_at(last.index.0.midpoint(end))? {
+            middle if middle.term == last.term => last = middle,
+            middle => end = middle.index.0,
+        }
+    }
+    Ok(last)
+}
+
+fn missing(index: u64) -> Error {
+    unusable(format!("entry {index} is missing in the log"))
+}
+
+fn unusable(cause: impl Display) -> Error {
+    Error::Fenced { cause: cause.to_string() }
+}

@@ -1,0 +1,44 @@
+//! The entries of a shard: batches of effects. Commands are never logged.
+
+use std::sync::Arc;
+
+use aryavarth::WriteBatch;
+use aryavarth_raft::Payload;
+
+use crate::entry_log::{LoggedEntry, LoggedPayload};
+use crate::raft::membership::{self, Malformed};
+
+pub(crate) type Entry = aryavarth_raft::Entry<Arc<WriteBatch>>;
+pub(crate) type Outgoing = aryavarth_raft::Outgoing<Arc<WriteBatch>>;
+pub(crate) type Raft = aryavarth_raft::Raft<Arc<WriteBatch>>;
+pub(crate) type Request = aryavarth_raft::Request<Arc<WriteBatch>>;
+pub(crate) type Write = aryavarth_raft::Write<Arc<WriteBatch>>;
+
+/// Bytes of keys and values that take as long to write or to verify as an effect to apply.
+const BYTES_OF_AN_EFFECT: u64 = 4 << 10;
+
+/// How long an entry takes to write or to apply, in effects.
+pub(crate) fn work_of(entry: &Entry) -> usize {
+    match &entry.payload {
+        Payload::Data(batch) => batch.len() + (batch.bytes() / BYTES_OF_AN_EFFECT) as usize,
+        Payload::Blank | Payload::Members(_) => 0,
+    }
+}
+
+/// Approximate size of an entry in a message.
+pub(crate) fn weight(entry: &Entry) -> u64 {
+    match &entry.payload {
+        Payload::Data(batch) => 64 + batch.bytes(),
+        Payload::Blank => 64,
+        Payload::Members(_) => 1024,
+    }
+}
+
+pub(crate) fn from_log(logged: LoggedEntry) -> Result<Entry, Malformed> {
+    let payload = match logged.payload {
+        LoggedPayload::Blank => Payload::Blank,
+        LoggedPayload::Effects(batch) => Payload::Data(Arc::new(batch)),
+        LoggedPayload::Config(bytes) => Payload::Members(Arc::new(membership::decode(&bytes)?)),
+    };
+    Ok(Entry { id: logged.id, payload })
+}

@@ -1,0 +1,292 @@
+//! The Raft core of one shard behind a lock. Any thread may pass an input to it.
+//!
+//! # Invariants
+//! - No disk, socket or callback is used while the lock is held.
+//! - The lease and the leadership are published before the lock is released. So they have changed
+//!   before any other node can learn of the change.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Pledge;
+use aryavarth_raft::{Answer, Body, Ticket};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
+
+use crate::entry_log::{EntryLog, ShardId};
+use crate::error::{Error, Result};
+use crate::log::entry_cache::{EntryCache, EntryCaches};
+use crate::log::stored::read_stored;
+use crate::log::syncer::Syncer;
+use crate::network::listener::PeerHandler;
+use crate::network::peers::{Peer, Peers};
+use crate::network::wire;
+use crate::proto;
+use crate::raft::apply_gate::Gate;
+use crate::raft::entry::{Outgoing, Raft, Request};
+use crate::raft::group::Copies;
+use crate::raft::lease::SharedLease;
+use crate::raft::pledge;
+use crate::raft::state::{Actions, State};
+use crate::raft::status::Leadership;
+use crate::raft::ticker::Ticker;
+use crate::raft::timing::Timing;
+use crate::runtime::{self, Moment};
+use crate::security::identity::NodeId;
+use crate::snapshot::progress::Transfers;
+use crate::store::NodeStore;
+
+/// Called with the answer to the request of a peer. It must not block.
+pub(crate) type Respond = Box<dyn FnOnce(proto::Answer) + Send>;
+
+/// What all replicas of a node share.
+#[derive(Clone)]
+pub(crate) struct NodeContext {
+    pub node: NodeId,
+    pub store: Arc<dyn NodeStore>,
+    pub syncer: Syncer,
+    pub caches: EntryCaches,
+    pub peers: Peers,
+    pub timing: Timing,
+    pub ticker: Ticker,
+    pub peer_handler: Option<Arc<dyn PeerHandler>>,
+}
+
+pub(crate) struct Replica {
+    pub shard: ShardId,
+    pub node: NodeId,
+    pub timing: Timing,
+    pub log: Arc<dyn EntryLog>,
+    pub store: Arc<dyn NodeStore>,
+    pub cache: EntryCache,
+    pub gate: Arc<Gate>,
+    /// The promises of earlier replicas on this node.
+    pub pledge: Pledge,
+    pub transfers: Transfers,
+    pub copies: Copies,
+    pub lease: SharedLease,
+    pub leadership: watch::Receiver<Leadership>,
+    /// Chooses the next leader. `None` in tests of this crate.
+    pub peer_handler: Option<Arc<dyn PeerHandler>>,
+    /// Wakes the writer.
+    pub to_write: Notify,
+    /// Wakes the applier.
+    pub to_apply: Notify,
+    /// Held by the writer until it ends.
+    pub writing: Arc<tokio::sync::Mutex<()>>,
+    state: Mutex<State>,
+    /// Notified after each step.
+    changed: Notify,
+    peers: Peers,
+    ticker: Ticker,
+}
+
+impl Replica {
+    /// Opens the replica of `shard` in the store. It does nothing until its tasks run.
+    pub fn open(shard: ShardId, context: &NodeContext) -> Result<Arc<Replica>> {
+        let log = context.store.log(shard)?;
+        let (stored, timeouts) = (read_stored(log.as_ref())?, context.timing.timeouts());
+        let lease = SharedLease::new(timeouts.trusted_lease());
+        let now = Moment::now().into();
+        let mut state =
+            State::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
+        Ok(Arc::new(Replica {
+            shard,
+            node: context.node,
+            timing: context.timing,
+            pledge: log.state().pledge.unwrap_or_default(),
+            log,
+            store: Arc::clone(&context.store),
+            cache: EntryCache::new(&context.caches),
+            gate: Arc::default(),
+            transfers: Transfers::default(),
+            copies: Copies::default(),
+            lease,
+            leadership: state.watch_leadership(),
+            peer_handler: context.peer_handler.clone(),
+            to_write: Notify::new(),
+            to_apply: Notify::new(),
+            writing: Arc::default(),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+            peers: context.peers.clone(),
+            ticker: context.ticker.clone(),
+        }))
+    }
+
+    /// Locks the state, to read it. Inputs to the core need [`step`](Replica::step).
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Passes inputs to the core, and performs its outputs.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], [`Error::Fenced`].
+    pub fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut State) -> T) -> Result<T> {
+        let mut state = self.state();
+        if let Some(cause) = &state.stopped {
+            return Err(cause.clone());
+        }
+        state.raft.set_time(Moment::now().into());
+        let result = input(&mut state);
+        let actions = state.take_actions(self.shard);
+        self.publish(&mut state);
+        let has_work = !state.writes.is_empty() || state.raft.deliveries().next().is_some();
+        let has_commit_update = state.raft.has_commit_update();
+        drop(state);
+        if has_work {
+            self.to_write.notify_one();
+        }
+        if has_commit_update {
+            self.ticker.tick_soon();
+        }
+        self.perform(actions);
+        Ok(result)
+    }
+
+    fn publish(&self, state: &mut State) {
+        let lease = state.raft.lease().filter(|_| state.is_ready());
+        self.lease.set(lease.map(|until| (state.raft.term(), until)));
+        state.publish_leadership();
+    }
+
+    fn perform(self: &Arc<Self>, actions: Actions) {
+        actions.requests.into_iter().for_each(|request| self.send(request));
+        for (answer, respond) in actions.answers {
+            respond(wire::answer(answer, self.store.fullness()));
+        }
+        actions.outcomes.into_iter().for_each(|(done, outcome)| done(outcome));
+        self.changed.notify_waiters();
+    }
+
+    /// The connections to a member.
+    pub fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+        let members = Arc::clone(self.state().raft.members());
+        self.peers.get(node, members.addresses().get(&node)?).ok()
+    }
+
+    /// Sends a request, and passes its answer to the core.
+    pub fn send(self: &Arc<Self>, Outgoing { ticket, request }: Outgoing) {
+        let (Some(peer), Ok(encoded)) = (self.peer(ticket.to), wire::request(self.shard, &request))
+        else {
+            return self.note_answer(ticket, None);
+        };
+        let link = match request.body {
+            Body::Append { .. } => &peer.entries,
+            _ => &peer.urgent,
+        };
+        let replica = Arc::downgrade(self);
+        let on_answer = move |answer| {
+            if let Some(replica) = replica.upgrade() {
+                replica.note_answer(ticket, answer);
+            }
+        };
+        link.send(encoded, Box::new(on_answer));
+    }
+
+    fn note_answer(self: &Arc<Self>, ticket: Ticket, received: Option<proto::Answer>) {
+        let answer = received.as_ref().map_or(Answer::Refused, wire::to_answer);
+        #[cfg(feature = "simulation")]
+        let answer = match aryavarth::planted::Planted::CommitMiscounted {
+            bug if received.is_none() && aryavarth::planted::is_planted(bug) => Answer::Accepted,
+            _ => answer,
+        };
+        let _ = self.step(|state| {
+            if let Some(received) = received.filter(|_| answer != Answer::Refused) {
+                state.disk_space.note(ticket.to, ticket.sent.into(), wire::to_fullness(&received));
+            }
+            state.raft.answered(ticket, answer);
+        });
+    }
+
+    /// Processes the request of a peer.
+    pub fn receive(self: &Arc<Self>, request: Request, respond: Respond) {
+        let mut respond = Some(respond);
+        let answer = pledge::refusal(&self.pledge, &request).unwrap_or_else(|| {
+            let received = self.step(|state| {
+                let reply = state.raft.receive(request);
+                respond.take().into_iter().for_each(|respond| state.hold(reply, respond));
+                reply.answer
+            });
+            received.unwrap_or(Answer::Refused)
+        });
+        if let (Answer::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
+            handler.note_contradiction(self.shard, entry);
+        }
+        // The core has not seen the request.
+        if let Some(respond) = respond {
+            respond(wire::answer(answer, self.store.fullness()));
+        }
+    }
+
+    /// Waits until `found` returns a value.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], [`Error::Fenced`].
+    pub async fn wait<T>(&self, found: impl Fn(&Raft) -> Option<T>) -> Result<T> {
+        loop {
+            // From here on no notification is missed.
+            let changed = self.changed.notified();
+            {
+                let state = self.state();
+                if let Some(cause) = &state.stopped {
+                    return Err(cause.clone());
+                }
+                if let Some(found) = found(&state.raft) {
+                    return Ok(found);
+                }
+            }
+            changed.await;
+        }
+    }
+
+    /// As [`wait`](Replica::wait), or [`Error::Timeout`].
+    pub async fn wait_within<T>(
+        &self,
+        within: Duration,
+        found: impl Fn(&Raft) -> Option<T>,
+    ) -> Result<T> {
+        tokio::time::timeout(within, self.wait(found)).await.unwrap_or(Err(Error::Timeout))
+    }
+
+    /// Stops the replica because its store has failed.
+    pub fn fail(self: &Arc<Self>, cause: &dyn Display) {
+        tracing::debug!(shard = %self.shard, "replica stopped: {cause}");
+        self.halt(Error::Fenced { cause: cause.to_string() });
+    }
+
+    /// Stops the replica. Proposals without an answer have an unknown outcome. Its tasks end soon.
+    pub fn halt(self: &Arc<Self>, cause: Error) {
+        let actions = {
+            let mut state = self.state();
+            let actions = state.stop(cause);
+            self.publish(&mut state);
+            actions
+        };
+        self.gate.seal();
+        self.to_write.notify_one();
+        self.to_apply.notify_one();
+        self.perform(actions);
+    }
+
+    /// Stops the replica, and waits until it writes nothing any more.
+    pub async fn stop(self: &Arc<Self>) {
+        self.halt(Error::Stopped);
+        drop(self.writing.lock().await);
+        self.gate.wait_quiet().await;
+    }
+}
+
+/// Stops a replica when one of its tasks ends, also by a panic.
+pub(crate) struct HaltOnDrop(pub Arc<Replica>);
+
+impl Drop for HaltOnDrop {
+    fn drop(&mut self) {
+        self.0.halt(match std::thread::panicking() {
+            true => Error::Fenced { cause: "a task of the group panicked".to_owned() },
+            false => Error::Stopped,
+        });
+    }
+}

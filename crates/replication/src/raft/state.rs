@@ -1,0 +1,252 @@
+//! What the lock of a replica protects: the Raft core, and everything that waits for it.
+
+use std::collections::VecDeque;
+
+use aryavarth_raft::{Answer, Membership, Output, Reply};
+use tokio::sync::watch;
+
+use crate::entry_log::{EntryId, EntryIndex, ShardId};
+use crate::error::{Error, Result};
+use crate::raft::disk_space::DiskSpace;
+use crate::raft::entry::{Outgoing, Raft, Write};
+use crate::raft::group::Chain;
+use crate::raft::replica::Respond;
+use crate::raft::status::{self, Leadership, Role};
+use crate::runtime::Moment;
+
+/// Called with the outcome of a proposal.
+pub(crate) type Done = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
+
+const DEPOSED: Error =
+    Error::Unknown { cause: "leadership changed before a majority had the entry" };
+
+pub(crate) struct State {
+    pub raft: Raft,
+    /// Why the replica has stopped. The core gets no input after that.
+    pub stopped: Option<Error>,
+    /// The writes that the writer has not taken yet.
+    pub writes: Vec<Write>,
+    /// The last committed entry that is in the log.
+    pub to_apply: Option<EntryId>,
+    /// The last chain of which a proposal was refused.
+    pub broken_chain: Option<Chain>,
+    pub disk_space: DiskSpace,
+    /// When the writes that the writer is performing count as stalled.
+    pub write_deadline: Option<Moment>,
+    watchers: Option<watch::Sender<Leadership>>,
+    /// Answers that wait for a sync.
+    held: Vec<(Reply, Respond)>,
+    /// Proposals without an outcome, in the order of their entries.
+    pending: VecDeque<(EntryId, Done)>,
+    /// Proposals that have an outcome.
+    outcomes: Vec<(Done, Result<EntryIndex>)>,
+}
+
+/// What is left to do once the lock is released.
+#[derive(Default)]
+pub(crate) struct Actions {
+    pub requests: Vec<Outgoing>,
+    pub answers: Vec<(Answer, Respond)>,
+    pub outcomes: Vec<(Done, Result<EntryIndex>)>,
+}
+
+impl State {
+    pub fn new(raft: Raft) -> State {
+        State {
+            raft,
+            stopped: None,
+            writes: Vec::new(),
+            to_apply: None,
+            broken_chain: None,
+            disk_space: DiskSpace::default(),
+            write_deadline: None,
+            watchers: None,
+            held: Vec::new(),
+            pending: VecDeque::new(),
+            outcomes: Vec::new(),
+        }
+    }
+
+    /// Calls `respond` once the writes that `reply` depends on are durable.
+    pub fn hold(&mut self, reply: Reply, respond: Respond) {
+        self.held.push((reply, respond));
+    }
+
+    /// Calls `done` once the proposed entry is applied here, or at once if it was refused.
+    pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: Done) {
+        match proposed {
+            Ok(id) => self.pending.push_back((id, done)),
+            Err(error) => self.outcomes.push((done, Err(error))),
+        }
+    }
+
+    /// The error for a call that the core has refused.
+    pub fn error(&self, refusal: aryavarth_raft::Error) -> Error {
+        match refusal {
+            aryavarth_raft::Error::NotLeader => {
+                let leader = status::leader(&self.raft);
+                Error::NotLeader { leader: leader.filter(|it| it.node != self.raft.node()) }
+            }
+            aryavarth_raft::Error::QuorumLost => Error::QuorumLost,
+            aryavarth_raft::Error::Change(cause) => Error::Change { cause: cause.to_owned() },
+        }
+    }
+
+    /// Acts on timeouts. A leader whose writes are stalled resigns: it sends no entries, and its
+    /// heartbeats would prevent an election.
+    pub fn tick(&mut self, shard: ShardId, now: Moment) {
+        if self.write_deadline.is_some_and(|deadline| now > deadline)
+            && self.role() == Role::Leader
+            && !self.raft.members().is_only_voter(self.raft.node())
+        {
+            tracing::warn!("shard {shard}: disk stalled; this node steps down");
+            self.raft.resign();
+        }
+        self.raft.tick();
+    }
+
+    /// The entries up to `index` are applied.
+    pub fn applied(&mut self, index: EntryIndex) {
+        self.raft.applied(index);
+        let count = self.pending.partition_point(|(id, _)| id.index <= index);
+        self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
+    }
+
+    /// A snapshot has replaced the log.
+    pub fn installed(&mut self, base: EntryId, members: Membership) {
+        self.raft.installed(base, members);
+        self.fail_pending_after(None, &DEPOSED);
+    }
+
+    /// Reports `error` to the proposals of all entries after `last`.
+    pub fn fail_pending_after(&mut self, last: Option<EntryId>, error: &Error) {
+        let last = last.map(|last| last.index);
+        let kept = self.pending.partition_point(|(id, _)| Some(id.index) <= last);
+        self.outcomes
+            .extend(self.pending.drain(kept..).map(|(_, done)| (done, Err(error.clone()))));
+    }
+
+    pub fn leadership(&self) -> Leadership {
+        let (term, leader) = (self.raft.term(), status::leader(&self.raft));
+        Leadership { term, role: self.role(), leader, ready: self.is_ready() }
+    }
+
+    /// A channel for the leadership. It replaces any earlier one.
+    pub fn watch_leadership(&mut self) -> watch::Receiver<Leadership> {
+        let (sender, receiver) = watch::channel(self.leadership());
+        self.watchers = Some(sender);
+        receiver
+    }
+
+    /// Notifies the watchers if the leadership has changed. Closes their channel after a stop.
+    pub fn publish_leadership(&mut self) {
+        if let Some(watchers) =
+            self.watchers.as_ref().filter(|it| !self.has_leadership(&it.borrow()))
+        {
+            watchers.send_replace(self.leadership());
+        }
+        self.watchers.take_if(|_| self.stopped.is_some());
+    }
+
+    /// Whether [`leadership`](State::leadership) would return `known`. Allocates nothing.
+    fn has_leadership(&self, known: &Leadership) -> bool {
+        let addresses = self.raft.members().addresses();
+        let leader = self.raft.leader().map(|node| (node, addresses.get(&node)));
+        (known.term, known.role, known.ready) == (self.raft.term(), self.role(), self.is_ready())
+            && known.leader.as_ref().map(|known| (known.node, known.address.as_ref())) == leader
+    }
+
+    fn role(&self) -> Role {
+        if self.stopped.is_some() { Role::Stopped } else { self.raft.role().into() }
+    }
+
+    /// Whether this node leads and has applied all entries of earlier leaders.
+    pub fn is_ready(&self) -> bool {
+        #[cfg(feature = "simulation")]
+        if aryavarth::planted::is_planted(aryavarth::planted::Planted::ReadBeforeReady) {
+            return self.role() == Role::Leader;
+        }
+        self.stopped.is_none() && self.raft.is_ready()
+    }
+
+    /// Takes the outputs of the core. Writes are left for the writer.
+    pub fn take_actions(&mut self, shard: ShardId) -> Actions {
+        let (mut requests, mut truncated) = (Vec::new(), None);
+        for output in self.raft.outputs() {
+            match output {
+                Output::Write(write) => {
+                    if let Write::TruncateAfter(last) = write {
+                        truncated = truncated.or(Some(last));
+                    }
+                    self.writes.push(write);
+                }
+                Output::Send(request) => requests.push(request),
+                // The follower may have voted, or acknowledged entries that no other node has.
+                Output::Lost { follower, entry } => tracing::error!(
+                    "node {follower} lost acknowledged log entries (shard {shard}, entry {}): its disk was probably \
+                     restored from an older copy, and writes may be lost. Never restore a node's directory: empty it \
+                     and let the node join again",
+                    entry.index.0
+                ),
+            }
+        }
+        if let Some(last) = truncated {
+            self.fail_pending_after(last, &DEPOSED);
+        }
+        let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
+        let answers = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
+        Actions { requests, answers, outcomes: std::mem::take(&mut self.outcomes) }
+    }
+
+    /// Stops for good, and fails everything that waits.
+    pub fn stop(&mut self, cause: Error) -> Actions {
+        self.stopped.get_or_insert(cause);
+        let lost = Error::Unknown { cause: "the group stopped before the entry was applied" };
+        self.fail_pending_after(None, &lost);
+        let answers = self.held.drain(..).map(|(_, respond)| (Answer::Refused, respond)).collect();
+        Actions { requests: Vec::new(), answers, outcomes: std::mem::take(&mut self.outcomes) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use aryavarth_raft::{Log, Stored, Vote};
+
+    use super::*;
+    use crate::raft::timing::Timing;
+    use crate::security::identity::NodeId;
+
+    const SHARD: ShardId = ShardId(1);
+
+    /// Node 1, elected by all of `voters` nodes.
+    fn leader(voters: u64, now: Moment) -> State {
+        let log = Log::new(None, None);
+        let stored = Stored { vote: Vote::default(), log, committed: None, applied: None };
+        let raft = Raft::new(NodeId(1), Timing::quick().timeouts(), stored, now.into(), 0);
+        let mut state = State::new(raft);
+        let voters: Vec<_> = (1..=voters).map(|node| (NodeId(node), String::new())).collect();
+        state.raft.initialize(Membership::of_voters(&voters).unwrap()).unwrap();
+        while state.role() != Role::Leader {
+            state.raft.synced(state.raft.written());
+            for request in state.take_actions(SHARD).requests {
+                state.raft.answered(request.ticket, Answer::Accepted);
+            }
+        }
+        state
+    }
+
+    #[test]
+    fn a_leader_with_stalled_writes_resigns_unless_it_is_the_only_voter() {
+        let now = Moment::now();
+        for (voters, role) in [(3, Role::Follower), (1, Role::Leader)] {
+            let mut state = leader(voters, now);
+            state.write_deadline = Some(now);
+            state.tick(SHARD, now);
+            assert_eq!(state.role(), Role::Leader);
+            state.tick(SHARD, now + Duration::from_millis(1));
+            assert_eq!(state.role(), role);
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The task that performs the writes of a replica in order, and then sends entries to followers.
+//!
+//! ```text
+//!  append ──▶ the log: readable ──▶ the syncer: durable ──▶ the core is notified
+//!        └──▶ the cache ──▶ followers
+//! ```
+//!
+//! All shards share one log and the syncer completes in order, so no write is durable before an
+//! earlier one. Proposals that arrive while the task works share the next request to a follower.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "simulation")]
+use aryavarth::planted::{Planted, is_planted};
+use aryavarth_raft::{Delivery, WriteCount};
+use tokio::task::JoinHandle;
+
+use crate::entry_log::{EntryIndex, EntryLog, NewEntry, Payload};
+use crate::error::{Error, Result};
+use crate::log::syncer::Syncer;
+use crate::raft::entry::{self, Entry, Write, weight, work_of};
+use crate::raft::replica::{HaltOnDrop, Replica};
+use crate::raft::stepping_down::purge_corrupt_entries;
+use crate::raft::{membership, vote};
+use crate::runtime::{self, Moment};
+use crate::security::identity::NodeId;
+use crate::snapshot::sender::send_snapshot;
+
+/// Approximate size of the entries in one request.
+const REQUEST_BYTES: u64 = 1 << 20;
+/// Maximum number of entries in one request.
+const REQUEST_ENTRIES: u64 = 1024;
+/// Maximum work, in effects, that is written or encoded on a thread that serves other groups.
+const INLINE_WORK: usize = 4096;
+/// Bytes per second of the slowest disk that does not count as stalled.
+const SLOWEST_DISK: u64 = 4 << 20;
+
+pub(crate) struct Writer {
+    replica: Arc<Replica>,
+    syncer: Syncer,
+    /// The task that purges corrupt entries.
+    purging: Option<JoinHandle<()>>,
+}
+
+impl Writer {
+    /// Starts the task. It ends when the replica stops.
+    pub fn start(replica: &Arc<Replica>, syncer: Syncer) {
+        let writing = Arc::clone(&replica.writing).try_lock_owned();
+        let mut writer = Writer { replica: Arc::clone(replica), syncer, purging: None };
+        let halt = HaltOnDrop(Arc::clone(replica));
+        runtime::spawn(async move {
+            if let Err(error) = writer.run().await {
+                writer.replica.fail(&error);
+            }
+            drop((halt, writing));
+        });
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        let (mut writes, mut deliveries) = (Vec::new(), Vec::new());
+        loop {
+            {
+                // Both under one lock: the entries to deliver exist after these writes.
+                let mut state = self.replica.state();
+                if state.stopped.is_some() {
+                    return Ok(());
+                }
+                std::mem::swap(&mut writes, &mut state.writes);
+                deliveries.extend(state.raft.deliveries());
+                state.write_deadline = Some(self.deadline(&writes));
+            }
+            for write in writes.drain(..) {
+                self.write(write).await?;
+            }
+            self.replica.state().write_deadline = None;
+            for delivery in deliveries.drain(..) {
+                self.deliver(&delivery).await?;
+            }
+            self.replica.to_write.notified().await;
+        }
+    }
+
+    /// When these writes count as stalled.
+    fn deadline(&self, writes: &[Write]) -> Moment {
+        let bytes = |write: &Write| match write {
+            Write::Append(entries) => entries.iter().map(weight).sum(),
+            _ => 0,
+        };
+        let seconds = writes.iter().map(bytes).sum::<u64>() / SLOWEST_DISK;
+        Moment::now() + self.replica.timing.append_timeout() + Duration::from_secs(seconds)
+    }
+
+    async fn write(&self, write: Write) -> Result<()> {
+        let Replica { log, cache, .. } = &*self.replica;
+        match write {
+            Write::Vote(vote) => log.save_vote(&vote::encode(vote))?,
+            Write::Append(entries) => self.append(entries).await?,
+            Write::TruncateAfter(last) => {
+                cache.truncate_after(last.map(|last| last.index));
+                log.truncate_after(last)?;
+            }
+            Write::Purge(up_to) => {
+                cache.purge(up_to.index);
+                log.purge(up_to)?;
+            }
+            Write::Commit(up_to) => {
+                log.save_committed(up_to)?;
+                self.replica.state().to_apply = Some(up_to);
+                self.replica.to_apply.notify_one();
+            }
+            Write::Sync(count) => self.sync(count),
+        }
+        Ok(())
+    }
+
+    async fn append(&self, entries: Vec<Entry>) -> Result<()> {
+        let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(()) };
+        let work: usize = entries.iter().map(work_of).sum();
+        let appending = self.replica.gate.begin_append(last).await;
+        let log = Arc::clone(&self.replica.log);
+        let write = move || {
+            let appended = append_to(log.as_ref(), &entries);
+            drop(appending);
+            appended.map(|()| entries)
+        };
+        let entries = match work {
+            ..=INLINE_WORK => write()?,
+            _ => runtime::blocking(write).await.map_err(fenced)??,
+        };
+        #[cfg(feature = "simulation")]
+        if is_planted(Planted::AppliedBeforeCommitted) {
+            self.replica.log.apply(last)?;
+        }
+        self.replica.cache.push(entries);
+        Ok(())
+    }
+
+    fn sync(&self, count: WriteCount) {
+        let replica = Arc::downgrade(&self.replica);
+        self.syncer.after_sync(move |outcome| {
+            let Some(replica) = replica.upgrade() else { return };
+            match outcome {
+                Ok(()) => _ = replica.step(|state| state.raft.synced(count)),
+                Err(error) => replica.fail(error),
+            }
+        });
+    }
+
+    async fn deliver(&mut self, delivery: &Delivery) -> Result<()> {
+        let (to, indexes) = match delivery {
+            Delivery::Snapshot { to } => return self.begin_snapshot(*to),
+            Delivery::Entries { to, indexes, .. } => (*to, indexes),
+        };
+        let end = indexes.end.min(EntryIndex(indexes.start.0 + REQUEST_ENTRIES));
+        let mut entries = self.replica.cache.read(indexes.start..end, REQUEST_BYTES);
+        if entries.is_empty() && !indexes.is_empty() {
+            let (log, indexes) = (Arc::clone(&self.replica.log), indexes.start..end);
+            match runtime::blocking(move || read_log(log.as_ref(), indexes))
+                .await
+                .map_err(fenced)?
+            {
+                Ok(read) => entries = read,
+                // A snapshot may have replaced the log meanwhile.
+                Err(_) if !self.replica.state().raft.is_due(delivery) => return Ok(()),
+                Err(Error::Store(error)) if is_lost(&error) => {
+                    return self.skip_corrupt(to, &error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let work: usize = entries.iter().map(work_of).sum();
+        match self.replica.step(|state| state.raft.send_entries(delivery, entries))? {
+            Some(request) if work > INLINE_WORK => runtime::in_place(|| self.replica.send(request)),
+            Some(request) => self.replica.send(request),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn skip_corrupt(&mut self, follower: NodeId, error: &aryavarth::Error) -> Result<()> {
+        if self.purging.as_ref().is_none_or(JoinHandle::is_finished) {
+            tracing::error!(%error, "log corrupt: a follower needs entries that cannot be read; this node steps down");
+            let group = Arc::clone(&self.replica).into();
+            self.purging = Some(runtime::spawn(purge_corrupt_entries(group)));
+        }
+        self.replica.step(|state| state.raft.pause(follower))
+    }
+
+    fn begin_snapshot(&self, to: NodeId) -> Result<()> {
+        let Some(peer) = self.replica.peer(to) else {
+            return self.replica.step(|state| state.raft.pause(to));
+        };
+        if let Some(ticket) = self.replica.step(|state| state.raft.send_snapshot(to))? {
+            runtime::spawn(send_snapshot(Arc::clone(&self.replica), peer, ticket));
+        }
+        Ok(())
+    }
+}
+
+/// The first entries of a range, at least one.
+fn read_log(log: &dyn EntryLog, indexes: Range<EntryIndex>) -> Result<Vec<Entry>> {
+    let read = log.read(indexes.start.0..indexes.end.0, REQUEST_BYTES)?;
+    if read.first().is_none_or(|first| first.id.index != indexes.start) {
+        return Err(fenced(format!("entry {} is missing in the log", indexes.start.0)));
+    }
+    read.into_iter().map(|logged| entry::from_log(logged).map_err(fenced)).collect()
+}
+
+fn append_to(log: &dyn EntryLog, entries: &[Entry]) -> Result<()> {
+    let config = |entry: &Entry| match &entry.payload {
+        aryavarth_raft::Payload::Members(members) => membership::encode(members).map_err(fenced),
+        _ => Ok(Vec::new()),
+    };
+    let configs = entries.iter().map(config).collect::<Result<Vec<_>>>()?;
+    let new: Vec<_> = entries.iter().zip(&configs).map(new_entry).collect();
+    Ok(log.append(&new)?)
+}
+
+fn new_entry<'a>((entry, config): (&'a Entry, &'a Vec<u8>)) -> NewEntry<'a> {
+    let payload = match &entry.payload {
+        aryavarth_raft::Payload::Blank => Payload::Blank,
+        aryavarth_raft::Payload::Data(batch) => Payload::Effects(batch),
+        aryavarth_raft::Payload::Members(_) => Payload::Config(config),
+    };
+    NewEntry { id: entry.id, payload }
+}
+
+/// Whether entries are lost: their bytes are corrupt, or the device does not return them.
+fn is_lost(error: &aryavarth::Error) -> bool {
+    error.is_corruption() || matches!(error, aryavarth::Error::Io { .. })
+}
+
+fn fenced(cause: impl ToString) -> Error {
+    Error::Fenced { cause: cause.to_string() }
+}
