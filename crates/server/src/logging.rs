@@ -9,6 +9,8 @@
 //!
 //! Only binaries call `init`: a process has one log.
 
+pub mod rate_limit;
+
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::fs::OpenOptions;

@@ -12,6 +12,7 @@
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
 //! | `checkpoints` | `SAVE` and `BGSAVE` |
 //! | `data_limit`, `eviction` | `maxmemory`, and the removal of keys because of it |
+//! | `event_log` | lines of the log about slow commands, latency and administrative changes |
 //! | `consumers` | serves the clients that read the change stream |
 //! | `drain` | waits at shutdown until clients have moved to other nodes |
 
@@ -20,6 +21,7 @@ pub mod checkpoints;
 pub(crate) mod consumers;
 pub mod data_limit;
 mod drain;
+pub mod event_log;
 pub(crate) mod eviction;
 mod expired_fields;
 pub(crate) mod expired_keys;
@@ -52,6 +54,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use self::checkpoints::Checkpoints;
 use self::consumers::Consumer;
 use self::data_limit::DataLimit;
+use self::event_log::EventLog;
 use self::eviction::Eviction;
 use self::functions::FunctionStore;
 use self::jobs::Jobs;
@@ -119,6 +122,7 @@ pub struct Server {
     pub latency: Latency,
     /// Slow commands, for `SLOWLOG`.
     pub slow_log: SlowLog,
+    pub event_log: EventLog,
     /// Memory of all clients' buffers.
     pub memory: ClientMemory,
     /// Whether the data exceeds `maxmemory`.
@@ -535,28 +539,42 @@ impl Server {
         if hot.slow_from().is_some_and(|from| took >= from)
             && let Some(command) = command()
         {
-            self.slow_log.note(SlowCommand { took, ..command }, hot.slow_commands());
+            self.note_slow(took, command);
         }
         if hot.delay_from().is_some_and(|from| took >= from) {
-            self.latency.note("command", took);
+            self.note_spike("command", took);
         }
     }
 
     /// Records how long clients waited for replies to writes, if that exceeds the threshold.
     pub fn note_write_delay(&self, wait: Duration) {
         if self.config.hot().delay_from().is_some_and(|from| wait >= from) {
-            self.latency.note("write-wait", wait);
+            self.note_spike("write-wait", wait);
         }
     }
 
     /// Records how long a client waited for the reply to a write, if that exceeds the threshold.
     /// `words` is the command as `SLOWLOG` shows it.
     pub fn note_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
-        let hot = self.config.hot();
-        if hot.slow_from().is_some_and(|from| wait >= from) {
-            let command = SlowCommand { took: wait, ..slow_command(client, words) };
-            self.slow_log.note(command, hot.slow_commands());
+        if self.config.hot().slow_from().is_some_and(|from| wait >= from) {
+            self.note_slow(wait, slow_command(client, words));
         }
+    }
+
+    #[cold]
+    fn note_slow(&self, took: Duration, slow: SlowCommand) {
+        // A name that `rename-command` has given is a secret.
+        let spec = self.acl.commands.of_request(slow.args.args());
+        let command = spec.map_or("(renamed)", |spec| spec.full_name);
+        let slow = SlowCommand { id: self.slow_log.next_id(), took, command, ..slow };
+        self.event_log.slow_command(&slow);
+        self.slow_log.note(slow, self.config.hot().slow_commands());
+    }
+
+    #[cold]
+    fn note_spike(&self, event: &'static str, took: Duration) {
+        self.event_log.latency_spike(event, took);
+        self.latency.note(event, took);
     }
 
     /// The entry of a command for `SLOWLOG`.
@@ -565,13 +583,17 @@ impl Server {
     }
 }
 
+/// Its id, its duration and the name of its command are set once it is known to be slow.
 fn slow_command(client: &Client, words: OwnedRequest) -> SlowCommand {
+    let names = client.names();
     SlowCommand {
         id: 0,
         at: clock::wall().as_secs(),
         took: Duration::ZERO,
+        command: "",
         args: words,
         peer: client.origin.peer(),
-        name: client.names().name.clone(),
+        name: names.name.clone(),
+        user: names.user.clone(),
     }
 }

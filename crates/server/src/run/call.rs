@@ -1,12 +1,13 @@
 //! Runs a command: counts what it copies, moves it to another thread if it takes long, and checks its
 //! reply.
 
-use super::{long_reads, observers};
+use super::{audit, long_reads, observers};
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use crate::resp::{Args, Reply, is_one_reply};
 use crate::session::ReplyMode;
 use crate::spec::CommandId;
+use crate::spec::flags::Flags;
 
 /// Length of a request from which its copies in the write path count as memory of clients.
 const LONG_WRITE: usize = 1 << 20;
@@ -49,6 +50,9 @@ impl Context<'_, '_> {
         }
         if self.turn.server.notifier.monitors.are_any() {
             observers::show(self, args);
+        }
+        if self.spec.flags.contains(Flags::ADMIN) {
+            audit::record(self, args, (&result).into());
         }
         result
     }

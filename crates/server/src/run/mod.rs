@@ -7,7 +7,9 @@
 //! ```
 //!
 //! `observers` shows the command to `MONITOR`, and remembers the keys that its client caches.
+//! `audit` logs changes of settings, users and the topology.
 
+mod audit;
 mod call;
 pub(crate) mod detached;
 mod long_reads;

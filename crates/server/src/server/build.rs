@@ -10,6 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use super::Server;
 use super::checkpoints::Checkpoints;
 use super::data_limit::DataLimit;
+use super::event_log::EventLog;
 use super::eviction::Eviction;
 use super::functions::FunctionStore;
 use super::jobs::Jobs;
@@ -100,6 +101,7 @@ pub(crate) fn build(
         stats: Stats::new(workers, commands.count()),
         latency: Latency::default(),
         slow_log: SlowLog::default(),
+        event_log: EventLog::default(),
         memory: ClientMemory::new(process::usable_memory()),
         data_limit: DataLimit::default(),
         eviction,

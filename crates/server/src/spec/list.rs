@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::Spec;
 use super::flags::Categories;
+use crate::resp::Args;
 
 /// All commands, each followed by its subcommands.
 #[derive(Clone, Copy)]
@@ -23,6 +24,12 @@ impl CommandList {
     pub fn find(self, full_name: &[u8]) -> Option<&'static Spec> {
         let mut all = self.0.iter().copied();
         all.find(|spec| spec.full_name.as_bytes().eq_ignore_ascii_case(full_name))
+    }
+
+    /// The command or subcommand of a request, by its original name.
+    pub fn of_request(self, args: Args<'_>) -> Option<&'static Spec> {
+        let command = self.find(args.get(0)?)?;
+        Some(self.subcommands(command).find(|sub| args.is(1, sub.name)).unwrap_or(command))
     }
 
     /// The subcommands of a command.

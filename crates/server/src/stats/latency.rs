@@ -74,12 +74,15 @@ pub struct SlowCommand {
     /// Seconds since 1970.
     pub at: u64,
     pub took: Duration,
+    /// The name of the command, as in `config|get`.
+    pub command: &'static str,
     /// Shortened, and without secrets.
     pub args: OwnedRequest,
     /// The client's address.
     pub peer: String,
     /// The client's name.
     pub name: String,
+    pub user: String,
 }
 
 /// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
@@ -109,9 +112,13 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
+    /// The id of a new entry.
+    pub fn next_id(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Adds a command, and keeps the newest `most`.
-    pub fn note(&self, mut command: SlowCommand, most: usize) {
-        command.id = self.next.fetch_add(1, Ordering::Relaxed);
+    pub fn note(&self, command: SlowCommand, most: usize) {
         let mut commands = self.commands.lock();
         commands.push_front(command);
         commands.truncate(most);

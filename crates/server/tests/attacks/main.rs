@@ -11,4 +11,5 @@ mod largest;
 mod ports;
 mod process;
 mod secrets;
+mod traces;
 mod unread;

@@ -30,10 +30,7 @@ fn have_done(
 }
 
 fn grant(cx: &mut Context<'_, '_>, request: AdminRequest, reply: &mut Reply<'_>) -> CommandResult {
-    have_done(cx, reply, move |node| {
-        tracing::info!(?request, "operator request");
-        node.request(request)
-    })
+    have_done(cx, reply, move |node| node.request(request))
 }
 
 /// The node that argument `number` names.

@@ -82,10 +82,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let server = cx.server();
     let changes = server.config.set(&pairs, |changes| server.reconfigure(changes));
-    let changes = changes.map_err(|error| CommandError::new(error.to_string()))?;
-    if !changes.names.is_empty() {
-        tracing::info!(settings = changes.names.join(" "), "settings changed by a client");
-    }
+    changes.map_err(|error| CommandError::new(error.to_string()))?;
     reply.ok();
     Ok(())
 }

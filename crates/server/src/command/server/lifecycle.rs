@@ -225,7 +225,6 @@ fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if abort {
         return Err(CommandError::text("ERR No shutdown in progress."));
     }
-    tracing::info!(client = cx.session.client.id.0, "shutdown requested by a client");
     cx.session.closing = true;
     if save {
         return cx.offload(reply, move |server, _| {

@@ -1,0 +1,77 @@
+//! The traces that clients leave in the log: administrative commands, slow commands, latency spikes.
+
+use std::time::Instant;
+
+use serde_json::{Value, json};
+
+use super::process::{Server, words};
+
+/// These fields of each line with this message.
+fn lines(server: &Server, message: &str, fields: &[&str]) -> Vec<Value> {
+    let log = server.log();
+    let all = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let found = all.filter(|line| line["message"] == message);
+    found.map(|line| fields.iter().map(|field| line[field].clone()).collect()).collect()
+}
+
+#[test]
+fn changes_are_logged_with_their_author_and_without_passwords() {
+    let server = Server::start(&["--log-format", "json", "--slowlog-log-slower-than", "0"]);
+    let mut client = server.connect();
+    for command in [
+        "ACL SETUSER alice on >hunter1 ~app:* +@all",
+        "AUTH alice hunter1",
+        "CONFIG GET timeout",
+        "CONFIG SET timeout 500 requirepass hunter2",
+        "CONFIG SET requirpass hunter3",
+        "ACL SETUSER bob on hunter4",
+        // It fails in a job: there is no file of settings.
+        "CONFIG REWRITE",
+        "MULTI",
+        "ACL DELUSER bob",
+        "EXEC",
+    ] {
+        client.ask(&words(command)).unwrap();
+    }
+    assert_eq!(
+        lines(&server, "administrative command", &["user", "command", "arguments", "outcome"]),
+        [
+            json!(["default", "acl|setuser", "alice on (redacted) ~app:* +@all", "ok"]),
+            json!(["alice", "config|set", "timeout 500 requirepass (redacted)", "ok"]),
+            json!(["alice", "config|set", null, "failed"]),
+            json!(["alice", "acl|setuser", null, "failed"]),
+            json!(["alice", "config|rewrite", null, "failed"]),
+            json!(["alice", "acl|deluser", "bob", "ok"]),
+        ]
+    );
+    let address = json!([client.stream.local_addr().unwrap().to_string()]);
+    assert_eq!(lines(&server, "administrative command", &["address"]), vec![address; 6]);
+    assert!(!server.log().contains("hunter"), "{}", server.log());
+}
+
+#[test]
+fn slow_commands_are_logged_without_arguments_and_at_a_limited_rate() {
+    let server = Server::start(&["--log-format", "json", "--slowlog-log-slower-than", "0"]);
+    let (mut client, began) = (server.connect(), Instant::now());
+    client.ask(&words("SET hidden-key hidden-value")).unwrap();
+    for _ in 0..200 {
+        client.ask(&words("MEMORY USAGE hidden-key")).unwrap();
+    }
+    client.ask(&words("CONFIG SET timeout 500")).unwrap();
+    let slow = lines(&server, "slow command", &["command", "user", "address", "slowlog"]);
+    let address = client.stream.local_addr().unwrap().to_string();
+    assert_eq!(slow[0], json!(["set", "default", address, 0]));
+    assert_eq!(slow[1], json!(["memory|usage", "default", address, 1]));
+    assert!((10..=10 + began.elapsed().as_secs() as usize / 10).contains(&slow.len()), "{slow:?}");
+    assert_eq!(lines(&server, "administrative command", &["command"]), [json!(["config|set"])]);
+    assert!(!server.log().contains("hidden"), "{}", server.log());
+}
+
+#[test]
+fn latency_spikes_are_logged() {
+    let server = Server::start(&["--log-format", "json", "--latency-monitor-threshold", "1"]);
+    let mut client = server.connect();
+    client.ask(&words("EVAL for\ti=1,5e6\tdo\tend 0")).unwrap();
+    let spikes = lines(&server, "latency spike", &["event", "milliseconds"]);
+    assert!(spikes.iter().any(|it| it[0] == "command" && it[1].as_u64() >= Some(1)), "{spikes:?}");
+}
