@@ -179,6 +179,8 @@ pub struct Session {
     pub tunnel: Option<Tunnel>,
     /// On the leader: whether the client is connected to a follower.
     pub is_tunnelled: bool,
+    /// Whether the client is the console, which does not follow `MOVED`.
+    pub is_console: bool,
     /// Whether to close the connection after its last reply.
     pub closing: bool,
     /// Whether a reply exceeded the output limit and was cut off. The connection is closed at once.
@@ -218,6 +220,7 @@ impl Session {
             tie: Tie::None,
             tunnel: None,
             is_tunnelled: false,
+            is_console: false,
             closing: false,
             overflows: false,
         }
@@ -227,6 +230,17 @@ impl Session {
     pub fn serve_server(&mut self) {
         self.sender = Sender::Server;
         self.login_state = LoginState::Done;
+    }
+
+    /// Serves a request of the console, whose user has logged in earlier, or is about to.
+    pub fn serve_console(&mut self, login: Option<(Login, Database)>) {
+        // The page must show a change that it has just made.
+        (self.is_console, self.reads) = (true, ReadFrom::Leader);
+        self.client.set_names(|names| names.name = "console".to_owned());
+        if let Some((login, database)) = login {
+            self.log_in(login);
+            self.select(database);
+        }
     }
 
     /// Serves another node: `login` is the user of the client whose requests it forwards, or `None` for its own

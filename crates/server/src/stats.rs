@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
 use crate::metrics::{Histogram, Outcome};
 use crate::spec::CommandId;
 
+pub mod busy_keys;
 pub mod latency;
 mod rates;
 mod redact;
@@ -19,6 +21,7 @@ use rates::Sampler;
 pub use redact::redacted;
 pub use waits::{Awaited, Kind};
 
+use busy_keys::{BusyKey, KeyCounters};
 use latency::SlowCommand;
 
 /// Maximum number of distinct error codes. A server has fewer, so more of them are made up by
@@ -65,6 +68,7 @@ pub struct WorkerStats {
     received: AtomicU64,
     sent: AtomicU64,
     denied_logins: AtomicU64,
+    keys: Mutex<KeyCounters>,
 }
 
 /// Statistics of a command, to be recorded after its job.
@@ -119,6 +123,7 @@ impl WorkerStats {
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             denied_logins: AtomicU64::new(0),
+            keys: Mutex::default(),
         }
     }
 
@@ -127,6 +132,17 @@ impl WorkerStats {
     pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
         add_unshared(&self.ran, 1);
         self.command(id).ran(took, outcome);
+    }
+
+    /// Whether the keys of the current command are counted.
+    #[inline]
+    pub fn samples_command(&self) -> bool {
+        busy_keys::is_sampled(self.ran.load(Ordering::Relaxed))
+    }
+
+    pub fn used_keys<'k>(&self, database: Database, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut counters = self.keys.lock();
+        keys.for_each(|key| counters.add(database, key));
     }
 
     /// Records how long the clients of `count` requests waited for their replies.
@@ -246,6 +262,11 @@ impl Stats {
         let sum = Histogram::default();
         self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
         sum
+    }
+
+    /// The sampled keys since the last call. Each worker may have the same key.
+    pub fn take_keys(&self) -> impl Iterator<Item = BusyKey> {
+        self.workers.iter().flat_map(|worker| std::mem::take(&mut *worker.keys.lock()).into_keys())
     }
 
     pub fn counts(&self) -> Counts {

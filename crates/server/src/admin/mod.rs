@@ -1,4 +1,4 @@
-//! The admin endpoint: health and metrics over HTTP, at an address of its own.
+//! The admin endpoint: health, metrics and the console over HTTP, at an address of its own.
 //!
 //! ```text
 //!  start: listen ─▶ "starting" ── the store opens ──▶ set_server(server) ─▶ metrics
@@ -10,6 +10,7 @@
 //!  | module | contents |
 //! |---|---|
 //!  | `pages` | the routes |
+//!  | `console` | the console in the browser |
 //!  | `hosts` | the host names at which the endpoint answers |
 //!  | `health` | the health checks |
 //! | `status` | `/status`: one JSON object |
@@ -19,9 +20,11 @@
 //!  | `metrics` | `/metrics`: the metrics |
 //!
 //! # Invariants
-//! - Threads that serve clients never wait for this module, and it never changes the server.
+//! - Threads that serve clients never wait for this module. It changes the server only by
+//!   commands of a user who has logged in to the console.
 //! - A connection ends within [`LONGEST`]. If there are too many, the oldest one is closed.
 
+mod console;
 mod health;
 mod hosts;
 mod metrics;
@@ -41,7 +44,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -49,6 +55,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use self::console::{Console, Ends};
 use crate::error::{Error, Result};
 use crate::server::Server;
 
@@ -116,11 +123,13 @@ impl Admin {
         if !address.ip().is_loopback() {
             tracing::warn!(
                 %address,
-                "admin endpoint is reachable from other machines, without a password"
+                "admin endpoint is reachable from other machines: metrics need no password, and \
+                 logins to the console are not encrypted"
             );
         }
         let slot = ServerSlot::default();
-        let router = pages::router(slot.clone());
+        let console = Console::new(slot.clone());
+        let router = pages::router(slot.clone(), &console);
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -129,7 +138,7 @@ impl Admin {
             .map_err(Error::io("start the admin endpoint"))?;
         let thread = std::thread::Builder::new()
             .name("aryavarth-admin".to_owned())
-            .spawn(move || runtime.block_on(run(listener, router, stopped)))
+            .spawn(move || runtime.block_on(run(listener, router, console, stopped)))
             .map_err(Error::io("start a thread"))?;
         Ok(Admin { address, slot, stop: Some(stop), thread: Some(thread) })
     }
@@ -168,13 +177,19 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-async fn run(listener: std::net::TcpListener, router: Router, stopped: oneshot::Receiver<()>) {
+async fn run(
+    listener: std::net::TcpListener,
+    router: Router,
+    console: Arc<Console>,
+    stopped: oneshot::Receiver<()>,
+) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "admin endpoint failed"),
     };
     tokio::select! {
         () = accept(&listener, &router) => {}
+        () = console.record() => {}
         _ = stopped => {}
     }
 }
@@ -203,6 +218,12 @@ async fn accept(listener: &TcpListener, router: &Router) {
 }
 
 async fn answer(stream: TcpStream, router: Router) {
+    let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Ends { peer, local });
+        router.call(request)
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_WITHIN)
@@ -210,7 +231,7 @@ async fn answer(stream: TcpStream, router: Router) {
         .max_headers(MAX_HEADERS)
         // One request each, so that no client occupies a connection.
         .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+        .serve_connection(TokioIo::new(stream), service);
     match tokio::time::timeout(LONGEST, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "request to the admin endpoint failed"),

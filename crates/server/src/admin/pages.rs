@@ -2,29 +2,40 @@
 //!
 //! | path | answers |
 //! |---|---|
-//! | `/` | links to the others |
+//! | `/`, `/console/…`, `/api/…` | the console |
 //! | `/healthz` | 200 while writes are possible or will be, 503 and why otherwise |
 //! | `/readyz` | 200 while clients should come, 503 and why otherwise: a node of a cluster without leaders |
 //!  | `/metrics` | the metrics, for Prometheus |
 //!  | `/status` | the state of the server, as JSON |
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::State;
-use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
+};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{from_fn_with_state, map_response};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use super::console::Console;
 use super::health::{Health, Verdict};
 use super::{ServerSlot, hosts, metrics, plain_text, status};
 
 /// The content type of `/metrics`.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub fn router(slot: ServerSlot) -> Router {
-    Router::new()
-        .route("/", get(index))
+/// A page loads only files of this endpoint, runs no inline script, turns no text into HTML, and
+/// appears in no frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; \
+                      frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+pub fn router(slot: ServerSlot, console: &Arc<Console>) -> Router {
+    console
+        .router()
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
@@ -39,6 +50,7 @@ async fn with_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     response
 }
 
@@ -82,8 +94,4 @@ async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response
 async fn status_page(State(slot): State<ServerSlot>) -> Response {
     let object = status::object(&slot).to_string();
     ([(CONTENT_TYPE, "application/json")], object).into_response()
-}
-
-async fn index() -> Html<&'static str> {
-    Html(include_str!("index.html"))
 }

@@ -220,7 +220,7 @@ impl Turn<'_> {
 
     /// Whether commands of this session are forwarded.
     fn forwards(&self, session: &Session) -> bool {
-        self.server.config.hot().routing() == Routing::Forward
+        (self.server.config.hot().routing() == Routing::Forward || session.is_console)
             && session.sender == Sender::Client
             && self.server.replicated.is_none()
     }

@@ -19,6 +19,8 @@ use crate::write_path::{BatchId, QueueId};
 pub enum Message {
     /// Serve this connection.
     Connection(Socket, Origin),
+    /// Serve a connection of the console, as this user and in this database.
+    Console(Socket, Origin, Option<(Login, Database)>),
     /// Serve requests of another node. With a login, the node forwards them for a client with that
     /// user; without one, they are its own.
     PeerRequests {

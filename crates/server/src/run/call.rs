@@ -54,6 +54,9 @@ impl Context<'_, '_> {
         if self.spec.flags.contains(Flags::ADMIN) {
             audit::record(self, args, (&result).into());
         }
+        if self.turn.stats.samples_command() {
+            observers::sample_keys(self, args);
+        }
         result
     }
 

@@ -1,10 +1,24 @@
 //! What a command does for other clients and for the cache of its own: `MONITOR` shows it, and
-//! `CLIENT TRACKING` remembers the keys that it reads.
+//! `CLIENT TRACKING` remembers the keys that it reads. A sample of all commands shows the busiest keys.
 
 use crate::data::context::{Context, Mode};
 use crate::notify::monitors::Caller;
 use crate::resp::Args;
 use crate::spec::flags::{Categories, Flags};
+
+/// Maximum number of keys of one command that are counted.
+const MAX_SAMPLED_KEYS: usize = 16;
+
+/// Counts the keys of a sampled command. The console's own commands would distort what it shows.
+#[cold]
+pub(crate) fn sample_keys(cx: &Context<'_, '_>, args: Args<'_>) {
+    let session = &cx.session;
+    if !session.sender.is_trusted() && !session.is_console && !cx.spec.flags.contains(Flags::PUBSUB)
+    {
+        let keys = cx.spec.keys(&args).filter_map(|key| args.get(key)).take(MAX_SAMPLED_KEYS);
+        cx.turn.stats.used_keys(session.database, keys);
+    }
+}
 
 /// Shows a script that will run, before its commands.
 #[cold]

@@ -118,6 +118,23 @@ pub(crate) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -
     member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
+/// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
+pub(crate) async fn read_at_node(
+    server: Arc<Server>,
+    node: NodeId,
+    (user, database): (Box<[u8]>, Database),
+    requests: Vec<u8>,
+) -> Option<Bytes> {
+    let member = server.cluster.as_ref()?.member()?;
+    member.topology()?.nodes().find(|known| known.id == node)?;
+    let (shard, protocol, user, harm) = (META_GROUP, Protocol::Two, Some(user), Harm::None);
+    let read = ForwardedRequests { shard, requests, protocol, database, user, harm, skipped: 0 };
+    match ask(&server, member, node, &encode(&read).into(), ANSWER_TIMEOUT).await {
+        Answer::Replies(replies) => Some(replies),
+        Answer::Retry(_) | Answer::Missing | Answer::NotReached => None,
+    }
+}
+
 /// Encodes requests for another node:
 ///
 /// ```text

@@ -20,6 +20,11 @@ impl Worker {
         while let Some(message) = self.inbox.pop_front() {
             match message {
                 Message::Connection(socket, origin) => _ = self.adopt(socket, origin),
+                Message::Console(socket, origin, login) => {
+                    if let Some(token) = self.adopt(socket, origin) {
+                        self.connections[token].session.serve_console(login);
+                    }
+                }
                 Message::PeerRequests { requests, from, login, protocol, database } => {
                     self.handle.connections().fetch_add(1, Ordering::Relaxed);
                     let token =

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::service::{Service, TIMEOUT, ask};
 
 /// What a request is answered with: the number and the text.
-fn request(address: SocketAddr, request: &str) -> (u16, String) {
+pub fn request(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // It may be refused before it is whole.
@@ -182,7 +182,7 @@ fn all_pages_are_there() {
     assert!(object["trouble"].is_null() && object["store"]["keys"] == 0);
     let (status, text) = get(&service, "/");
     assert_eq!(status, 200);
-    for page in ["/healthz", "/readyz", "/metrics", "/status"] {
+    for page in ["healthz", "readyz", "metrics", "status"] {
         assert!(text.contains(&format!("href=\"{page}\"")), "{page}");
     }
 }

@@ -5,6 +5,7 @@
 mod admin;
 mod certificates;
 mod clients;
+mod console;
 mod eviction;
 mod followed;
 mod old_data;

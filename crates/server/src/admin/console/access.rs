@@ -1,0 +1,81 @@
+//! Which user a request has. The console admits no user whom the ports for clients would refuse.
+
+use axum::http::StatusCode;
+
+use super::Console;
+use super::browser::Browser;
+use super::json::Refusal;
+use crate::acl::Login;
+use crate::clock;
+use crate::command::registry;
+use crate::config::ClientCertificates;
+use crate::server::Server;
+
+pub enum Access {
+    /// Sees measurements, and no keys.
+    Anonymous,
+    /// Has not logged in to a server that needs no password. Reads as `default`, and cannot write.
+    Visitor(Login),
+    User(Login),
+}
+
+impl Access {
+    /// # Errors
+    /// If the request has a token that is not valid any more.
+    pub fn of(console: &Console, server: &Server, browser: &Browser) -> Result<Access, Refusal> {
+        let Some(token) = &browser.token else {
+            let login = server.acl.default_login();
+            let is_open = login.needs_no_authentication() && admit(server, browser, &login).is_ok();
+            return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
+        };
+        let mut sessions = console.sessions.lock();
+        let credentials = sessions.resume(token, clock::monotonic());
+        let login = credentials.and_then(|it| server.acl.log_in(&it.user, it.password).ok());
+        let login = login.filter(|login| admit(server, browser, login).is_ok());
+        login.map(Access::User).ok_or_else(|| {
+            sessions.end(token);
+            Refusal::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")
+        })
+    }
+
+    pub fn login(&self) -> Option<&Login> {
+        match self {
+            Access::Anonymous => None,
+            Access::Visitor(login) | Access::User(login) => Some(login),
+        }
+    }
+
+    /// Whether the user may run this command.
+    pub fn permits<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
+        let known = self.login().zip(registry::resolve(words));
+        known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words).is_ok())
+    }
+}
+
+/// Refuses all logins if each client on the network needs a certificate.
+pub fn admit_logins(server: &Server) -> Result<(), Refusal> {
+    let config = server.config.current();
+    if config.port == 0
+        && config.tls_port != 0
+        && config.tls_auth_clients == ClientCertificates::Yes
+    {
+        return Err(Refusal::forbidden(
+            "This server demands client certificates, which the console cannot check.",
+        ));
+    }
+    Ok(())
+}
+
+/// A user without a password is protected by the reach of the client port. The admin endpoint may
+/// reach further, so only a browser that could use that port as well is admitted.
+pub fn admit(server: &Server, browser: &Browser, login: &Login) -> Result<(), Refusal> {
+    admit_logins(server)?;
+    let reaches_port = browser.is_local && server.config.current().port != 0;
+    if login.last_seen().needs_no_password() && !reaches_port {
+        return Err(Refusal::forbidden(
+            "A user without a password can log in only at localhost, and only if `port` is open. \
+             Give the user a password.",
+        ));
+    }
+    Ok(())
+}

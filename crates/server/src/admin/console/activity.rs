@@ -1,0 +1,96 @@
+//! `/api/activity`: slow commands, busiest keys and clients of this node.
+//!
+//! Durations, counts and names of commands are public, as in `/metrics`. Everything that a client
+//! has chosen needs the permission for the command that would show it.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::Extension;
+use axum::extract::State;
+use serde_json::{Value, json};
+
+use super::Console;
+use super::access::Access;
+use super::browser::Browser;
+use super::json::{self, Answer, Json};
+use crate::clients::Client;
+use crate::clock;
+use crate::command::registry;
+use crate::server::Server;
+use crate::stats::latency::SlowCommand;
+
+const MAX_SLOW_COMMANDS: usize = 128;
+const MAX_CLIENTS: usize = 200;
+
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+) -> Answer {
+    let server = console.server()?;
+    let access = Access::of(&console, &server, &browser)?;
+    let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().busy_keys());
+    Ok(Json(json!({
+        "slow": slow_commands(&server, &access),
+        "clients": clients(&server, &access),
+        "busy_keys": busy_keys,
+    })))
+}
+
+fn slow_commands(server: &Server, access: &Access) -> Value {
+    let has_details = access.permits(&["SLOWLOG", "GET"]);
+    let row = |slow: &SlowCommand| {
+        let mut row = json!({
+            "id": slow.id,
+            "time": slow.at,
+            "microseconds": slow.took.as_micros() as u64,
+            "command": slow.command,
+        });
+        if has_details {
+            row["words"] = slow.args.args().iter().map(json::from_bytes).collect();
+            row["address"] = json!(slow.peer);
+            row["user"] = json!(slow.user);
+        }
+        row
+    };
+    json!({
+        "threshold": server.config.hot().slow_from().map(|from| from.as_micros() as u64),
+        "detailed": has_details,
+        "rows": server.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
+    })
+}
+
+/// The clients that have sent the most bytes.
+fn clients(server: &Server, access: &Access) -> Value {
+    let has_details = access.permits(&["CLIENT", "LIST"]);
+    let row = |client: &Arc<Client>| {
+        let last = client.last_command.load(Ordering::Relaxed).checked_sub(1);
+        let last = last.and_then(|index| registry::all().find(|spec| spec.id.index() == index));
+        let mut row = json!({
+            "id": client.id.0.to_string(),
+            "age": clock::monotonic().saturating_sub(client.since).as_secs(),
+            "idle": client.idle().as_secs(),
+            "received": client.received.load(Ordering::Relaxed),
+            "sent": client.sent.load(Ordering::Relaxed),
+            "last_command": last.map(|spec| spec.full_name),
+            "memory": client.memory.load(Ordering::Relaxed),
+            "blocked": client.blocked.is_on(),
+        });
+        if has_details {
+            let names = client.names();
+            row["address"] = json!(client.origin.peer());
+            row["user"] = json!(names.user);
+            row["name"] = json!(names.name);
+        }
+        row
+    };
+    let mut all = server.clients.all();
+    // Each count is read once, as it changes during the sort.
+    all.sort_by_cached_key(|client| Reverse(client.received.load(Ordering::Relaxed)));
+    json!({
+        "count": all.len(),
+        "detailed": has_details,
+        "rows": all.iter().take(MAX_CLIENTS).map(row).collect::<Value>(),
+    })
+}

@@ -1,0 +1,80 @@
+//! The commands of the key browser. No other command can run through the console, and none of these
+//! can ask for more than a page.
+
+use crate::value::integer::parse_i64;
+
+/// Maximum number of keys or elements of a page.
+const MAX_COUNT: i64 = 1000;
+/// Maximum number of bytes of a part of a string.
+const MAX_BYTES: i64 = 64 << 10;
+
+/// In a form, `_` is any word. `count` is the size of a page. `last` and `end` are the last
+/// element and the last byte of a range whose start is the word before.
+const READS: &[&str] = &[
+    "SCAN _ MATCH _ COUNT count",
+    "SCAN _ MATCH _ COUNT count TYPE _",
+    "TYPE _",
+    "PTTL _",
+    "MEMORY USAGE _",
+    "STRLEN _",
+    "GETRANGE _ _ end",
+    "HLEN _",
+    "HSCAN _ _ COUNT count",
+    "LLEN _",
+    "LINDEX _ _",
+    "LRANGE _ _ last",
+    "SCARD _",
+    "SSCAN _ _ COUNT count",
+    "ZCARD _",
+    "ZRANGE _ _ last WITHSCORES",
+    "XLEN _",
+    "XRANGE _ _ + COUNT count",
+];
+
+const WRITES: &[&str] = &[
+    "DEL _",
+    "EXPIRE _ _",
+    "PERSIST _",
+    "SET _ _ NX",
+    "SET _ _ IFEQ _ KEEPTTL",
+    "HSET _ _ _",
+    "HDEL _ _",
+    "RPUSH _ _",
+    "LSET _ _ _",
+    "LREM _ 1 _",
+    "SADD _ _",
+    "SREM _ _",
+    "ZADD _ _ _",
+    "ZREM _ _",
+    "XADD _ * _ _",
+    "XDEL _ _",
+    "MULTI",
+    "EXEC",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    Reads,
+    Writes,
+}
+
+/// `None` if the console does not run the command.
+pub fn effect<W: AsRef<[u8]>>(words: &[W]) -> Option<Effect> {
+    let is_in = |forms: &[&str]| forms.iter().any(|form| has_form(words, form));
+    if is_in(READS) { Some(Effect::Reads) } else { is_in(WRITES).then_some(Effect::Writes) }
+}
+
+fn has_form<W: AsRef<[u8]>>(words: &[W], form: &str) -> bool {
+    let number = |at: usize| parse_i64(words[at].as_ref()).filter(|number| *number >= 0);
+    let ends_range = |at: usize, most: i64| {
+        number(at - 1).zip(number(at)).is_some_and(|(first, last)| last - first < most)
+    };
+    form.split(' ').count() == words.len()
+        && form.split(' ').enumerate().all(|(at, part)| match part {
+            "_" => true,
+            "count" => number(at).is_some_and(|count| count <= MAX_COUNT),
+            "last" => ends_range(at, MAX_COUNT),
+            "end" => ends_range(at, MAX_BYTES),
+            literal => literal.as_bytes() == words[at].as_ref(),
+        })
+}

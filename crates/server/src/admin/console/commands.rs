@@ -1,0 +1,101 @@
+//! `/api/commands`: runs the commands of the key browser.
+//!
+//! ```text
+//!  { "database": 0, "commands": [["TYPE", "k"], …] }    ─▶  { "replies": ["hash", …] }
+//!  { "database": 0, "commands": [["SCAN", …]], "node": 3 }    the keys of the shards that node 3 leads
+//! ```
+
+use std::sync::Arc;
+
+use aryavarth_topology::{Database, NodeId};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::json;
+
+use super::access::Access;
+use super::allowed::{self, Effect};
+use super::browser::Browser;
+use super::json::{self, Answer, Json, Refusal};
+use super::{Console, connection};
+use crate::acl::Login;
+use crate::cluster::tasks;
+use crate::resp::{Command, ReplyDecoder, Value};
+use crate::server::Server;
+use crate::server::leader_client::read_at_node;
+
+/// Maximum length of a request, in bytes.
+const MAX_BODY: usize = 1 << 20;
+const MAX_COMMANDS: usize = 1000;
+
+type Words = Vec<Vec<u8>>;
+
+pub async fn run(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+    body: Body,
+) -> Answer {
+    let server = console.server()?;
+    let access = Access::of(&console, &server, &browser)?;
+    let login = access.login().cloned();
+    let login =
+        login.ok_or_else(|| Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys."))?;
+    let body = json::read(body, MAX_BODY).await?;
+    let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
+    let request = json::parse(&body)?;
+    let commands = parse_commands(&request["commands"], &access)?;
+    let database = request["database"].as_i64().and_then(|number| server.databases.find(number));
+    let database = database.ok_or_else(Refusal::malformed)?;
+    if database != Database::FIRST && !access.permits(&["SELECT", &database.to_string()]) {
+        return Err(Refusal::forbidden("The user has no permission for SELECT."));
+    }
+    let replies = match (request["node"].as_u64(), &commands[..]) {
+        (None, _) => {
+            let commands: Vec<Command> = commands.iter().map(Command::from_iter).collect();
+            connection::exchange(&server, &browser, Some((login, database)), &commands).await?
+        }
+        (Some(node), [scan]) if scan[0] == b"SCAN" => {
+            if !access.permits(scan) {
+                return Err(Refusal::forbidden("The user has no permission for SCAN."));
+            }
+            vec![scan_at(&server, NodeId(node), (login, database), scan).await?]
+        }
+        _ => return Err(Refusal::malformed()),
+    };
+    Ok(Json(json!({ "replies": replies.iter().map(json::from_reply).collect::<Vec<_>>() })))
+}
+
+fn parse_commands(commands: &serde_json::Value, access: &Access) -> Result<Vec<Words>, Refusal> {
+    let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
+    let parse = |command: &serde_json::Value| {
+        let words = command.as_array().ok_or_else(Refusal::malformed)?;
+        let words = words.iter().map(json::to_bytes).collect::<Result<Words, Refusal>>()?;
+        match (allowed::effect(&words), access) {
+            (Some(Effect::Reads), _) | (Some(Effect::Writes), Access::User(_)) => Ok(words),
+            (Some(Effect::Writes), _) => Err(Refusal::forbidden("Log in to change keys.")),
+            (None, _) => Err(Refusal::forbidden("The console does not run this command.")),
+        }
+    };
+    commands.ok_or_else(Refusal::malformed)?.iter().map(parse).collect()
+}
+
+/// `SCAN` has no key by which it could be routed. The other node checks the permissions again.
+async fn scan_at(
+    server: &Arc<Server>,
+    node: NodeId,
+    (login, database): (Login, Database),
+    scan: &Words,
+) -> Result<Value, Refusal> {
+    let cluster = server.cluster.as_ref().filter(|_| server.is_sharded());
+    let cluster = cluster.ok_or_else(Refusal::malformed)?;
+    let (user, request) = (login.last_seen().name().into(), Command::from_iter(scan).packed());
+    let read = read_at_node(Arc::clone(server), node, (user, database), request);
+    let read = async move { tokio::time::timeout(connection::TIMEOUT, read).await.ok().flatten() };
+    let silent = || Refusal::unavailable(format!("Node {node} does not answer."));
+    let reply = tasks::begin(&cluster.runtime, read).await.ok().flatten().ok_or_else(silent)?;
+    if reply.len() > connection::MAX_REPLIES {
+        return Err(connection::too_long());
+    }
+    ReplyDecoder::default().decode(&mut &reply[..]).ok().flatten().ok_or_else(silent)
+}

@@ -1,0 +1,91 @@
+//! A client connection for one request of the console. A worker serves it like any other, so that
+//! permissions, routing, limits and the slow log apply.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth_topology::Database;
+use axum::http::StatusCode;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+
+use super::browser::Browser;
+use super::json::Refusal;
+use crate::acl::Login;
+use crate::net::socket::Socket;
+use crate::net::{Message, WorkerHandle};
+use crate::resp::{Command, ReplyDecoder, Value};
+use crate::server::Server;
+
+/// Maximum bytes of all replies to a request.
+pub const MAX_REPLIES: usize = 4 << 20;
+/// Shorter than the life of an HTTP connection, so that the browser learns the reason.
+pub const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Sends commands as a user in a database, or as a new client. Returns a reply for each.
+pub async fn exchange(
+    server: &Server,
+    browser: &Browser,
+    login: Option<(Login, Database)>,
+    commands: &[Command],
+) -> Result<Vec<Value>, Refusal> {
+    server.admit(&browser.origin()).map_err(Refusal::forbidden)?;
+    let mut stream = connect(server, browser, login).map_err(Refusal::unavailable)?;
+    let (reader, mut writer) = stream.split();
+    let mut requests = Vec::new();
+    commands.iter().for_each(|command| command.pack_into(&mut requests));
+    // Both at once: a worker reads no more requests while its replies wait.
+    let send = async { writer.write_all(&requests).await.map_err(|_| unanswered()) };
+    let both = async { tokio::try_join!(send, receive(reader, commands.len())) };
+    let ((), replies) = tokio::time::timeout(TIMEOUT, both).await.map_err(|_| unanswered())??;
+    Ok(replies)
+}
+
+fn connect(
+    server: &Server,
+    browser: &Browser,
+    login: Option<(Login, Database)>,
+) -> io::Result<tokio::net::UnixStream> {
+    let (ours, theirs) = UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    theirs.set_nonblocking(true)?;
+    let worker = WorkerHandle::least_busy(server.workers()).ok_or(io::ErrorKind::NotConnected)?;
+    worker.connections().fetch_add(1, Ordering::Relaxed);
+    let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
+    worker.send(Message::Console(socket, browser.origin(), login));
+    tokio::net::UnixStream::from_std(ours)
+}
+
+async fn receive(mut reader: impl AsyncRead + Unpin, count: usize) -> Result<Vec<Value>, Refusal> {
+    let (mut decoder, mut replies) = (ReplyDecoder::default(), Vec::with_capacity(count));
+    let (mut buffer, mut total) = (vec![0; 16 << 10], 0);
+    while replies.len() < count {
+        let length = reader.read(&mut buffer).await.unwrap_or(0);
+        if length == 0 {
+            // The server may have said why it closes the connection.
+            return Err(match replies.last() {
+                Some(Value::Error(error)) => Refusal::unavailable(error),
+                _ => unanswered(),
+            });
+        }
+        total += length;
+        if total > MAX_REPLIES {
+            return Err(too_long());
+        }
+        let mut bytes = &buffer[..length];
+        while let Some(reply) = decoder.decode(&mut bytes).map_err(Refusal::unavailable)? {
+            replies.push(reply);
+        }
+    }
+    Ok(replies)
+}
+
+pub fn too_long() -> Refusal {
+    let reason = format!("The reply exceeds {} MiB. Use a client.", MAX_REPLIES >> 20);
+    Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
+}
+
+fn unanswered() -> Refusal {
+    Refusal::unavailable("The server did not answer. A change may have been made: read it again.")
+}

@@ -1,0 +1,205 @@
+//! `/api/history`: the measurements of the last hour. They are in memory, and a restart loses them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use serde_json::{Value, json};
+
+use super::Console;
+use super::json::{self, Json};
+use crate::clock;
+use crate::metrics::BUCKETS;
+use crate::os::process;
+use crate::server::Server;
+use crate::stats::Kind;
+use crate::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks whether the server has started.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+/// One hour.
+const MAX_POINTS: usize = 720;
+/// Number of intervals for which the busiest keys are kept: one minute.
+const KEY_INTERVALS: usize = 12;
+/// Number of keys that are kept of each interval, and number of keys that are shown.
+const KEPT_KEYS: usize = 100;
+const SHOWN_KEYS: usize = 20;
+
+/// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
+const COLUMNS: [&str; 17] = [
+    "time",
+    "commands",
+    "reads",
+    "writes",
+    "read_p50",
+    "read_p99",
+    "write_p50",
+    "write_p99",
+    "disk_writes",
+    "client_writes",
+    "resident",
+    "index",
+    "client_buffers",
+    "log",
+    "live",
+    "stale",
+    "compaction_debt",
+];
+
+/// A wait is `None` if there was no request.
+type Point = [Option<f64>; COLUMNS.len()];
+
+#[derive(Default)]
+pub struct History {
+    points: VecDeque<Point>,
+    /// The length of each interval, and its busiest keys.
+    keys: VecDeque<(Duration, Vec<BusyKey>)>,
+}
+
+impl History {
+    fn add(&mut self, point: Point, keys: (Duration, Vec<BusyKey>)) {
+        self.points.push_back(point);
+        self.points.drain(..self.points.len().saturating_sub(MAX_POINTS));
+        self.keys.push_back(keys);
+        self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
+    }
+
+    /// The busiest keys of the last minute, with their estimated uses per second.
+    pub fn busy_keys(&self) -> Value {
+        let span: Duration = self.keys.iter().map(|(span, _)| *span).sum();
+        let all = self.keys.iter().flat_map(|(_, keys)| keys.iter().cloned());
+        let row = |key: &BusyKey| {
+            json!({
+                "database": key.database.0,
+                "key": json::from_bytes(&key.name),
+                "length": key.length,
+                "rate": (key.samples * SAMPLE_INTERVAL) as f64 / span.as_secs_f64(),
+            })
+        };
+        // A single sample says nothing about a key.
+        busiest(all, SHOWN_KEYS).iter().filter(|key| key.samples > 1).map(row).collect()
+    }
+}
+
+pub async fn show(State(console): State<Arc<Console>>) -> Json {
+    let history = console.history.lock();
+    let column = |at: usize| history.points.iter().map(|point| point[at]).collect::<Value>();
+    let columns = COLUMNS.iter().enumerate().map(|(at, name)| ((*name).to_owned(), column(at)));
+    Json(Value::Object(columns.collect()))
+}
+
+/// Adds a point in each interval. Never returns.
+pub async fn record(console: Arc<Console>) {
+    let mut last = None;
+    loop {
+        tokio::time::sleep(if last.is_some() { INTERVAL } else { START_INTERVAL }).await;
+        let Some(server) = console.slot.server() else { continue };
+        let console = Arc::clone(&console);
+        // The statistics of the store may wait for a lock, and this thread must answer probes.
+        let measure = tokio::task::spawn_blocking(move || {
+            let totals = Totals::of(&server);
+            if let Some(last) = &last {
+                let keys = (totals.since(last), busiest(server.stats.take_keys(), KEPT_KEYS));
+                console.history.lock().add(totals.point(last, &server), keys);
+            }
+            totals
+        });
+        last = measure.await.ok();
+    }
+}
+
+/// The counters of the server at one moment.
+struct Totals {
+    /// By the monotonic clock.
+    time: Duration,
+    commands: u64,
+    reads: [u64; BUCKETS],
+    writes: [u64; BUCKETS],
+    store: aryavarth::Stats,
+}
+
+impl Totals {
+    fn of(server: &Server) -> Totals {
+        Totals {
+            store: server.store.stats(),
+            time: clock::monotonic(),
+            commands: server.stats.counts().commands,
+            reads: server.stats.waits(Kind::Read).counts(),
+            writes: server.stats.waits(Kind::Write).counts(),
+        }
+    }
+
+    fn since(&self, last: &Totals) -> Duration {
+        self.time.saturating_sub(last.time)
+    }
+
+    /// In the order of [`COLUMNS`]. Counters fall at `CONFIG RESETSTAT`, which counts as no change.
+    fn point(&self, last: &Totals, server: &Server) -> Point {
+        let seconds = self.since(last).as_secs_f64();
+        let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
+        let size = |bytes: u64| Some(bytes as f64);
+        let reads = std::array::from_fn(|at| self.reads[at].saturating_sub(last.reads[at]));
+        let writes = std::array::from_fn(|at| self.writes[at].saturating_sub(last.writes[at]));
+        let wait = |counts, share| quantile(counts, share).map(|nanos| (nanos / 1e3).round());
+        let store = &self.store;
+        [
+            Some(clock::wall().as_secs() as f64),
+            rate(self.commands.saturating_sub(last.commands)),
+            rate(reads.iter().sum()),
+            rate(writes.iter().sum()),
+            wait(&reads, 0.5),
+            wait(&reads, 0.99),
+            wait(&writes, 0.5),
+            wait(&writes, 0.99),
+            rate(store.bytes_written.saturating_sub(last.store.bytes_written)),
+            rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
+            size(process::resident_memory()),
+            size(store.index_bytes),
+            size(server.memory.total() as u64),
+            size(store.log_bytes),
+            size(store.live_bytes),
+            size(store.stale_bytes),
+            size(store.compaction_debt),
+        ]
+    }
+}
+
+/// The value below which this share of a histogram lies, interpolated within its bucket.
+fn quantile(counts: &[u64; BUCKETS], share: f64) -> Option<f64> {
+    let mut rank = counts.iter().sum::<u64>() as f64 * share;
+    for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let (lowest, count) = ((1u64 << bucket) as f64 / 2.0, *count as f64);
+        if rank <= count {
+            return Some(lowest + lowest * rank / count);
+        }
+        rank -= count;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantiles_lie_in_the_bucket_of_their_rank() {
+        let mut counts = [0; BUCKETS];
+        assert_eq!(quantile(&counts, 0.5), None);
+        // From 512 to 1023, and from 4096 to 8191.
+        (counts[10], counts[13]) = (80, 20);
+        assert_eq!(quantile(&counts, 0.5), Some(832.0));
+        assert_eq!(quantile(&counts, 0.9), Some(6144.0));
+    }
+
+    #[test]
+    fn only_the_last_hour_is_kept() {
+        let mut history = History::default();
+        for number in 0..1000 {
+            history.add([Some(number.into()); COLUMNS.len()], (INTERVAL, Vec::new()));
+        }
+        assert_eq!((history.points.len(), history.points[0][0]), (720, Some(280.0)));
+        assert_eq!(history.keys.len(), 12);
+    }
+}

@@ -1,0 +1,82 @@
+//! The bodies of requests and responses.
+//!
+//! Keys and values are bytes. In JSON, each byte is the character with the same number.
+
+use axum::body::{Body, Bytes};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+
+use crate::resp;
+
+pub type Answer = Result<Json, Refusal>;
+
+pub struct Json(pub Value);
+
+impl IntoResponse for Json {
+    fn into_response(self) -> Response {
+        ([(CONTENT_TYPE, "application/json")], self.0.to_string()).into_response()
+    }
+}
+
+/// Why a request is not served, in words that the page shows.
+#[derive(Debug)]
+pub struct Refusal {
+    status: StatusCode,
+    reason: String,
+}
+
+impl Refusal {
+    pub fn new(status: StatusCode, reason: impl Into<String>) -> Refusal {
+        Refusal { status, reason: reason.into() }
+    }
+
+    pub fn forbidden(reason: impl Into<String>) -> Refusal {
+        Refusal::new(StatusCode::FORBIDDEN, reason)
+    }
+
+    pub fn unavailable(reason: impl ToString) -> Refusal {
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
+    }
+
+    pub fn malformed() -> Refusal {
+        Refusal::new(StatusCode::BAD_REQUEST, "The request is malformed.")
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({ "error": self.reason }))).into_response()
+    }
+}
+
+/// Reads a body of at most `limit` bytes.
+pub async fn read(body: Body, limit: usize) -> Result<Bytes, Refusal> {
+    let too_long = |_| Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "The request is too long.");
+    axum::body::to_bytes(body, limit).await.map_err(too_long)
+}
+
+pub fn parse(body: &[u8]) -> Result<Value, Refusal> {
+    serde_json::from_slice(body).map_err(|_| Refusal::malformed())
+}
+
+pub fn from_bytes(bytes: &[u8]) -> Value {
+    Value::String(bytes.iter().copied().map(char::from).collect())
+}
+
+pub fn to_bytes(value: &Value) -> Result<Vec<u8>, Refusal> {
+    let bytes = value.as_str().and_then(|text| text.chars().map(|it| it.try_into().ok()).collect());
+    bytes.ok_or_else(Refusal::malformed)
+}
+
+/// A reply of RESP2. An error is an object with the field `error`.
+pub fn from_reply(reply: &resp::Value) -> Value {
+    match reply {
+        resp::Value::Error(error) => json!({ "error": error.to_string() }),
+        resp::Value::Simple(text) => json!(text),
+        resp::Value::Integer(number) => json!(number),
+        resp::Value::Array(elements) => elements.iter().map(from_reply).collect(),
+        other => other.bytes().map_or(Value::Null, from_bytes),
+    }
+}

@@ -1,0 +1,92 @@
+//! The console in the browser: its routes, and the state that they share.
+//!
+//! | path | answers | module |
+//! |---|---|---|
+//! | `/`, `/console/…` | the files of `web/` | `assets` |
+//! | `/api/history` | the measurements of the last hour | `history` |
+//! | `/api/cluster` | `CLUSTER STATUS` | `cluster` |
+//! | `/api/activity` | slow commands, busiest keys, clients | `activity` |
+//! | `/api/session` | the user; `POST` logs in, `DELETE` logs out | `login`, `sessions` |
+//! | `/api/commands` | runs the commands of the key browser | `commands`, `allowed`, `connection` |
+//!
+//! `browser` refuses requests of other sites. `access` decides which user a request has.
+//!
+//! # Invariants
+//! - Keys are read and changed only by commands of a client connection, with that user's permissions.
+//! - A request without a user gets no key, value or argument of a command.
+
+mod access;
+mod activity;
+mod allowed;
+mod assets;
+mod browser;
+mod cluster;
+mod commands;
+mod connection;
+mod history;
+mod json;
+mod login;
+mod sessions;
+
+pub use browser::Ends;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::middleware::from_fn;
+use axum::routing::{get, post};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use self::history::History;
+use self::json::Refusal;
+use self::sessions::Sessions;
+use super::ServerSlot;
+use crate::server::Server;
+
+/// Maximum number of requests whose commands run at once.
+const MAX_RUNNING: usize = 4;
+
+pub struct Console {
+    slot: ServerSlot,
+    sessions: Mutex<Sessions>,
+    history: Mutex<History>,
+    cluster_status: cluster::Cache,
+    running: Semaphore,
+}
+
+impl Console {
+    pub(super) fn new(slot: ServerSlot) -> Arc<Console> {
+        Arc::new(Console {
+            slot,
+            sessions: Mutex::default(),
+            history: Mutex::default(),
+            cluster_status: cluster::Cache::default(),
+            running: Semaphore::new(MAX_RUNNING),
+        })
+    }
+
+    pub(super) fn router(self: &Arc<Console>) -> Router<ServerSlot> {
+        Router::new()
+            .route("/api/history", get(history::show))
+            .route("/api/cluster", get(cluster::show))
+            .route("/api/activity", get(activity::show))
+            .route("/api/session", get(login::show).post(login::log_in).delete(login::log_out))
+            .route("/api/commands", post(commands::run))
+            .route_layer(from_fn(browser::identify))
+            .route("/", get(assets::index))
+            .route("/console/{name}", get(assets::file))
+            .with_state(Arc::clone(self))
+    }
+
+    /// Records the history. Never returns.
+    pub(super) async fn record(self: Arc<Console>) {
+        history::record(self).await;
+    }
+
+    fn server(&self) -> Result<Arc<Server>, Refusal> {
+        let absent = || Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The server is not running.");
+        self.slot.server().ok_or_else(absent)
+    }
+}

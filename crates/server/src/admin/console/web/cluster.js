@@ -1,0 +1,47 @@
+// The nodes and shards of a cluster, from the answer of CLUSTER STATUS.
+
+import { badge, h, note, table } from "./dom.js";
+import * as format from "./format.js";
+
+// Commands are in backquotes.
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? h("code", null, part) : part));
+
+export const clusterProblems = (summary) =>
+  (summary?.problems ?? []).map(({ what, action }) => h("li", null, what, action && h("small", null, withCode(action))));
+
+function nodeState(node) {
+  if (node.sight === "reachable") return badge(node.state, node.state === "active" ? "good" : "warn");
+  const since = node.silent_seconds === null ? "" : ` for ${format.span(node.silent_seconds)}`;
+  return badge(node.sight + since, "bad");
+}
+
+const nodeRow = (node) => [
+  node.myself ? `${node.id} (this node)` : node.id, nodeState(node), node.client, node.zone ?? "–", node.version ?? "–",
+  format.count(node.shards), format.count(node.leads), format.count(node.keys), format.size(node.disk_bytes),
+];
+
+function shardRow({ shard, slots, leader, copies, moving, lag }) {
+  const remarks = [
+    ...copies.missing.map(({ node, reason }) => `node ${node}: ${reason.replace("-", " ")}`),
+    ...moving.add.map((node) => `moving to node ${node}`),
+    ...moving.remove.map((node) => `leaving node ${node}`),
+  ];
+  return [
+    shard === 0 ? "meta" : shard, slots ?? "–", leader === null ? badge("none", "bad") : `node ${leader}`,
+    badge(`${copies.live.length} of ${copies.wanted}`, copies.live.length < copies.wanted ? "warn" : "good"),
+    remarks.join(", ") || "–", format.count(Math.max(0, ...Object.values(lag))),
+  ];
+}
+
+export function clusterDetails(status) {
+  const nodes = ["Node", "State", "Address", "Zone", "Version", ">Replicas", ">Leads", ">Keys", ">Disk"];
+  const shards = ["Shard", "Slots", "Leader", "Copies", "Remarks", ">Lag in entries"];
+  return [
+    h("h2", null, status.mode === "replicated" ? "Replicated server" : "Cluster"),
+    note([format.counted(status.nodes.length, "node"), `replication factor ${status.replication_factor}`,
+      `${format.counted(status.moves, "move")} under way`].join(" · ")),
+    table("Nodes", nodes, status.nodes.map(nodeRow)),
+    h("details", null, h("summary", null, format.counted(status.shards.length - 1, "shard"), " and the meta group"),
+      table("Shards", shards, status.shards.map(shardRow))),
+  ];
+}

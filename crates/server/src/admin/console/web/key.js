@@ -1,0 +1,153 @@
+// One key: its value, page by page, and the dialogs that change it.
+
+import { readEach, run } from "./api.js";
+import { fromEscaped, fromText, isText, show, showLines, toEscaped, toText } from "./bytes.js";
+import { announce, ask, button, facts, field, h, link, note, replace, select, table } from "./dom.js";
+import * as format from "./format.js";
+import { needsLogin, needsPermission } from "./login.js";
+import { STRING_PAGE, TYPES } from "./types.js";
+
+const CHANGED = "Another client has changed this value. Reload it, and try again.";
+
+// Inputs for bytes. Bytes that are not text are written as escapes.
+function editor(labels, values = labels.map(() => "")) {
+  const escapes = h("input", { type: "checkbox", checked: !values.every(isText) });
+  const inputs = values.map((value, at) => h("textarea",
+    { rows: labels[at] === "Value" ? 6 : 1, autocapitalize: "none", spellcheck: "false" }));
+  // Not as content, so that it is no part of the label.
+  inputs.forEach((input, at) => (input.value = (escapes.checked ? toEscaped : toText)(values[at])));
+  return {
+    content: [inputs.map((input, at) => field(labels[at], input)), h("label", null, escapes, " Read \\xff and \\\\ as escapes")],
+    values: () => inputs.map((input) => (escapes.checked ? fromEscaped : fromText)(input.value)),
+  };
+}
+
+async function change(database, commands) {
+  // Only SET answers null: its condition is not met.
+  if ((await run(database, commands)).includes(null)) throw new Error(CHANGED);
+}
+
+export async function createKey(page, database) {
+  const [name, type] = [editor(["Name"]), select(Object.keys(TYPES))];
+  const mustBeNew = async () => {
+    const [found] = await run(database, [["TYPE", name.values()[0]]]);
+    if (found !== "none") throw new Error("A key of this name exists.");
+  };
+  if (!await ask({ title: "New key", content: [name.content, field("Type", type)], verb: "Next" }, mustBeNew)) return;
+  const [[key], kind] = [name.values(), TYPES[type.value]];
+  const first = editor(kind.fields);
+  const create = () => mustBeNew().then(() => change(database, kind.add(key, first.values())));
+  if (await ask({ title: [`New ${type.value} `, show(key, 60)], content: first.content, verb: "Create" }, create)) {
+    announce("Key created.");
+    page.go(link("key", { database, key }));
+  }
+}
+
+// The dialogs for a key. Each resolves to whether it has changed the key.
+function dialogs(database, key, kind) {
+  const changeRow = async (row, commands) => {
+    if (kind.check && (await run(database, [kind.check(key, row)]))[0] !== row.at(-1)) throw new Error(CHANGED);
+    await change(database, commands);
+  };
+  const deletion = (title, name) => ({ title, content: h("p", null, name), verb: "Delete", tone: "danger" });
+  return {
+    add() {
+      const { content, values } = editor(kind.fields);
+      return ask({ title: `Add ${kind.noun}`, content, verb: "Add" }, async () => change(database, kind.add(key, values())));
+    },
+    edit(row) {
+      const { content, values } = editor(kind.fields.slice(-1), row.slice(-1));
+      const title = row.length > 1 ? [`Edit ${kind.noun} `, show(row[0], 60)] : "Edit";
+      return ask({ title, content, verb: "Save" }, async () => changeRow(row, kind.edit(key, row, values()[0])));
+    },
+    remove: (row) => ask(deletion(`Delete this ${kind.noun}?`, show(row[0])), () => changeRow(row, kind.remove(key, row))),
+    removeKey: () => ask(deletion("Delete this key?", show(key)), () => change(database, [["DEL", key]])),
+    expire(millis) {
+      const seconds = h("input", { type: "number", min: 1, value: millis > 0 && Math.ceil(millis / 1000) });
+      const content = field("Seconds from now; empty for never", seconds);
+      return ask({ title: "Expiry", content, verb: "Save" },
+        () => change(database, [seconds.value ? ["EXPIRE", key, seconds.value] : ["PERSIST", key]]));
+    },
+  };
+}
+
+const cell = (value) => (typeof value === "string" ? show(value, 1000)
+  : value.map(([name, content]) => h("div", null, show(name), h("span", { class: "note" }, " = "), show(content))));
+
+export function key(page) {
+  if (page.session.user === null) return page.show("Key", needsPermission(page, "keys"));
+  const { key = "" } = page.parameters;
+  const database = Number(page.parameters.database ?? 0);
+  const mayChange = page.session.logged_in;
+  const content = h("div", { class: "key" });
+  // The cursors of all pages up to the current one, without the first.
+  const cursors = [];
+  page.show("Key", h("p", { class: "name" }, show(key, 1000)), content);
+
+  // Reads the key again, and returns the focus to the button of the same name.
+  async function reload() {
+    const name = (element) => element.ariaLabel ?? element.textContent;
+    const focused = content.contains(document.activeElement) && name(document.activeElement);
+    await page.attempt(load);
+    if (focused && page.isOpen()) ([...content.querySelectorAll("button")].find((it) => name(it) === focused) ?? document.querySelector("h1")).focus();
+  }
+
+  const action = (text, dialog, done, attributes) => mayChange && button(text, async () => {
+    if (!await dialog()) return;
+    announce(done);
+    await reload();
+  }, attributes);
+
+  const turn = (text, move) => button(text, () => {
+    move();
+    reload();
+  });
+
+  function elements(kind, open, rows) {
+    const actions = (row) => {
+      const name = toText(row[0].slice(0, 60));
+      const isShort = row.at(-1).length <= STRING_PAGE;
+      return h("span", { class: "actions" },
+        kind.edit && isShort && action("Edit", () => open.edit(row), "Saved.", { "aria-label": `Edit ${name}` }),
+        action("Delete", () => open.remove(row), "Deleted.", { "aria-label": `Delete ${name}` }));
+    };
+    const columns = kind.columns.map((title) => ({ Index: title, Id: title, Score: ">Score" })[title] ?? `*${title}`);
+    return table("Elements", [...columns, ...(mayChange ? [">Actions"] : [])],
+      rows.map((row) => [...row.map(cell), ...(mayChange ? [actions(row)] : [])]), "This page is empty.");
+  }
+
+  async function load() {
+    const [type, millis, size] = await readEach(database, [["TYPE", key], ["PTTL", key], ["MEMORY", "USAGE", key]]);
+    if (type.error) throw new Error(type.error);
+    if (type === "none") {
+      return replace(content, note("This key does not exist. ", h("a", { href: link("keys", { database }) }, "Search for keys")));
+    }
+    const [kind, value] = [TYPES[type], h("div")];
+    const open = dialogs(database, key, kind);
+    const cursor = cursors.at(-1) ?? kind.first;
+    const [length] = await run(database, [[kind.length, key]]);
+    // The key can be deleted even if its value is too long for the console.
+    const { rows, next } = await run(database, [kind.page(key, cursor)]).then(
+      ([reply]) => kind.parse(reply, cursor, length), (error) => {
+        value.append(h("p", { class: "error" }, error.message));
+        return { next: null };
+      });
+    if (rows) value.append(kind.columns ? elements(kind, open, rows) : showLines(rows[0][0]));
+    const isWhole = rows && length <= STRING_PAGE;
+    replace(content,
+      facts([["Type", type], ["Length", format.counted(length, kind.noun)], ["Size", format.size(size)],
+        ["Expires", format.expiry(millis)], ["Database", database]]),
+      h("div", { class: "toolbar" },
+        kind.columns ? action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
+          : isWhole && action("Edit", () => open.edit(rows[0]), "Saved.", { class: "primary" }),
+        action("Set expiry", () => open.expire(millis), "Saved."), button("Reload", reload),
+        action("Delete key", open.removeKey, "Key deleted.", { class: "danger" })),
+      !mayChange && needsLogin(),
+      !kind.columns && length > STRING_PAGE && note("A string above 64 KiB is shown in pages, and cannot be edited here."),
+      value,
+      h("div", { class: "toolbar" }, cursors.length > 0 && turn("Previous page", () => cursors.pop()),
+        next !== null && turn("Next page", () => cursors.push(next))));
+  }
+
+  page.attempt(load);
+}

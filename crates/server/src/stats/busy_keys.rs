@@ -1,0 +1,100 @@
+//! Finds the keys that commands use most, from a sample of the commands.
+//!
+//! A key has one of a fixed number of counters, by its hash. A use of the counter's key adds one. A
+//! use of another key subtracts one, and takes the counter over at zero. So a key keeps its counter
+//! if it has more uses than all other keys of that counter together.
+
+use aryavarth_topology::Database;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// One command in this many is sampled.
+pub const SAMPLE_INTERVAL: u64 = 64;
+const COUNTERS: usize = 1024;
+/// Maximum number of bytes that are kept of a key.
+const MAX_NAME: usize = 256;
+
+/// Whether the command with this number is sampled. The golden ratio spreads the samples evenly
+/// over the commands of a workload that repeats itself.
+#[inline]
+pub fn is_sampled(number: u64) -> bool {
+    number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / SAMPLE_INTERVAL
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BusyKey {
+    /// Of the database and the whole key.
+    pub hash: u64,
+    pub database: Database,
+    /// The start of the key.
+    pub name: Vec<u8>,
+    /// The length of the whole key.
+    pub length: usize,
+    /// A lower bound of its sampled uses.
+    pub samples: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct KeyCounters(Vec<BusyKey>);
+
+impl KeyCounters {
+    pub fn add(&mut self, database: Database, key: &[u8]) {
+        if self.0.is_empty() {
+            let unused = BusyKey { hash: 0, database, name: Vec::new(), length: 0, samples: 0 };
+            self.0.resize(COUNTERS, unused);
+        }
+        let hash = xxh3_64_with_seed(key, database.0.into());
+        let counter = &mut self.0[hash as usize % COUNTERS];
+        if counter.samples == 0 {
+            (counter.hash, counter.database, counter.length) = (hash, database, key.len());
+            counter.name.clear();
+            counter.name.extend_from_slice(&key[..key.len().min(MAX_NAME)]);
+        }
+        counter.samples =
+            if counter.hash == hash { counter.samples + 1 } else { counter.samples - 1 };
+    }
+
+    pub fn into_keys(self) -> impl Iterator<Item = BusyKey> {
+        self.0.into_iter().filter(|key| key.samples > 0)
+    }
+}
+
+/// Adds up the samples of equal keys. Returns the `count` busiest keys, the busiest first.
+pub fn busiest(keys: impl Iterator<Item = BusyKey>, count: usize) -> Vec<BusyKey> {
+    let mut keys: Vec<BusyKey> = keys.collect();
+    keys.sort_unstable_by_key(|key| key.hash);
+    keys.dedup_by(|next, kept| {
+        let is_same = next.hash == kept.hash;
+        if is_same {
+            kept.samples += next.samples;
+        }
+        is_same
+    });
+    keys.sort_by_key(|key| std::cmp::Reverse(key.samples));
+    keys.truncate(count);
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_keys_are_found_among_many_others_in_a_workload_that_repeats() {
+        let mut workers = [KeyCounters::default(), KeyCounters::default()];
+        for number in (0..1_280_000).filter(|number| is_sampled(*number)) {
+            let (database, key) = match number % 64 {
+                0..4 => (0, "first".to_owned()),
+                7 => (1, "first".to_owned()),
+                _ => (0, format!("other:{number}")),
+            };
+            workers[number as usize / 640_000].add(Database(database), key.as_bytes());
+        }
+        let found = busiest(workers.into_iter().flat_map(KeyCounters::into_keys), 3);
+        let uses = |place: usize| found[place].samples * SAMPLE_INTERVAL;
+        assert_eq!((found[0].database, &found[0].name[..]), (Database(0), &b"first"[..]));
+        assert_eq!((found[1].database, &found[1].name[..]), (Database(1), &b"first"[..]));
+        assert!((72_000..88_000).contains(&uses(0)), "{}", uses(0));
+        assert!((16_000..22_000).contains(&uses(1)), "{}", uses(1));
+        assert!(uses(2) < 500, "{}", uses(2));
+    }
+}

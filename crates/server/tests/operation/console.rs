@@ -1,0 +1,242 @@
+//! What the console lets a browser see and do. `tests/console/test` uses its pages in a real browser.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::admin::request;
+use super::certificates::{Authority, Files};
+use super::service::{Service, ask, eventually};
+
+const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
+const JSON: &str = "Content-Type: application/json\r\n";
+
+/// Sends the same headers with each request.
+struct Browser<'s> {
+    service: &'s Service,
+    headers: String,
+}
+
+impl<'s> Browser<'s> {
+    fn new(service: &'s Service) -> Browser<'s> {
+        Browser::with(service, &format!("Host: localhost\r\n{JSON}"))
+    }
+
+    fn with(service: &'s Service, headers: &str) -> Browser<'s> {
+        Browser { service, headers: headers.to_owned() }
+    }
+
+    fn send(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+        let (headers, length) = (&self.headers, body.len());
+        let text =
+            format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
+        let (status, text) = request(self.service.admin(), &text);
+        (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
+    }
+
+    fn get(&self, path: &str) -> Value {
+        let (status, answer) = self.send("GET", path, "");
+        assert_eq!(status, 200, "{path}: {answer}");
+        answer
+    }
+
+    fn log_in(&mut self, user: &str, password: &str) -> u16 {
+        let body = json!({ "user": user, "password": password }).to_string();
+        let (status, answer) = self.send("POST", "/api/session", &body);
+        if let Some(token) = answer["token"].as_str() {
+            self.headers += &format!("X-Console-Token: {token}\r\n");
+        }
+        status
+    }
+
+    /// The reply to a command, or the status that refuses it.
+    fn run_in(&self, database: u16, command: &str) -> Result<Value, u16> {
+        let words: Vec<&str> = command.split(' ').collect();
+        let body = json!({ "database": database, "commands": [words] }).to_string();
+        match self.send("POST", "/api/commands", &body) {
+            (200, answer) => Ok(answer["replies"][0].clone()),
+            (status, _) => Err(status),
+        }
+    }
+
+    fn run(&self, command: &str) -> Result<Value, u16> {
+        self.run_in(0, command)
+    }
+}
+
+fn logged_in<'s>(service: &'s Service, user: &str, password: &str) -> Browser<'s> {
+    let mut browser = Browser::new(service);
+    assert_eq!(browser.log_in(user, password), 200);
+    browser
+}
+
+fn set_user(service: &Service, name: &str, rules: &str) {
+    let rules: Vec<&str> = rules.split(' ').collect();
+    service.server().acl.set_user(name.as_bytes(), &rules).unwrap();
+}
+
+#[test]
+fn keys_and_arguments_need_a_login_and_a_permission() {
+    let service = Service::start(&[PASSWORD, ("slowlog-log-slower-than", "0")]);
+    set_user(&service, "reader", "on >pw ~* +@read");
+    let mut client = service.connect();
+    ask(&mut client, "AUTH open-sesame\r\nCLIENT SETNAME hidden-name\r\n", "+OK\r\n+OK\r\n");
+    ask(&mut client, "SET hidden-key hidden-value\r\n", "+OK\r\n");
+    let operator = logged_in(&service, "default", PASSWORD.1);
+    eventually("the key is busy", || {
+        ask(&mut client, &"STRLEN hidden-key\r\n".repeat(200), &":12\r\n".repeat(200));
+        operator.get("/api/activity")["busy_keys"][0]["key"] == "hidden-key"
+    });
+    let activity = operator.get("/api/activity");
+    assert_eq!(activity["slow"]["rows"][0]["words"], json!(["STRLEN", "hidden-key"]));
+    assert_eq!(activity["clients"]["rows"][0]["name"], "hidden-name");
+    for browser in [Browser::new(&service), logged_in(&service, "reader", "pw")] {
+        assert_eq!(browser.get("/api/activity")["slow"]["rows"][5]["command"], "strlen");
+        for path in ["activity", "history", "cluster", "session"] {
+            let text = browser.get(&format!("/api/{path}")).to_string();
+            assert!(!text.contains("hidden") && !text.contains("127.0.0.1"), "{text}");
+        }
+    }
+    assert_eq!(Browser::new(&service).run("TYPE hidden-key"), Err(401));
+    let history = operator.get("/api/history");
+    assert!(history["reads"].as_array().unwrap().iter().any(|rate| rate.as_f64() > Some(1.0)));
+    assert!(history["resident"][0].as_f64() > Some(1e6));
+}
+
+#[test]
+fn commands_have_the_current_permissions_of_their_user() {
+    let service = Service::start(&[PASSWORD]);
+    set_user(&service, "app", "on >pw ~app:* +@read +set");
+    let browser = logged_in(&service, "app", "pw");
+    let error = |command| browser.run(command).unwrap()["error"].as_str().unwrap().to_owned();
+    assert_eq!(browser.run("SET app:1 \u{0}\u{ff} NX"), Ok(json!("OK")));
+    assert_eq!(browser.run("STRLEN app:1"), Ok(json!(2)));
+    assert_eq!(browser.run("GETRANGE app:1 0 9"), Ok(json!("\u{0}\u{ff}")));
+    assert!(error("SET other x NX").starts_with("NOPERM"));
+    assert!(error("DEL app:1").starts_with("NOPERM"));
+    assert_eq!(browser.run_in(1, "TYPE app:1"), Err(403));
+    set_user(&service, "app", "+del +select");
+    assert_eq!(browser.run_in(1, "DEL app:1"), Ok(json!(0)));
+    assert_eq!(browser.run("DEL app:1"), Ok(json!(1)));
+}
+
+#[test]
+fn a_session_ends_by_logout_and_with_its_password_or_user() {
+    let service = Service::start(&[PASSWORD]);
+    let endings: [&dyn Fn(&Browser<'_>); 4] = [
+        &|browser| assert_eq!(browser.send("DELETE", "/api/session", "").0, 200),
+        &|_| set_user(&service, "app", "resetpass >other"),
+        &|_| set_user(&service, "app", "off"),
+        &|_| assert_eq!(service.server().acl.delete_users(&["app"]), Ok(1)),
+    ];
+    for end in endings {
+        set_user(&service, "app", "on >pw ~* +@all");
+        let browser = logged_in(&service, "app", "pw");
+        assert_eq!(browser.run("TYPE k"), Ok(json!("none")));
+        end(&browser);
+        assert_eq!(browser.run("TYPE k"), Err(401));
+    }
+}
+
+#[test]
+fn without_a_password_only_a_local_browser_reads_and_only_a_login_writes() {
+    let service = Service::start(&[]);
+    assert_eq!(Browser::new(&service).run("TYPE k"), Ok(json!("none")));
+    assert_eq!(Browser::new(&service).run("SET k v NX"), Err(403));
+    assert_eq!(logged_in(&service, "default", "").run("SET k v NX"), Ok(json!("OK")));
+    for headers in [
+        "Host: rebound.local\r\n",
+        "Host: localhost\r\nX-Forwarded-For: 192.0.2.1\r\n",
+        "Host: localhost\r\nOrigin: https://proxy.example\r\nSec-Fetch-Site: same-origin\r\n",
+    ] {
+        let mut browser = Browser::with(&service, &format!("{headers}{JSON}"));
+        assert_eq!(browser.run("TYPE k"), Err(401), "{headers}");
+        assert_eq!(browser.log_in("default", ""), 403, "{headers}");
+    }
+    let rebound = Browser::with(&service, &format!("Host: attacker.example\r\n{JSON}"));
+    assert_eq!(rebound.run("TYPE k"), Err(421));
+}
+
+#[test]
+fn the_console_does_not_bypass_the_permissions_of_a_unix_socket() {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("socket");
+    let service = Service::start(&[("port", "0"), ("unixsocket", socket.to_str().unwrap())]);
+    assert_eq!(Browser::new(&service).run("TYPE k"), Err(401));
+    assert_eq!(Browser::new(&service).log_in("default", ""), 403);
+}
+
+#[test]
+fn the_console_does_not_bypass_client_certificates() {
+    let authority = Authority::new();
+    let files = Files::new(&authority.sign(), &authority);
+    let settings = files.settings(&[PASSWORD, ("port", "0"), ("tls-auth-clients", "optional")]);
+    let settings: Vec<(&str, &str)> =
+        settings.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let service = Service::start(&settings);
+    let browser = logged_in(&service, "default", PASSWORD.1);
+    service.set("tls-auth-clients", "yes").unwrap();
+    assert_eq!(browser.run("TYPE k"), Err(401));
+    assert_eq!(Browser::new(&service).log_in("default", PASSWORD.1), 403);
+}
+
+#[test]
+fn requests_of_other_sites_are_refused() {
+    let service = Service::start(&[PASSWORD]);
+    let log_in = |headers: &str| {
+        Browser::with(&service, &format!("Host: db:9121\r\n{headers}"))
+            .log_in("default", PASSWORD.1)
+    };
+    assert_eq!(log_in(&format!("Origin: http://db:9121\r\n{JSON}")), 200);
+    assert_eq!(log_in("Content-Type: text/plain\r\n"), 403);
+    for header in ["Origin: http://db:8080", "Origin: null", "Sec-Fetch-Site: same-site"] {
+        assert_eq!(log_in(&format!("{header}\r\n{JSON}")), 403, "{header}");
+    }
+}
+
+#[test]
+fn wrong_passwords_delay_further_logins_and_are_in_the_acl_log() {
+    let service = Service::start(&[PASSWORD]);
+    let mut client = service.connect();
+    ask(&mut client, "AUTH open-sesame\r\n", "+OK\r\n");
+    for _ in 0..10 {
+        assert_eq!(Browser::new(&service).log_in("default", "guess"), 403);
+    }
+    let began = Instant::now();
+    logged_in(&service, "default", PASSWORD.1);
+    assert!(began.elapsed() >= Duration::from_secs(1));
+    ask(&mut client, "ACL LOG\r\n", "*1\r\n*20\r\n$5\r\ncount\r\n:10\r\n");
+}
+
+#[test]
+fn only_bounded_commands_of_the_key_browser_run() {
+    let service = Service::start(&[]);
+    let browser = logged_in(&service, "default", "");
+    for command in ["LRANGE k 5 1004", "GETRANGE k 0 65535", "SCAN 0 MATCH * COUNT 1000"] {
+        assert!(browser.run(command).is_ok(), "{command}");
+    }
+    for command in [
+        "FLUSHALL",
+        "CONFIG SET dir x",
+        "EVAL return 0",
+        "KEYS *",
+        "DEL a b",
+        "LRANGE k 5 1005",
+        "LRANGE k 0 -1",
+        "ZRANGE k -9999 5 WITHSCORES",
+        "GETRANGE k 0 65536",
+        "SCAN 0 MATCH * COUNT 1001",
+    ] {
+        assert_eq!(browser.run(command), Err(403), "{command}");
+    }
+    let status = |count: usize, words: &[&str]| {
+        let body = json!({ "database": 0, "commands": vec![words; count] }).to_string();
+        browser.send("POST", "/api/commands", &body).0
+    };
+    assert_eq!((status(1000, &["TYPE", "k"]), status(1001, &["TYPE", "k"])), (200, 400));
+    assert_eq!(status(1, &["SET", "k", &"x".repeat(1 << 20), "NX"]), 413);
+    assert_eq!(status(1, &["SET", "k", &"x".repeat(1 << 16), "NX"]), 200);
+    assert_eq!(status(70, &["GETRANGE", "k", "0", "65535"]), 413);
+    assert_eq!(Browser::new(&service).log_in("default", &"x".repeat(9000)), 413);
+    eventually("its connections are closed", || service.server().clients.count() == 0);
+}
