@@ -1,0 +1,113 @@
+"""Server processes for the test of the console, and a client for them."""
+
+import json
+import random
+import socket
+import subprocess
+import time
+import urllib.request
+
+PASSWORD = "open-sesame"
+# How long the test waits for anything, in seconds. A loaded machine is slow.
+PATIENCE = 90
+# Below the ports that the operating system gives to outgoing connections.
+PORTS = iter(random.sample(range(12_000, 30_000), 1000))
+
+
+def free_port():
+    for port in PORTS:
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+                return port
+            except OSError:
+                continue
+    raise OSError("no port is free")
+
+
+def eventually(what, holds):
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        try:
+            if holds():
+                return
+        except OSError:
+            pass
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.1)
+
+
+def read_reply(replies):
+    line = replies.readline()
+    kind, rest = line[:1], line[1:-2]
+    if kind == b"*":
+        return [read_reply(replies) for _ in range(int(rest))]
+    if kind == b"$":
+        return None if rest == b"-1" else replies.read(int(rest) + 2)[:-2]
+    if kind not in (b"+", b":"):
+        raise OSError(f"the server answers: {line}")
+    return int(rest) if kind == b":" else rest
+
+
+class Server:
+    def __init__(self, program, directory, options, password=PASSWORD):
+        self.port, self.peer, admin = free_port(), free_port(), free_port()
+        self.url, self.password, self.log = f"http://127.0.0.1:{admin}/", password, directory.with_suffix(".log")
+        command = [program, "--dir", directory, "--addr", f"127.0.0.1:{self.port}", "--log-format", "json"]
+        command += ["--admin-address", f"127.0.0.1:{admin}", *(["--requirepass", password] if password else [])]
+        command += [option.format(peer=f"127.0.0.1:{self.peer}") for option in options]
+        with open(self.log, "w") as log:
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait()
+
+    def get(self, path):
+        assert self.process.poll() is None, self.log.read_text()
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path, timeout=PATIENCE) as reply:
+            return reply.read()
+
+    def await_ready(self):
+        eventually("the server is ready", lambda: self.get("readyz"))
+
+    def cluster(self):
+        return json.loads(self.get("api/cluster"))
+
+    def connect(self):
+        return socket.create_connection(("127.0.0.1", self.port), timeout=PATIENCE)
+
+    def pipeline(self, commands, connection=None):
+        commands = [("AUTH", "default", self.password or ""), *commands]
+        encode = lambda word: word if isinstance(word, bytes) else str(word).encode()  # noqa: E731
+        bulk = lambda word: b"$%d\r\n%s\r\n" % (len(word), word)  # noqa: E731
+        request = b"".join(b"*%d\r\n" % len(words) + b"".join(bulk(encode(it)) for it in words) for words in commands)
+        with connection.dup() if connection else self.connect() as client, client.makefile("rb") as replies:
+            client.sendall(request)
+            return [read_reply(replies) for _ in commands][1:]
+
+    def run(self, *words):
+        return self.pipeline([words])[0]
+
+    def logged(self, message):
+        lines = [json.loads(line) for line in self.log.read_text().splitlines() if line.endswith("}")]
+        return [line for line in lines if line.get("message") == message]
+
+
+def start_nodes(start, name, mode):
+    """Three nodes. `start` starts a server with a name and options."""
+    options = [mode, "--peer-addr", "{peer}"]
+    first = start(f"{name}-1", [*options, "--init", *(["--shards", "6"] if mode == "--cluster" else [])])
+    first.await_ready()
+    return [first] + [start(f"{name}-{number}", [*options, "--join", f"127.0.0.1:{first.peer}"]) for number in (2, 3)]
+
+
+def await_cluster(nodes):
+    def is_complete():
+        status = nodes[0].cluster()
+        has_copies = all(len(shard["copies"]["live"]) == 3 for shard in status["shards"])
+        return status["state"] == "ok" and status["moves"] == 0 and has_copies
+
+    eventually("each shard has three copies", is_complete)
+    for node in nodes:
+        node.await_ready()
