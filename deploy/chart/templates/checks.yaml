@@ -1,0 +1,41 @@
+{{- /* Refuses values that cannot work. values.schema.json checks names and types. */ -}}
+{{- $architecture := include "aryavarth.architecture" . -}}
+{{- $replicas := int .Values.replicas -}}
+{{- if eq $architecture "standalone" -}}
+  {{- if ne $replicas 1 -}}
+    {{- fail "a standalone server has one pod: set replicas to 1" -}}
+  {{- end -}}
+{{- else -}}
+  {{- $least := max 3 .Values.replicationFactor -}}
+  {{- if lt $replicas $least -}}
+    {{- fail (printf "the architecture %s with replicationFactor %v needs at least %d replicas" $architecture .Values.replicationFactor $least) -}}
+  {{- end -}}
+  {{- if not .Values.persistence.enabled -}}
+    {{- fail "replication needs persistence.enabled: without volumes, a rolling upgrade loses the data" -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Values.cluster.shards (ne $architecture "cluster") -}}
+  {{- fail "cluster.shards needs the architecture cluster" -}}
+{{- end -}}
+{{- if and .Values.tls.enabled (not .Values.tls.existingSecret) -}}
+  {{- fail "tls.enabled needs tls.existingSecret" -}}
+{{- end -}}
+{{- if and (not .Values.auth.enabled) (or .Values.auth.acl.enabled .Values.auth.sentinel) -}}
+  {{- fail "auth.acl.enabled and auth.sentinel need auth.enabled" -}}
+{{- end -}}
+{{- if and .Values.auth.acl.enabled (not .Values.auth.acl.userSecret) -}}
+  {{- range .Values.auth.acl.users -}}
+    {{- if not .password -}}
+      {{- fail (printf "the user %s needs a password, or auth.acl.userSecret" .username) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.enabled) -}}
+  {{- fail "metrics.serviceMonitor.enabled needs metrics.enabled" -}}
+{{- end -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "aryavarth.fullname" .) -}}
+  {{- $installed := dig "metadata" "annotations" "aryavarth/architecture" $architecture . -}}
+  {{- if not (has $installed (list $architecture "standalone")) -}}
+    {{- fail (printf "the architecture cannot change from %s to %s: install another release, and copy the data" $installed $architecture) -}}
+  {{- end -}}
+{{- end -}}

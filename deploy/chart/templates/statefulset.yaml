@@ -1,0 +1,197 @@
+{{- $name := include "aryavarth.fullname" . -}}
+{{- $isClustered := include "aryavarth.isClustered" . -}}
+{{- $selector := include "aryavarth.selector" . | fromYaml -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "aryavarth.metadata" (dict "root" . "annotations" (dict "aryavarth/architecture" (include "aryavarth.architecture" .))) | nindent 2 }}
+spec:
+  replicas: {{ int .Values.replicas }}
+  serviceName: {{ $name }}-headless
+  # No pod is ready before a majority runs. Upgrades still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: {{ int .Values.minReadySeconds }}
+  selector:
+    matchLabels: {{- toYaml $selector | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (dict) $selector .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
+      annotations:
+        checksum/files: {{ include "aryavarth.files" . | sha256sum }}
+        {{- with .Values.auth.password }}
+        # The server reads the password only at its start.
+        checksum/password: {{ derivePassword 1 "maximum" . $.Release.Namespace $name | sha256sum }}
+        {{- end }}
+        kubectl.kubernetes.io/default-container: aryavarth
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      {{- include "aryavarth.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "aryavarth.serviceAccount" . }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      {{- if .Values.affinity }}
+      affinity: {{- toYaml .Values.affinity | nindent 8 }}
+      {{- else if and $isClustered .Values.podAntiAffinityPreset }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.podAntiAffinityPreset "hard" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ toJson $selector }}}}
+          {{- end }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+            - weight: 100
+              podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {matchLabels: {{ toJson $selector }}}}
+            {{- end }}
+      {{- end }}
+      {{- if .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{- toYaml .Values.topologySpreadConstraints | nindent 8 }}
+      {{- else if and $isClustered (eq .Values.podAntiAffinityPreset "hard") }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector: {matchLabels: {{ toJson $selector }}}
+      {{- end }}
+      {{- if include "aryavarth.hasLeaderService" . }}
+      initContainers:
+        # The image of kubectl has no shell.
+        - name: copy-shell
+          {{- include "aryavarth.image" . | nindent 10 }}
+          {{- include "aryavarth.containerSecurity" . | nindent 10 }}
+          command: [cp, /bin/busybox, /tools/busybox]
+          resources: {{ toJson .Values.leaderService.resources }}
+          volumeMounts:
+            - {name: tools, mountPath: /tools}
+      {{- end }}
+      containers:
+        - name: aryavarth
+          {{- include "aryavarth.image" . | nindent 10 }}
+          {{- include "aryavarth.containerSecurity" . | nindent 10 }}
+          command: [/chart/start]
+          {{- with .Values.extraFlags }}
+          args: {{ toStrings . | toJson }}
+          {{- end }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- if and $isClustered (not (hasKey .Values.config "zone")) }}
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, the variable is empty.
+            - {name: ARYAVARTH_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- end }}
+            {{- if .Values.auth.enabled }}
+            {{- $variables := list "ARYAVARTH_REQUIREPASS" "ARYAVARTH_PASSWORD" "REDISCLI_AUTH" }}
+            {{- if and .Values.auth.sentinel (include "aryavarth.hasSentinel" .) }}
+            {{- $variables = append $variables "ARYAVARTH_SENTINEL_PASSWORD" }}
+            {{- end }}
+            {{- range $variables }}
+            - name: {{ . }}
+              valueFrom:
+                secretKeyRef: {{- include "aryavarth.passwordKey" $ | nindent 18 }}
+            {{- end }}
+            {{- end }}
+            {{- with .Values.extraEnvVars }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: admin, containerPort: 9121}
+            {{- if $isClustered }}
+            - {name: peer, containerPort: 16379}
+            {{- end }}
+            {{- if include "aryavarth.hasSentinel" . }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
+          {{- range $probe, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" "/readyz" }}
+          {{- $values := get $.Values $probe }}
+          {{- if $values.enabled }}
+          {{ $probe }}:
+            httpGet: {path: {{ $path }}, port: admin}
+            {{- omit $values "enabled" | toYaml | nindent 12 }}
+          {{- end }}
+          {{- end }}
+          {{- if $isClustered }}
+          lifecycle:
+            preStop:
+              exec: {command: [/chart/pre-stop]}
+          {{- end }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            - {name: chart, mountPath: /chart}
+            {{- if $isClustered }}
+            - {name: cluster-secret, mountPath: /secrets/cluster}
+            {{- end }}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /secrets/tls}
+            {{- end }}
+            {{- if .Values.auth.acl.enabled }}
+            - {name: users, mountPath: /secrets/users}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+        {{- if include "aryavarth.hasLeaderService" . }}
+        - name: leader-label
+          image: {{ .Values.leaderService.image | quote }}
+          {{- include "aryavarth.containerSecurity" . | nindent 10 }}
+          command: [/tools/busybox, sh, /chart/leader-label]
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: HOME, value: /tools}
+          resources: {{ toJson .Values.leaderService.resources }}
+          volumeMounts:
+            - {name: tools, mountPath: /tools}
+            - {name: chart, mountPath: /chart}
+            # Only this container can use the API of Kubernetes.
+            - {name: api-access, mountPath: /var/run/secrets/kubernetes.io/serviceaccount}
+        {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - {name: chart, configMap: {name: {{ $name }}, defaultMode: 0555}}
+        {{- if not .Values.persistence.enabled }}
+        - {name: data, emptyDir: {}}
+        {{- end }}
+        {{- if $isClustered }}
+        - name: cluster-secret
+          secret:
+            secretName: {{ .Values.cluster.existingSecret | default $name }}
+            items: [{key: {{ quote .Values.cluster.existingSecretKey }}, path: secret}]
+            defaultMode: 0440
+        {{- end }}
+        {{- if .Values.tls.enabled }}
+        - {name: tls, secret: {secretName: {{ .Values.tls.existingSecret }}, defaultMode: 0440}}
+        {{- end }}
+        {{- if .Values.auth.acl.enabled }}
+        - {name: users, secret: {secretName: {{ .Values.auth.acl.userSecret | default (print $name "-users") }}, defaultMode: 0440}}
+        {{- end }}
+        {{- if include "aryavarth.hasLeaderService" . }}
+        - {name: tools, emptyDir: {}}
+        - name: api-access
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  {{- if .Values.persistence.enabled }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+        {{- with .Values.persistence.annotations }}
+        annotations: {{- toYaml . | nindent 10 }}
+        {{- end }}
+      spec:
+        accessModes: {{ toJson .Values.persistence.accessModes }}
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote .Values.persistence.size }}}
+  {{- end }}

@@ -1,0 +1,166 @@
+# docs/kubernetes.md explains these values. The folder `examples` has complete sets.
+
+# Number of pods. Change only this number to scale out or in.
+replicas: 3
+# standalone, replication (all pods behave as one Redis) or cluster (sharded).
+# Empty: standalone for one pod, else replication.
+architecture: ""
+# Copies of each shard: 1, 3 or 5. It counts only at the first installation.
+replicationFactor: 3
+
+nameOverride: ""
+fullnameOverride: ""
+clusterDomain: cluster.local
+commonLabels: {}
+commonAnnotations: {}
+
+# The image of deploy/Containerfile, in your registry.
+image:
+  registry: ""
+  repository: aryavarth
+  # Empty: the appVersion of the chart.
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+  # Names of secrets.
+  pullSecrets: []
+
+# Settings of the server (docs/configuration.md), such as `maxmemory: 2gb`.
+config: {}
+# Further options of `aryavarth serve`.
+extraFlags: []
+extraEnvVars: []
+extraVolumes: []
+extraVolumeMounts: []
+
+auth:
+  enabled: true
+  # The password of the user `default`. Empty: generated at the installation, and kept by upgrades.
+  password: ""
+  existingSecret: ""
+  existingSecretPasswordKey: redis-password
+  # Whether the Sentinel port needs the password, too.
+  sentinel: false
+  acl:
+    enabled: false
+    # Each user has `username`, and may have `password`, `enabled` ("on"), `commands` ("+@all"), `keys` ("~*") and `channels` ("&*").
+    users: []
+    # A secret with a key for each user name, instead of `password`.
+    userSecret: ""
+
+# These values apply to the architectures replication and cluster.
+cluster:
+  # The secret by which nodes accept each other. Empty: generated at the installation, and kept by upgrades.
+  existingSecret: ""
+  existingSecretKey: cluster-secret
+  # A fixed number of shards for a new sharded cluster. 0: the number grows with the pods.
+  shards: 0
+  # Time limit of the hook that drains pods before a scale-in.
+  drainTimeoutSeconds: 3600
+
+# With TLS, the client port and the Sentinel port accept only TLS. Traffic between nodes is always encrypted.
+tls:
+  enabled: false
+  # Whether clients must present a certificate.
+  authClients: true
+  existingSecret: ""
+  certFilename: tls.crt
+  certKeyFilename: tls.key
+  certCAFilename: ca.crt
+
+service:
+  type: ClusterIP
+  ports:
+    redis: 6379
+    sentinel: 26379
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# Only for the architecture replication.
+sentinel:
+  enabled: true
+  masterSet: mymaster
+
+# Only for the architecture replication: a service that leads to the leader alone. A sidecar labels its pod.
+leaderService:
+  enabled: false
+  # Any image with kubectl in its PATH.
+  image: registry.k8s.io/kubectl:v1.34.3
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+persistence:
+  # Only a standalone server can run without a volume.
+  enabled: true
+  # Empty: the default class. "-": no class.
+  storageClass: ""
+  accessModes: [ReadWriteOnce]
+  size: 8Gi
+  annotations: {}
+
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+
+# soft: pods prefer different zones and machines. hard: pods need different machines, and an even spread over zones.
+podAntiAffinityPreset: soft
+# These two replace what the preset sets.
+affinity: {}
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+
+podSecurityContext:
+  enabled: true
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+containerSecurityContext:
+  enabled: true
+  runAsUser: 999
+  runAsGroup: 999
+  runAsNonRoot: true
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+  seccompProfile: {type: RuntimeDefault}
+
+serviceAccount:
+  create: true
+  name: ""
+  annotations: {}
+
+# The startup and the liveness probe ask /healthz. The readiness probe asks /readyz.
+startupProbe: {enabled: true, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 90}
+livenessProbe: {enabled: true, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {enabled: true, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 3}
+# How long a restarted pod must be ready before an upgrade stops the next one.
+minReadySeconds: 5
+# How long a node still serves after Kubernetes has begun to remove it from the services.
+shutdownDelaySeconds: 5
+terminationGracePeriodSeconds: 120
+
+# Not for a standalone server: its budget would block each drain of a machine, or protect nothing.
+pdb:
+  create: true
+  maxUnavailable: 1
+
+networkPolicy:
+  enabled: true
+  # If false, only pods of this namespace with the label `FULLNAME-client: "true"` reach the client ports.
+  allowExternal: true
+  extraIngress: []
+
+metrics:
+  # Whether other pods may read the admin endpoint (port 9121).
+  enabled: false
+  serviceMonitor:
+    enabled: false
+    # Empty: that of the release.
+    namespace: ""
+    interval: 30s
+    scrapeTimeout: ""
+    additionalLabels: {}
+    relabelings: []
+    metricRelabelings: []
