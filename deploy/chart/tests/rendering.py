@@ -1,0 +1,82 @@
+"""Checks that need no running cluster."""
+import tarfile
+import tempfile
+from pathlib import Path
+
+import kubernetes_validate
+import yaml
+from support import CHART, refusal, run
+
+# The oldest version that Chart.yaml allows, and a recent one.
+VERSIONS = ["1.28", "1.35"]
+# Values that no example has.
+RARE_VALUES = """
+fullnameOverride: other
+clusterDomain: example.org
+commonLabels: {team: a}
+commonAnnotations: {owner: a}
+image: {registry: registry.example.org, digest: "sha256:00", pullSecrets: [pull]}
+config: {maxclients: 1000000, zone: a, admin-hosts: [a.example.org]}
+extraFlags: [--io-threads, 2]
+extraEnvVars: [{name: RUST_BACKTRACE, value: "1"}]
+extraVolumes: [{name: backups, emptyDir: {}}]
+extraVolumeMounts: [{name: backups, mountPath: /backups}]
+service: {type: LoadBalancer, annotations: {a: b}, loadBalancerSourceRanges: [10.0.0.0/8]}
+persistence: {storageClass: "-", annotations: {a: b}}
+affinity: {nodeAffinity: {}}
+topologySpreadConstraints: [{topologyKey: rack, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway}]
+nodeSelector: {disk: fast}
+tolerations: [{operator: Exists}]
+priorityClassName: high
+podLabels: {a: b}
+podAnnotations: {a: b}
+podSecurityContext: {enabled: false}
+containerSecurityContext: {enabled: false}
+serviceAccount: {name: other, annotations: {a: b}}
+pdb: {maxUnavailable: 10%}
+networkPolicy: {extraIngress: [{ports: [{port: 9121}]}]}
+"""
+REFUSED = {
+    "replicas=2": "needs at least 3 replicas",
+    "replicas=4,replicationFactor=5": "needs at least 5 replicas",
+    "architecture=standalone": "has one pod",
+    "persistence.enabled=false": "needs persistence.enabled",
+    "cluster.shards=4": "needs the architecture cluster",
+    "tls.enabled=true": "needs tls.existingSecret",
+    "auth.enabled=false,auth.sentinel=true": "need auth.enabled",
+    "auth.acl.enabled=true,auth.acl.users[0].username=app": "needs a password",
+    "metrics.serviceMonitor.enabled=true": "needs metrics.enabled",
+    "config.port=7000": "the chart manages this setting",
+    "master.persistence.size=1Gi": "master",
+}
+
+
+def rendered_manifests_fit_the_schemas():
+    examples = sorted((CHART / "examples").glob("*.yaml"))
+    assert examples
+    for values in ["{}", RARE_VALUES, *map(Path.read_text, examples)]:
+        manifests = [manifest for manifest in yaml.safe_load_all(run("helm", "template", "kv", CHART, "-f", "-", stdin=values)) if manifest]
+        assert "StatefulSet" in [manifest["kind"] for manifest in manifests]
+        for manifest in manifests:
+            # Not a kind of Kubernetes itself.
+            if manifest["kind"] != "ServiceMonitor":
+                for version in VERSIONS:
+                    kubernetes_validate.validate(manifest, version, strict=True)
+
+
+def wrong_values_are_refused():
+    for values, reason in REFUSED.items():
+        error = refusal(run, "helm", "template", "kv", CHART, "--set", values)
+        assert reason in error.partition("failed:")[2], error
+
+
+def the_package_has_no_tests():
+    run("helm", "lint", "--strict", CHART)
+    with tempfile.TemporaryDirectory() as folder:
+        run("helm", "package", CHART, "--destination", folder)
+        with tarfile.open(next(Path(folder).iterdir())) as package:
+            names = {name.split("/")[1] for name in package.getnames()}
+    assert names == {".helmignore", "Chart.yaml", "scripts", "templates", "values.schema.json", "values.yaml"}, names
+
+
+CHECKS = [rendered_manifests_fit_the_schemas, wrong_values_are_refused, the_package_has_no_tests]
