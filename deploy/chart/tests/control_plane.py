@@ -95,16 +95,20 @@ class ControlPlane:
         resources = {}
 
         def follow():
-            for line in self.open("GET", f"{path}?watch=true&timeoutSeconds=86400"):
-                event = json.loads(line)
-                resource = event["object"]
-                key = resource["metadata"].get("namespace"), resource["metadata"]["name"]
-                if event["type"] == "DELETED":
-                    del resources[key]
-                else:
-                    resources[key] = resource
-                on_change(resource)
-            raise AssertionError(f"the watch of {path} has ended")
+            version = "0"
+            # The server ends a watch that is read too slowly.
+            while True:
+                for line in self.open("GET", f"{path}?watch=true&resourceVersion={version}"):
+                    event = json.loads(line)
+                    resource = event["object"]
+                    assert event["type"] != "ERROR", f"the watch of {path} failed: {resource}"
+                    version = resource["metadata"]["resourceVersion"]
+                    key = resource["metadata"].get("namespace"), resource["metadata"]["name"]
+                    if event["type"] == "DELETED":
+                        del resources[key]
+                    else:
+                        resources[key] = resource
+                    on_change(resource)
 
         spawn(follow)
         return resources
