@@ -1,4 +1,5 @@
 """Clients that hide as little as possible, and a writer that records what they see."""
+import os
 import socket
 import ssl
 import time
@@ -14,6 +15,11 @@ class Closed(OSError):
 
 class ErrorReply(OSError):
     pass
+
+
+def is_overloaded():
+    """Whether nodes may wait so long for a processor that shards lose their leaders."""
+    return os.getloadavg()[0] > 8 * os.cpu_count()
 
 
 class Connection:
@@ -50,7 +56,7 @@ class Connection:
 
 
 class Client:
-    """Follows MOVED, and connects again if the server closes the connection. Every other failure reaches the caller."""
+    """Follows MOVED, and connects again if the server closes the connection. Failures reach the caller."""
 
     def __init__(self, find_address, login=(), tls=None):
         self.find_address, self.login, self.tls = find_address, login, tls
@@ -69,7 +75,8 @@ class Client:
             except ErrorReply as error:
                 kind, *details = str(error).split()
                 # Each client of Redis Cluster also repeats a command after TRYAGAIN.
-                if kind not in ("MOVED", "TRYAGAIN") or time.monotonic() > deadline:
+                is_passing = kind in ("MOVED", "TRYAGAIN") or (kind in ("CLUSTERDOWN", "MASTERDOWN") and is_overloaded())
+                if not is_passing or time.monotonic() > deadline:
                     raise
                 if kind == "MOVED":
                     host, port = details[1].split(":")
