@@ -29,6 +29,7 @@ mod redis;
 mod refusal;
 mod rewrite;
 mod setting;
+mod shared;
 mod spelling;
 mod table;
 mod types;
@@ -47,6 +48,7 @@ pub use page::{commented_file, documentation};
 pub use redis::{RedisArguments, RedisCall, RedisOption, RedisOptions, option as redis_option};
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
+pub use shared::shared_name;
 pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode,

@@ -99,14 +99,14 @@ impl std::error::Error for SetError {}
 
 /// The meaning of a name in `CONFIG SET`.
 #[derive(Clone, Copy)]
-enum Target {
+pub(super) enum Target {
     Setting(&'static Setting),
     Alias(&'static Alias),
     Option(&'static RedisOption),
 }
 
 impl Target {
-    fn find(name: &str) -> Option<Target> {
+    pub(super) fn find(name: &str) -> Option<Target> {
         let name = name_in_redis(name);
         let setting = Setting::find(name).filter(|setting| setting.reach != Reach::FileOnly);
         setting
@@ -116,7 +116,7 @@ impl Target {
     }
 
     /// The name of the setting that changes. Two names for it in one command are an error.
-    fn changes(&self) -> &'static str {
+    pub(super) fn changes(&self) -> &'static str {
         match self {
             Target::Setting(setting) => setting.name,
             Target::Alias(alias) => alias.of,
@@ -124,7 +124,7 @@ impl Target {
         }
     }
 
-    fn is_fixed(&self) -> bool {
+    pub(super) fn is_fixed(&self) -> bool {
         match self {
             Target::Setting(setting) => setting.reach != Reach::Live,
             // An alias can be changed if its setting can.
@@ -161,7 +161,7 @@ impl Target {
         }
     }
 
-    fn show(&self, config: &Config) -> String {
+    pub(super) fn show(&self, config: &Config) -> String {
         match self {
             // A client does not know where the server was started.
             Target::Setting(setting) if setting.name == "dir" => {
@@ -274,6 +274,17 @@ impl LiveConfig {
         act: impl FnOnce(&Changes) -> Result<(), Declined>,
     ) -> Result<Changes, SetError> {
         let mut changed = self.changed.lock();
+        let changes = self.change(pairs, act)?;
+        changed.extend(&changes.names);
+        Ok(changes)
+    }
+
+    /// The caller holds the lock of `changed`.
+    pub(super) fn change(
+        &self,
+        pairs: &[(&[u8], &[u8])],
+        act: impl FnOnce(&Changes) -> Result<(), Declined>,
+    ) -> Result<Changes, SetError> {
         let before = self.current();
         let targets = resolve(pairs, &before)?;
         let after = amended(&before, &targets)?;
@@ -285,7 +296,6 @@ impl LiveConfig {
             let name = given.map_or_else(|| declined.setting.to_owned(), |given| given.0.clone());
             SetError::Failed { name, why: declined.why }
         })?;
-        changed.extend(&changes.names);
         self.hot.follow(&changes.after);
         *self.current.write() = Arc::clone(&changes.after);
         Ok(changes)
@@ -293,10 +303,13 @@ impl LiveConfig {
 }
 
 /// A name as it was given, its meaning, and the value.
-type Wanted<'a> = (String, Target, &'a [u8]);
+pub(super) type Wanted<'a> = (String, Target, &'a [u8]);
 
 /// The meanings of the names. Of several errors, the one that Redis reports.
-fn resolve<'a>(pairs: &[(&[u8], &'a [u8])], before: &Config) -> Result<Vec<Wanted<'a>>, SetError> {
+pub(super) fn resolve<'a>(
+    pairs: &[(&[u8], &'a [u8])],
+    before: &Config,
+) -> Result<Vec<Wanted<'a>>, SetError> {
     let mut wanted: Vec<Wanted<'a>> = Vec::with_capacity(pairs.len());
     for (given, value) in pairs {
         let name = one_line(given);
@@ -314,7 +327,7 @@ fn resolve<'a>(pairs: &[(&[u8], &'a [u8])], before: &Config) -> Result<Vec<Wante
 }
 
 /// The settings after the change.
-fn amended(before: &Config, wanted: &[Wanted<'_>]) -> Result<Config, SetError> {
+pub(super) fn amended(before: &Config, wanted: &[Wanted<'_>]) -> Result<Config, SetError> {
     let mut after = before.clone();
     for (name, target, value) in wanted.iter().filter(|(_, target, _)| !target.is_fixed()) {
         let text = std::str::from_utf8(value).map_err(|_| Refusal::other("argument must be UTF-8"));
@@ -341,6 +354,6 @@ fn differing(before: &Config, after: &Config) -> Vec<&'static str> {
 }
 
 /// Text of a client for a reply of one line.
-fn one_line(bytes: &[u8]) -> String {
+pub(super) fn one_line(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(['\r', '\n'], " ")
 }
