@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use aryavarth_replication::Messages;
-use aryavarth_topology::{NodeId, ShardId};
+use aryavarth_topology::shared::Profile;
+use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
 use crate::{NodeError, Policy};
@@ -32,6 +33,16 @@ pub trait Host: Send + Sync + 'static {
 
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;
+
+    /// Puts the cluster-wide settings and users in force. The topology may be older than an earlier
+    /// one.
+    fn adopt(&self, topology: &Topology);
+
+    /// The settings and users that are in force.
+    fn profile(&self) -> Profile;
+
+    /// A digest of the profile, for heartbeats; `None` if the server has ended.
+    fn profile_digest(&self) -> Option<u64>;
 
     /// Ends the process, which must not go on as this node.
     fn end(&self, why: NodeError);

@@ -10,6 +10,7 @@
 //! | `publish`, `relay` | messages for clients, also for those of other nodes |
 //! | `leader_client` | sends requests to the leader of a shard, and answers those of other nodes |
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
+//! | `shared` | cluster-wide settings and users |
 //! | `checkpoints` | `SAVE` and `BGSAVE` |
 //! | `data_limit`, `eviction` | `maxmemory`, and the removal of keys because of it |
 //! | `event_log` | lines of the log about slow commands, latency and administrative changes |
@@ -40,6 +41,7 @@ mod removed_groups;
 pub(crate) mod replica;
 pub(crate) mod replicated;
 pub(crate) mod scope;
+pub(crate) mod shared;
 pub(crate) mod topology_settings;
 pub(crate) mod users;
 
@@ -63,6 +65,7 @@ use self::pause::Pause;
 use self::relay::Relay;
 use self::replica::Replica;
 use self::replicated::Replicated;
+use self::shared::SharedState;
 use crate::acl::AclStore;
 use crate::changes::ChangeStream;
 use crate::clients::memory::{Charge, ClientMemory};
@@ -116,6 +119,8 @@ pub struct Server {
     pub committer: OnceLock<Arc<Committer>>,
     pub log_metrics: Arc<LogMetrics>,
     pub acl: AclStore,
+    /// Cluster-wide settings and users.
+    pub(crate) shared: SharedState,
     pub clients: Clients,
     pub stats: Stats,
     /// Slow events, for `LATENCY`.

@@ -36,7 +36,7 @@ use crate::replica;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
-use crate::server::{consumers, eviction, removed_collections};
+use crate::server::{consumers, eviction, removed_collections, shared};
 use crate::tls::{self, Tls};
 use crate::worker::{self, Worker, prepare_workers};
 use crate::write_path::{
@@ -260,6 +260,7 @@ fn launch(
     prepare(&server);
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
+    shared::start::hold_clients(&server);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
@@ -272,6 +273,7 @@ fn launch(
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     }
     jobs.extend(consumers::start(&server).map_err(Error::io("start a thread"))?);
+    shared::start::admit_clients(&server);
     if let Some(admin) = &admin {
         admin.set_server(&server);
     }

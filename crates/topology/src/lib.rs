@@ -50,6 +50,7 @@
 //! | `redis_view.rs` | answers of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO` |
 //! | `encoding/` | the topology as bytes |
 //! | [`status`] | the answer of `CLUSTER STATUS` |
+//! | [`shared`] | cluster-wide settings and users |
 //! | [`block`], [`effects`] | batches of writes as bytes, for backups and between nodes |
 //! | [`reserved`] | keys that belong to the nodes, not to clients |
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
@@ -72,6 +73,7 @@ mod redis_view;
 pub mod reserved;
 mod shard_map;
 mod shards;
+pub mod shared;
 mod slot;
 mod start;
 pub mod status;

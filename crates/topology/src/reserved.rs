@@ -11,6 +11,8 @@ pub const FUNCTIONS: &[u8] = b"\0aryavarth\0functions";
 pub const FUNCTIONS_SETTING: &str = "functions";
 /// The setting of the topology with the Redis that a cluster follows.
 pub const REPLICA_OF_SETTING: &str = "replica-of";
+/// The setting of the topology with the [cluster-wide settings and users](crate::shared).
+pub const SHARED_SETTING: &str = "shared";
 
 /// The prefix of all keys in [`CHANGES`](crate::CHANGES). The number of a shard follows it.
 const CHANGES: &[u8] = b"\0aryavarth\0changes\0";

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::shared::SharedStatus;
 use crate::{Outage, ShardId};
 
 /// Whether the cluster serves, and goes on if a node fails.
@@ -110,6 +111,9 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeStatus>,
     /// The meta group comes first.
     pub shards: Vec<ShardStatus>,
+    /// `None` in the console, which shows the status without a login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<SharedStatus>,
 }
 
 impl ClusterStatus {
@@ -152,6 +156,9 @@ pub struct NodeStatus {
     pub disk_bytes: Option<u64>,
     pub index_bytes: Option<u64>,
     pub version: Option<String>,
+    /// The digest of a reachable node's settings and users. It depends on passwords.
+    #[serde(skip)]
+    pub profile_digest: Option<u64>,
 }
 
 /// The running move of a group.

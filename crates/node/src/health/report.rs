@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_topology::shared::ProfileGroup;
 use aryavarth_topology::{
     META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology,
 };
 
 use crate::error::NodeError;
 use crate::health::assessment::{Evidence, leaders};
+use crate::health::profiles;
 use crate::heartbeat::receiver;
 use crate::node::ClusterNode;
 use crate::peers::messages::{News, PeerRequest, PeerResponse};
@@ -31,6 +33,25 @@ impl ClusterNode {
                 _ => topology,
             };
             Ok(Report::of(&news, &topology, member.id()).status())
+        })
+    }
+
+    /// The settings and users of the reachable nodes of a status. Blocks.
+    pub fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+        let collect = |member| self.handle().block_on(profiles::collect(member, status));
+        self.member().map(collect).unwrap_or_default()
+    }
+
+    /// The topology that the leader of the meta group knows. This node adopts it. Blocks.
+    pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
+        let member = self.member_or_advice()?;
+        self.handle().block_on(async {
+            let news = match member.ask_meta(PeerRequest::Overview).await {
+                PeerResponse::News(news) => news,
+                other => return Err(other.refusal()),
+            };
+            member.note_topology(Topology::decode(&news.topology.ok_or(NodeError::NoCluster)?)?);
+            member.topology().ok_or(NodeError::NoCluster)
         })
     }
 }
@@ -84,6 +105,7 @@ impl<'n> Report<'n> {
             meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
             nodes: topology.nodes().map(|node| self.node(node)).collect(),
             shards: topology.groups().map(|(shard, group)| self.shard(shard, group)).collect(),
+            configuration: None,
         }
     }
 
@@ -115,6 +137,9 @@ impl<'n> Report<'n> {
             disk_bytes: heartbeat.map(|heartbeat| heartbeat.disk_bytes),
             index_bytes: heartbeat.map(|heartbeat| heartbeat.index_bytes),
             version: heartbeat.map(|heartbeat| heartbeat.version.clone()),
+            profile_digest: heartbeat
+                .filter(|_| reachability == Reachability::Reachable)
+                .and_then(|heartbeat| heartbeat.profile),
         }
     }
 

@@ -135,7 +135,17 @@ impl HeartbeatSender {
             clock: self.member.shared_clock.reading(),
             synced: self.member.data.synced().0,
             meta_term: self.member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term),
+            profile: self.profile_digest(),
         }
+    }
+
+    /// A simulated node reports none: a new setting must not change the messages of a seed.
+    fn profile_digest(&self) -> Option<u64> {
+        #[cfg(feature = "simulated-cluster")]
+        if self.member.context.options.simulated.is_some() {
+            return None;
+        }
+        self.member.context.host.profile_digest()
     }
 
     /// The replicas on this node that have stopped, and why.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::{Basis, EntryIndex, Error, Group, Roster};
-use aryavarth_topology::reserved::FUNCTIONS_SETTING;
+use aryavarth_topology::reserved::{FUNCTIONS_SETTING, SHARED_SETTING};
 use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Topology};
 use tokio::time::Instant;
 
@@ -39,6 +39,7 @@ impl Member {
 
     /// Replaces the known topology by a newer one.
     pub(crate) fn note_topology(&self, topology: Topology) {
+        self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {
             let mut known = self.known();
@@ -117,11 +118,28 @@ impl Member {
                 Change::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "functions changed");
                 }
+                // The value has digests of passwords.
+                Change::SetSetting { name, .. } if name == SHARED_SETTING => {
+                    tracing::info!(epoch = topology.epoch().0, "cluster-wide settings changed");
+                }
                 _ => tracing::info!(epoch = topology.epoch().0, ?change, "topology changed"),
             }
         }
         self.note_topology(topology.clone());
         Ok(topology)
+    }
+
+    /// Whether the known topology has all changes from before the start of this node.
+    pub fn confirm_topology(&self) -> bool {
+        // A leader with a lease has applied everything that was acknowledged.
+        if self.leads_meta()
+            && let Ok(Some(topology)) = stored_topology(&self.context.store)
+        {
+            self.note_topology(topology);
+            return true;
+        }
+        let has_leader_answered = self.known().summarized.is_some();
+        has_leader_answered || self.is_alone()
     }
 
     pub(crate) fn leads_meta(&self) -> bool {

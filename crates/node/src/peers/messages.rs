@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,8 @@ pub enum PeerRequest {
     Progress(u64),
     /// Asks whether a process still waits for a cluster. A process that is about to found one asks.
     Waiting,
+    /// Asks for the settings and users that are in force on the node.
+    Profile,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,6 +82,7 @@ pub enum PeerResponse {
     Health(Health),
     Progress(Progress),
     Waiting(WaitingNode),
+    Profile(Profile),
     /// Refused for good.
     Refused(String),
     /// Not now, or not by this node. Retry.
@@ -212,6 +216,9 @@ pub struct Heartbeat {
     pub synced: u64,
     /// The newest term of the meta group that it knows.
     pub meta_term: u64,
+    /// The digest of its settings and users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profile: Option<u64>,
 }
 
 impl Heartbeat {

@@ -195,6 +195,7 @@ impl Member {
                 )));
             }
             PeerRequest::Waiting => Err(NodeError::Refused("this node has a cluster".to_owned())),
+            PeerRequest::Profile => return PeerResponse::Profile(self.context.host.profile()),
             PeerRequest::Health => return PeerResponse::Health(self.health()),
             PeerRequest::Progress(node) => {
                 return PeerResponse::Progress(rollback::progress_of(self, NodeId(node)));

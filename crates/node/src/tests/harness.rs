@@ -35,6 +35,16 @@ pub struct FakeHost {
 }
 
 impl Host for FakeHost {
+    fn adopt(&self, _: &aryavarth_topology::Topology) {}
+
+    fn profile(&self) -> aryavarth_topology::shared::Profile {
+        aryavarth_topology::shared::Profile::default()
+    }
+
+    fn profile_digest(&self) -> Option<u64> {
+        None
+    }
+
     fn renew(&self, _: ShardId) {}
 
     fn is_quiet(&self, _shard: ShardId) -> bool {

@@ -81,10 +81,10 @@ impl AclStore {
         Ok(())
     }
 
-    /// Writes all users to a file: `ACL SAVE`. After an error the file is as it was.
+    /// Writes the node's own users to a file: `ACL SAVE`. After an error the file is as it was.
     pub fn save(&self, path: &Path) -> Result<(), FileError> {
         let _writing = self.writing();
-        let mut text = self.lines().join(&b'\n');
+        let mut text = self.own_lines().join(&b'\n');
         text.push(b'\n');
         replace(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
     }

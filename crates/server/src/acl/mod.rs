@@ -18,6 +18,7 @@
 //! - [`failures`]: slows down password guessing
 //! - [`log`]: denied requests
 //! - [`mod@file`]: the users in a file
+//! - [`shared`]: cluster-wide users
 //! - [`password`]: digests, comparison, generation
 
 pub mod check;
@@ -27,6 +28,7 @@ pub mod file;
 pub mod log;
 pub mod password;
 pub mod selector;
+pub mod shared;
 pub mod store;
 pub mod user;
 
@@ -39,5 +41,6 @@ pub use failures::FailedLogins;
 pub use file::{FileError, LineError};
 pub use log::{AclLog, LogContext, LogEntry, LogEvent, Reason};
 pub use password::{GenerateError, PasswordDigest, generate_password};
+pub use shared::Basis;
 pub use store::{AclStore, DeleteDefaultError, Login, UserSet, WrongPassword};
 pub use user::{SelectorDescription, User, UserDescription};

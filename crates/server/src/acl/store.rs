@@ -12,6 +12,7 @@ use super::failures::FailedLogins;
 use super::log::AclLog;
 use super::password::PasswordDigest;
 use super::selector::has_spaces;
+use super::shared::SharedUsers;
 use super::user::{User, UserId};
 use crate::config::ChannelsOfNewUsers;
 use crate::spec::CommandList;
@@ -21,13 +22,15 @@ pub(super) const DEFAULT: &[u8] = b"default";
 /// The users by name; there is always one named `default`.
 #[derive(Clone, Debug)]
 pub struct UserSet {
-    by_name: BTreeMap<Box<[u8]>, Arc<User>>,
+    pub(super) by_name: BTreeMap<Box<[u8]>, Arc<User>>,
+    /// The names that the cluster defines.
+    pub(super) shared: SharedUsers,
 }
 
 impl UserSet {
     /// For users that are read from a file.
     pub(super) fn empty() -> UserSet {
-        UserSet { by_name: BTreeMap::new() }
+        UserSet { by_name: BTreeMap::new(), shared: SharedUsers::new() }
     }
 
     pub(super) fn contains(&self, name: &[u8]) -> bool {
@@ -172,13 +175,20 @@ impl AclStore {
             Some(password) => [b"resetpass".to_vec(), [b">", password].concat()],
             None => [b"resetpass".to_vec(), b"nopass".to_vec()],
         };
-        self.set_user(DEFAULT, &rules).expect("the rules are well formed");
+        self.change(|users| {
+            let hidden = users.shared.get_mut(DEFAULT).and_then(|layers| layers.own.as_mut());
+            for user in users.by_name.get_mut(DEFAULT).into_iter().chain(hidden) {
+                let applied = Arc::make_mut(user).apply_all(&rules, self.commands);
+                applied.expect("the rules are well formed");
+            }
+        });
     }
 
-    /// Whether this is the only password of `default`.
+    /// Whether this is the only password of the node's own user `default`.
     pub fn is_default_password(&self, password: &[u8]) -> bool {
         let only = PasswordDigest::of(password).to_string();
-        self.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
+        let own = self.read(|users| users.own(DEFAULT).cloned());
+        own.is_some_and(|user| user.description().passwords == [only])
     }
 
     /// `ACL DELUSER`: returns the number of deleted users.
@@ -193,12 +203,13 @@ impl AclStore {
     }
 
     /// `ACL LOAD`: replaces all users. Connections stay with the user of the same name. Creates
-    /// `default` if it is missing.
+    /// `default` if it is missing. Cluster-wide users stay.
     pub fn replace(&self, mut set: UserSet) {
         if !set.contains(DEFAULT) {
             set.insert(default_user(self.commands));
         }
         self.change(|users| {
+            set.cover(std::mem::take(&mut users.shared));
             for (name, user) in &mut set.by_name {
                 let known = users.by_name.get(name).map(|known| known.id);
                 Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
@@ -242,7 +253,7 @@ impl AclStore {
         self.log.lock()
     }
 
-    fn new_user(&self, name: &[u8]) -> User {
+    pub(super) fn new_user(&self, name: &[u8]) -> User {
         let user = User::new(self.new_id(), name);
         match self.grants_channels.load(Ordering::Relaxed) {
             true => user.with_channels(),
@@ -250,17 +261,17 @@ impl AclStore {
         }
     }
 
-    fn new_id(&self) -> UserId {
+    pub(super) fn new_id(&self) -> UserId {
         UserId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn read<T>(&self, look: impl FnOnce(&UserSet) -> T) -> T {
+    pub(super) fn read<T>(&self, look: impl FnOnce(&UserSet) -> T) -> T {
         look(&self.users.read())
     }
 
     /// Increments the generation after the change and before the unlock. So a reader that sees the
     /// new generation also sees the change.
-    fn change<T>(&self, change: impl FnOnce(&mut UserSet) -> T) -> T {
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut UserSet) -> T) -> T {
         let mut users = self.users.write();
         let outcome = change(&mut users);
         self.generation.fetch_add(1, Ordering::Release);

@@ -4,13 +4,15 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use aryavarth_replication::Messages;
-use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId};
+use aryavarth_topology::shared::Profile;
+use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId, Topology};
 use bytes::Bytes;
 
 use crate::cluster::{Host, Later, NodeError, Policy};
 use crate::config::Config;
 use crate::resp::Protocol;
 use crate::server::leader_client::{ForwardedRequests, Harm, answer_peer_requests, forward};
+use crate::server::shared::{adopt, compare};
 use crate::server::{Server, replicated};
 use crate::write_path::QueueId;
 
@@ -60,6 +62,20 @@ impl Host for ServerHost {
     fn policy(&self) -> Policy {
         let Some(server) = self.0.upgrade() else { return Policy::of(&Config::default()) };
         Policy::of(&server.config.current())
+    }
+
+    fn adopt(&self, topology: &Topology) {
+        if let Some(server) = self.0.upgrade() {
+            adopt::adopt(&server, topology);
+        }
+    }
+
+    fn profile(&self) -> Profile {
+        self.0.upgrade().map(|server| compare::profile(&server)).unwrap_or_default()
+    }
+
+    fn profile_digest(&self) -> Option<u64> {
+        self.0.upgrade().map(|server| compare::digest(&server))
     }
 
     fn end(&self, why: NodeError) {

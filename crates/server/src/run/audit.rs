@@ -8,6 +8,9 @@ use crate::server::event_log::Change;
 
 /// All of them have the flag `admin`.
 const AUDITED: &[&str] = &[
+    "acl|cluster-deluser",
+    "acl|cluster-setuser",
+    "acl|cluster-unsetuser",
     "acl|deluser",
     "acl|load",
     "acl|save",
@@ -22,6 +25,8 @@ const AUDITED: &[&str] = &[
     "cluster|replication-factor",
     "cluster|transfer",
     "cluster|undrain",
+    "config|cluster-set",
+    "config|cluster-unset",
     "config|rewrite",
     "config|set",
     "replicaof",
@@ -69,7 +74,7 @@ fn arguments(command: &str, args: Args<'_>) -> String {
         let word = &args[number];
         let is_hidden = match command {
             // `SLOWLOG` hides all rules. An audit needs those that grant permissions.
-            "acl|setuser" | "acl|deluser" => {
+            _ if command.starts_with("acl|") => {
                 matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!'))
             }
             "config|set" => number % 2 == 1 && is_secret(&args[number - 1]),

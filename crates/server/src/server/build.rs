@@ -19,6 +19,7 @@ use super::pause::Pause;
 use super::relay::Relay;
 use super::replica::Replica;
 use super::replicated::Replicated;
+use super::shared::SharedState;
 use super::users;
 use crate::acl::AclStore;
 use crate::changes::ChangeStream;
@@ -97,6 +98,7 @@ pub(crate) fn build(
         committer: OnceLock::new(),
         log_metrics,
         acl,
+        shared: SharedState::default(),
         clients: Clients::default(),
         stats: Stats::new(workers, commands.count()),
         latency: Latency::default(),

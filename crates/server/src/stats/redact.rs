@@ -22,7 +22,8 @@ fn is_hidden(args: Args<'_>, number: usize) -> bool {
         return number >= 2 && !shown;
     }
     // CONFIG SET name value name value: the values are the odd ones.
-    let is_value = args.is(0, "CONFIG") && args.is(1, "SET") && number >= 3 && number % 2 == 1;
+    let sets = args.is(1, "SET") || args.is(1, "CLUSTER-SET");
+    let is_value = args.is(0, "CONFIG") && sets && number >= 3 && number % 2 == 1;
     is_value && args.get(number - 1).is_some_and(is_secret)
 }
 
@@ -67,6 +68,10 @@ mod tests {
         assert_eq!(
             shown("config set timeout 5 RequirePass pw dir x"),
             "config set timeout 5 RequirePass *** dir x"
+        );
+        assert_eq!(
+            shown("CONFIG CLUSTER-SET requirepass pw"),
+            "CONFIG CLUSTER-SET requirepass ***"
         );
         assert_eq!(shown("ACL SETUSER alice on >pw"), "ACL SETUSER *** *** ***");
         assert_eq!(shown("ACL DRYRUN alice AUTH pw"), "ACL DRYRUN *** *** ***");

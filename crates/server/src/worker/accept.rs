@@ -22,6 +22,9 @@ const ACCEPTED_AT_ONCE: usize = 256;
 
 impl Worker {
     pub(super) fn accept(&mut self, number: usize) {
+        if self.server.shared.holds_clients() {
+            return;
+        }
         for _ in 0..ACCEPTED_AT_ONCE {
             let keepalive = self.server.config.hot().keepalive();
             // The event may be older than the end of the listeners.

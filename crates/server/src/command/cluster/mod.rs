@@ -27,6 +27,7 @@ use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, LOADING, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
+use crate::server::shared::compare;
 use crate::session::ReadFrom;
 use crate::spec::arg;
 
@@ -471,7 +472,9 @@ fn status(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
     cluster(cx)?;
     cx.offload(reply, |server, reply| {
         let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
-        let status = node.ok_or(LOADING)?.status().map_err(CommandError::of_node)?;
+        let node = node.ok_or(LOADING)?;
+        let mut status = node.status().map_err(CommandError::of_node)?;
+        status.configuration = Some(compare::status(server, &node.profiles(&status)));
         let text = serde_json::to_vec(&status).map_err(CommandError::because)?;
         reply.bulk(&text);
         Ok(())

@@ -5,6 +5,7 @@
 //!  DELUSER, LOAD ─▶ users that are gone ─▶ their connections are closed
 //! ```
 
+use super::cluster_wide;
 use crate::acl::{
     LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
@@ -119,6 +120,9 @@ const SUBCOMMANDS: &[Command] = &[
             arg::string("command"),
             arg::string("arg").optional().multiple(),
         ]),
+    cluster_wide::SET_USER,
+    cluster_wide::DELETE_USERS,
+    cluster_wide::UNSET_USERS,
     Command::new("acl|help", help).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "6.0.0",
@@ -379,6 +383,12 @@ fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandR
             "    List all the registered usernames.",
             "WHOAMI",
             "    Return the current connection username.",
+            "CLUSTER-SETUSER <username> <attribute> [<attribute> ...]",
+            "    Create or modify a user on all nodes.",
+            "CLUSTER-DELUSER <username> [<username> ...]",
+            "    Delete a list of users on all nodes.",
+            "CLUSTER-UNSETUSER <username> [<username> ...]",
+            "    Let each node use its own users of these names again.",
         ],
     );
     Ok(())

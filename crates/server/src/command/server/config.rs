@@ -4,7 +4,7 @@
 //!  SET ─▶ LiveConfig: all valid? ─▶ Server::reconfigure: applied ─▶ stored     or nothing changes
 //! ```
 
-use super::acl;
+use super::{acl, cluster_wide};
 use crate::command::definition::Command;
 use crate::config::Users;
 use crate::data::context::Context;
@@ -54,6 +54,8 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript loading stale")
         .docs("Reset the stats returned by INFO", "2.0.0", "O(1)"),
+    cluster_wide::SET,
+    cluster_wide::UNSET,
     Command::new("config|help", help).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "5.0.0",
@@ -117,7 +119,7 @@ fn users(server: &Server) -> Result<Users, CommandError> {
         let forgotten = server.config.set(&[(b"requirepass", b"")], |_| Ok(()));
         forgotten.map_err(|error| CommandError::new(error.to_string()))?;
     }
-    let lines = server.acl.lines().into_iter().map(|line| {
+    let lines = server.acl.own_lines().into_iter().map(|line| {
         let line = String::from_utf8(line).map_err(|_| NO_TEXT)?;
         Ok(line.strip_prefix("user ").map(str::to_owned).unwrap_or(line))
     });
@@ -145,6 +147,10 @@ fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandR
             "    Reset statistics reported by the INFO command.",
             "REWRITE",
             "    Rewrite the configuration file.",
+            "CLUSTER-SET <directive> <value>",
+            "    Set the configuration <directive> to <value> on all nodes.",
+            "CLUSTER-UNSET <directive>",
+            "    Let each node use its own value of <directive> again.",
         ],
     );
     Ok(())

@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 pub(super) mod changes;
+mod cluster_wide;
 pub(super) mod config;
 pub(super) mod databases;
 pub(super) mod debug;

@@ -1,0 +1,43 @@
+//! Collects the settings and users of all nodes. Heartbeats carry only a digest of them, so one
+//! node is asked for each distinct digest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aryavarth_topology::NodeId;
+use aryavarth_topology::shared::ProfileGroup;
+
+use crate::member::Member;
+use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::peers::requests::PROMPT_TIMEOUT;
+use crate::status::ClusterStatus;
+use crate::tasks::spawn;
+
+/// The profiles of the reachable nodes. A group is left out if its first node does not answer.
+pub(super) async fn collect(member: &Arc<Member>, status: &ClusterStatus) -> Vec<ProfileGroup> {
+    let own = member.context.host.profile_digest();
+    let mut by_digest: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    for node in &status.nodes {
+        let digest = if node.myself { own } else { node.profile_digest };
+        if let Some(digest) = digest {
+            by_digest.entry(digest).or_default().push(node.id);
+        }
+    }
+    let ask = |nodes| spawn(group_of(Arc::clone(member), nodes));
+    let asked: Vec<_> = by_digest.into_values().map(ask).collect();
+    let mut groups = Vec::new();
+    for answer in asked {
+        groups.extend(answer.await.ok().flatten());
+    }
+    groups
+}
+
+async fn group_of(member: Arc<Member>, nodes: Vec<u64>) -> Option<ProfileGroup> {
+    if nodes.contains(&member.id().0) {
+        return Some(ProfileGroup { nodes, profile: member.context.host.profile() });
+    }
+    match member.ask(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
+        Ok(PeerResponse::Profile(profile)) => Some(ProfileGroup { nodes, profile }),
+        _ => None,
+    }
+}

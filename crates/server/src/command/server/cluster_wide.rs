@@ -1,0 +1,125 @@
+//! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
+//! settings and users of all nodes. The reply is sent once the change is in the log of the meta group.
+
+use crate::command::definition::Command;
+use crate::command::registry;
+use crate::config::{SetError, shared_name};
+use crate::data::context::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::resp::{Args, Reply};
+use crate::server::shared::edit;
+use crate::spec::arg;
+
+const FLAGS: &str = "admin noscript stale no_multi";
+const COMPLEXITY: &str = "O(N) where N is the number of cluster-wide settings and users";
+
+pub(super) const SET: Command = Command::new("config|cluster-set", set)
+    .arity(-4)
+    .flags(FLAGS)
+    .docs("Set configuration parameters on all nodes", "7.2.0", COMPLEXITY)
+    .arguments(&[
+        arg::block("parameter_value", &[arg::string("parameter"), arg::string("value")]).multiple()
+    ]);
+
+/// `CONFIG CLUSTER-SET parameter value [parameter value …]`
+fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["config", "set"])?;
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let words: Vec<&[u8]> = args.iter().skip(2).collect();
+    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let values = cx.server().config.current().to_shared(&pairs).map_err(|it| refusal(&it))?;
+    cx.offload(reply, move |server, reply| {
+        edit::set_settings(server, &values)?;
+        reply.ok();
+        Ok(())
+    })
+}
+
+pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs("Let each node use its own value of configuration parameters", "7.2.0", COMPLEXITY)
+    .arguments(&[arg::string("parameter").multiple()]);
+
+/// `CONFIG CLUSTER-UNSET parameter [parameter …]`
+fn unset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["config", "set"])?;
+    let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
+    let names = names.map_err(|error| refusal(&error))?;
+    cx.offload(reply, move |server, reply| {
+        reply.count(edit::unset_settings(server, &names)?);
+        Ok(())
+    })
+}
+
+pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs("Modify or create an ACL user on all nodes", "7.2.0", COMPLEXITY)
+    .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]);
+
+/// `ACL CLUSTER-SETUSER username [rule …]`
+fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["acl", "setuser"])?;
+    let name = edit::text(&args[2])?;
+    let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
+    cx.offload(reply, move |server, reply| {
+        edit::set_user(server, &name, &rules)?;
+        reply.ok();
+        Ok(())
+    })
+}
+
+pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs("Remove ACL users on all nodes", "7.2.0", COMPLEXITY)
+    .arguments(&[arg::string("username").multiple()]);
+
+/// `ACL CLUSTER-DELUSER username [username …]`
+fn delete_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["acl", "deluser"])?;
+    let names = user_names(args)?;
+    cx.offload(reply, move |server, reply| {
+        reply.count(edit::delete_users(server, &names)?);
+        Ok(())
+    })
+}
+
+pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", unset_users)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs("Let each node use its own ACL users of these names", "7.2.0", COMPLEXITY)
+    .arguments(&[arg::string("username").multiple()]);
+
+/// `ACL CLUSTER-UNSETUSER username [username …]`
+fn unset_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["acl", "setuser"])?;
+    let names = user_names(args)?;
+    cx.offload(reply, move |server, reply| {
+        reply.count(edit::unset_users(server, &names)?);
+        Ok(())
+    })
+}
+
+fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
+    args.iter().skip(2).map(edit::text).collect()
+}
+
+fn refusal(error: &SetError) -> CommandError {
+    CommandError::new(error.to_string())
+}
+
+/// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
+/// such as `+@all -acl|setuser`, would allow more than they say.
+fn require(cx: &Context<'_, '_>, local: [&str; 2]) -> CommandResult {
+    let (user, name) = (cx.session.login.last_seen(), local.join("|"));
+    match registry::find_full(name.as_bytes()) {
+        Some(command) if user.permits(command, &local[..]).is_ok() => Ok(()),
+        _ => Err(CommandError::new(format!(
+            "NOPERM This command also needs the permission '{name}'"
+        ))),
+    }
+}
