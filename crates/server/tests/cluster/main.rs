@@ -17,6 +17,7 @@ mod changes;
 mod channels;
 mod client;
 mod client_libraries;
+mod cluster_wide;
 mod command_line;
 mod corrupt_disks;
 mod following;

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use aryavarth_topology::Mode;
+use aryavarth_topology::shared::SharedStatus;
 use aryavarth_topology::status::{ClusterStatus, NodeStatus, ShardStatus};
 use indicatif::{HumanBytes, HumanCount};
 
@@ -20,6 +21,13 @@ impl Table {
 
     fn row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
+    }
+
+    fn append_unless_empty(&self, text: &mut String) {
+        if self.rows.len() > 1 {
+            text.push('\n');
+            self.show(text);
+        }
     }
 
     fn show(&self, text: &mut String) {
@@ -49,7 +57,38 @@ pub(super) fn show(status: &ClusterStatus) -> String {
         Mode::Replicated => roles(status, &mut text),
     }
     moves(status, &mut text);
+    if let Some(configuration) = &status.configuration {
+        cluster_wide(configuration, &mut text);
+        differences(configuration, &mut text);
+    }
     text
+}
+
+fn cluster_wide(status: &SharedStatus, text: &mut String) {
+    let mut table = Table::new(&["CLUSTER-WIDE", "VALUE"]);
+    for (name, value) in &status.settings {
+        table.row(vec![name.clone(), value.clone()]);
+    }
+    for (what, names) in [("users", &status.users), ("deleted users", &status.deleted_users)] {
+        if !names.is_empty() {
+            table.row(vec![what.to_owned(), names.join(" ").escape_debug().to_string()]);
+        }
+    }
+    table.append_unless_empty(text);
+}
+
+fn differences(status: &SharedStatus, text: &mut String) {
+    let mut table = Table::new(&["DIFFERENCE", "NODES", "VALUE"]);
+    let settings = status.differing_settings.iter().map(|(name, it)| (name.clone(), it));
+    let users = status.differing_users.iter();
+    let users = users.map(|(name, it)| (format!("user {}", name.escape_debug()), it));
+    for (name, variants) in settings.chain(users) {
+        for variant in variants {
+            let nodes: Vec<String> = variant.nodes.iter().map(u64::to_string).collect();
+            table.row(vec![name.clone(), nodes.join(" "), variant.value.clone()]);
+        }
+    }
+    table.append_unless_empty(text);
 }
 
 fn summary(status: &ClusterStatus) -> String {

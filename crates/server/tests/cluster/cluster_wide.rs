@@ -1,0 +1,212 @@
+//! Cluster-wide settings and users: they reach nodes that run, return, and join.
+
+use serde_json::json;
+
+use crate::client::Connection;
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::replicated::{ask, await_that, connect, expect, roles};
+
+const USERS: &str = "user default on nopass ~* &* +@all\nuser bob on >old ~* +@all\n";
+const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+/// The start of the SHA-256 digest of the password `hunter2`.
+const DIGEST: &str = "f52fbd32b2b3b86f";
+
+/// Three nodes with `timeout` 100 and the user `bob`.
+fn start(settings: &'static [&'static str], shards: Option<u16>) -> (Cluster, tempfile::TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::plan(3, shards).with(settings);
+    for node in 0..3 {
+        let file = directory.path().join(format!("{node}.acl"));
+        std::fs::write(&file, USERS).unwrap();
+        cluster.configure(node, &["--aclfile", file.to_str().unwrap(), "--timeout", "100"]);
+    }
+    (cluster.begun(), directory)
+}
+
+/// Asks the node itself, also if it is a follower of a replicated server.
+fn ask_node(cluster: &Cluster, node: usize, line: &str) -> String {
+    let mut connection = connect(cluster, node);
+    ask(&mut connection, "READONLY");
+    ask(&mut connection, line)
+}
+
+fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
+    let what = format!("node {node} does not answer {line} with {expected}");
+    await_that(&what, || ask_node(cluster, node, line) == expected);
+}
+
+/// Sends a command again while the meta group elects a leader.
+fn change(cluster: &Cluster, node: usize, line: &str) -> String {
+    let mut reply = String::new();
+    await_that(line, || {
+        reply = ask_node(cluster, node, line);
+        !reply.starts_with("TRYAGAIN") && !reply.starts_with("CLUSTERDOWN")
+    });
+    reply
+}
+
+/// Starts a node, and connects as soon as its port is open.
+fn first_connection(cluster: &mut Cluster, node: usize) -> Connection {
+    cluster.start_process(node);
+    let mut connection = None;
+    await_that("the node does not listen", || {
+        connection = Connection::open(cluster.address(node)).ok();
+        connection.is_some()
+    });
+    connection.unwrap().patient(TIMEOUT).unwrap()
+}
+
+#[test]
+fn a_sharded_cluster_shares_settings_and_users() {
+    let (mut cluster, directory) = start(&[], Some(1));
+    refuse_what_cannot_be_shared(&cluster);
+    assert_eq!(change(&cluster, 1, "CONFIG CLUSTER-SET timeout 200 maxmemory 1gb"), "OK");
+    assert_eq!(ask_node(&cluster, 1, "CONFIG GET timeout"), "[timeout 200]");
+    await_reply(&cluster, 2, "CONFIG GET maxmemory", "[maxmemory 1073741824]");
+
+    // A node that is down misses changes.
+    let mut bob = connect(&cluster, 1);
+    expect(&mut bob, &[("AUTH bob old", "OK")]);
+    cluster.kill(2);
+    assert_eq!(change(&cluster, 0, "ACL CLUSTER-SETUSER alice on >hunter2 +@all"), "OK");
+    assert_eq!(change(&cluster, 1, "ACL CLUSTER-SETUSER alice -acl|setuser"), "OK");
+    change(&cluster, 0, "ACL CLUSTER-DELUSER bob");
+    await_that("the connection of a deleted user stays open", || bob.ask(&["PING"]).is_err());
+    expect(
+        &mut first_connection(&mut cluster, 2),
+        &[
+            ("AUTH bob old", REFUSED),
+            ("AUTH alice hunter2", "OK"),
+            ("CONFIG GET timeout", "[timeout 200]"),
+            (
+                "ACL CLUSTER-SETUSER eve",
+                "NOPERM This command also needs the permission 'acl|setuser'",
+            ),
+        ],
+    );
+
+    // The node's file neither overrides the cluster's users nor gets them.
+    let steps = [("ACL LOAD", "OK"), ("ACL SAVE", "OK"), ("ACL USERS", "[alice default]")];
+    expect(&mut connect(&cluster, 2), &steps);
+    let saved = std::fs::read_to_string(directory.path().join("2.acl")).unwrap();
+    assert!(saved.contains("user bob") && !saved.contains("alice"), "{saved}");
+
+    show_and_end_differences(&cluster);
+
+    let new = cluster.add();
+    await_that("the new node does not join", || cluster.has_said(new, "setting applied") == 2);
+    cluster.await_whole();
+    let steps = [("AUTH alice hunter2", "OK"), ("CONFIG GET timeout", "[timeout 200]")];
+    expect(&mut connect(&cluster, new), &steps);
+
+    change(&cluster, 0, "CONFIG CLUSTER-UNSET timeout");
+    change(&cluster, 0, "ACL CLUSTER-UNSETUSER alice bob");
+    await_reply(&cluster, 2, "ACL USERS", "[bob default]");
+    await_reply(&cluster, 2, "CONFIG GET timeout", "[timeout 100]");
+    await_reply(&cluster, new, "CONFIG GET timeout", "[timeout 0]");
+
+    let log: String = (0..=new).map(|node| cluster.said(node)).collect();
+    for audited in [
+        r#"command="config|cluster-set" arguments="timeout 200 maxmemory 1gb" user="default""#,
+        r#"command="acl|cluster-setuser" arguments="alice on (redacted) +@all""#,
+        r#"command="acl|cluster-deluser" arguments="bob""#,
+        r#"command="config|cluster-unset" arguments="timeout""#,
+        r#"command="acl|cluster-unsetuser" arguments="alice bob""#,
+    ] {
+        assert!(log.contains(audited), "{audited}: {log}");
+    }
+    assert!(!log.contains("hunter2") && !log.contains(DIGEST), "{log}");
+}
+
+fn refuse_what_cannot_be_shared(cluster: &Cluster) {
+    let large = format!("ACL CLUSTER-SETUSER large ~{}", "k".repeat(128 << 10));
+    for (line, why) in [
+        ("CONFIG CLUSTER-SET timeout 5 maxclients 0", "between 1 and"),
+        ("CONFIG CLUSTER-SET tls-key-file a.key", "belong to one node"),
+        ("CONFIG CLUSTER-SET requirepass hunter2", "stores no passwords"),
+        ("ACL CLUSTER-SETUSER eve on +nothing", "Unknown command"),
+        ("ACL CLUSTER-DELUSER bob default", "cannot be removed"),
+        (&large, "at most 128 KiB"),
+    ] {
+        let reply = change(cluster, 0, line);
+        assert!(reply.starts_with("ERR") && reply.contains(why), "{reply}");
+    }
+    let nothing = json!({
+        "settings": {}, "users": [], "deleted_users": [],
+        "differing_settings": {}, "differing_users": {},
+    });
+    cluster.await_status(0, "something is stored", |status| status["configuration"] == nothing);
+}
+
+/// Local changes override cluster-wide entries until these are set again.
+fn show_and_end_differences(cluster: &Cluster) {
+    cluster.await_whole();
+    let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
+    expect(&mut connect(cluster, 2), &steps);
+    assert_eq!(change(cluster, 2, "CONFIG CLUSTER-SET maxmemory 2gb"), "OK");
+    let (odd, mut others) = (cluster.id(2), [cluster.id(0), cluster.id(1)]);
+    others.sort_unstable();
+    let has = |variants: &serde_json::Value, usual: &str, local: &str| {
+        let usual = json!({ "value": usual, "nodes": others });
+        let local = json!({ "value": local, "nodes": [odd] });
+        *variants == json!([usual, local]) || *variants == json!([local, usual])
+    };
+    cluster.await_status(0, "the differences are not shown", |status| {
+        let shown = &status["configuration"];
+        has(&shown["differing_settings"]["timeout"], "200", "300")
+            && has(&shown["differing_users"]["alice"], "cluster-wide rules", "local rules")
+    });
+    await_that("the command line does not show the differences", || {
+        let (_, text) = cluster.operate(0, &["status"]);
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        text.contains(&format!("timeout {odd} 300")) && text.contains("deleted users bob")
+    });
+    assert!(ask_node(cluster, 0, "ACL LIST").contains(DIGEST));
+    assert!(!ask_node(cluster, 0, "CLUSTER STATUS").contains(DIGEST));
+
+    assert_eq!(change(cluster, 0, "CONFIG CLUSTER-SET timeout 200"), "OK");
+    assert_eq!(change(cluster, 0, "ACL CLUSTER-SETUSER alice"), "OK");
+    cluster.await_status(2, "the differences stay", |status| {
+        let shown = &status["configuration"];
+        shown["differing_settings"] == json!({}) && shown["differing_users"] == json!({})
+    });
+}
+
+#[test]
+fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
+    let (mut cluster, _directory) = start(&["--replicated"], None);
+    let [leader, follower, absent] = roles(&cluster);
+
+    // The node is down during the first cluster-wide change.
+    cluster.kill(absent);
+    change(&cluster, follower, "ACL CLUSTER-DELUSER bob");
+    let steps = [("READONLY", "OK"), ("ACL USERS", "[default]")];
+    expect(&mut first_connection(&mut cluster, absent), &steps);
+
+    // Concurrent changes do not overwrite each other.
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let (cluster, line) = (&cluster, format!("ACL CLUSTER-SETUSER u{node} on nopass"));
+            scope.spawn(move || assert_eq!(change(cluster, node, &line), "OK"));
+        }
+    });
+    await_reply(&cluster, absent, "ACL USERS", "[default u0 u1 u2]");
+    assert_eq!(change(&cluster, leader, "CONFIG CLUSTER-SET timeout 200"), "OK");
+    assert_eq!(change(&cluster, follower, "ACL CLUSTER-SETUSER default >hunter2"), "OK");
+
+    // The status waits until the follower has saved its topology.
+    let mut operator = connect(&cluster, follower);
+    expect(&mut operator, &[("AUTH hunter2", "OK")]);
+    assert!(ask(&mut operator, "CLUSTER STATUS").contains(r#""users":["default","u0""#));
+    (0..3).for_each(|node| cluster.kill(node));
+    expect(
+        &mut first_connection(&mut cluster, follower),
+        &[
+            ("PING", "NOAUTH Authentication required."),
+            ("AUTH hunter2", "OK"),
+            ("READONLY", "OK"),
+            ("ACL USERS", "[default u0 u1 u2]"),
+            ("CONFIG GET timeout", "[timeout 200]"),
+        ],
+    );
+}
