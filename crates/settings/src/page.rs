@@ -38,6 +38,32 @@ Kubernetes sets for a service with the name `aryavarth` (`ARYAVARTH_SERVICE_HOST
 *Live* settings can be changed with `CONFIG SET` while the server runs. One command changes all settings that it names,
 or none if one of them is refused. `CONFIG REWRITE` saves these changes to the file, and preserves its comments and order.
 It does not save settings from environment variables or options.
+
+## Cluster-wide settings and users
+
+In a [replicated server](replicated.md) or a [cluster](cluster.md), these commands change all nodes. Any node accepts them.
+
+| command | effect on each node |
+|---|---|
+| `CONFIG CLUSTER-SET name value [name value …]` | as `CONFIG SET` |
+| `CONFIG CLUSTER-UNSET name [name …]` | the setting gets the value that it had on the node before |
+| `ACL CLUSTER-SETUSER user [rule …]` | as `ACL SETUSER`. The first command for a name starts from the user of the node that runs it |
+| `ACL CLUSTER-DELUSER user [user …]` | as `ACL DELUSER`, also for users of the node's files |
+| `ACL CLUSTER-UNSETUSER user [user …]` | ends `CLUSTER-SETUSER` or `CLUSTER-DELUSER`: the node's own user applies again, if it has one |
+
+The reply means that the change is committed in the log of the meta group, which needs a majority. Reachable nodes apply it within
+about half a second. Other nodes apply it when they [return or join](security.md#cluster-wide-users).
+
+* **Precedence.** A cluster-wide value overrides the four places above. A later `CONFIG SET`, `ACL SETUSER` or `ACL DELUSER`
+  overrides it on one node, until that node restarts or the cluster-wide entry is set again or unset. `ACL LOAD` and `SIGHUP` also
+  return a user to its cluster-wide rules. `CONFIG REWRITE` and `ACL SAVE` do not save cluster-wide values.
+* **Refused** are invalid values, settings that are not live, paths, `admin-hosts`, passwords, and options of Redis without effect.
+  Instead of `requirepass`, use `ACL CLUSTER-SETUSER default resetpass >PASSWORD`.
+* **A node may be unable to apply a value**, such as a `maxclients` above its limit of open files. It logs `setting not applied`,
+  and keeps its value. `aryavarth cluster status` shows [where nodes differ](cluster.md#differences-between-nodes).
+* **Size.** All entries together have at most 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry until
+  `ACL CLUSTER-UNSETUSER`.
+* **Backups** contain neither settings nor users.
 ";
 
 /// `docs/configuration.md`.
