@@ -54,6 +54,7 @@
 //! | [`block`], [`effects`] | batches of writes as bytes, for backups and between nodes |
 //! | [`reserved`] | keys that belong to the nodes, not to clients |
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
+//! | `position.rs` | positions in a change stream |
 //! | `value_type.rs` | the types of values: string, list, … |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
@@ -68,6 +69,7 @@ mod mode;
 mod network;
 mod node;
 mod placement;
+mod position;
 mod reconcile;
 mod redis_view;
 pub mod reserved;
@@ -93,6 +95,7 @@ pub use placement::{
     LeaderChoice, LeadingCost, check_drain, group_size, keeps_place, next_transfer, spread_leaders,
     wanted,
 };
+pub use position::Position;
 pub use reconcile::{
     Limits, Membership, Observed, Reachability, ShardObservation, Step, next_step,
 };

@@ -13,7 +13,6 @@
 //! - A change and its record are in one batch. So both are committed, replicated and recovered together.
 //! - A batch whose changes are not recorded removes the head. So consumers get an error instead of a gap.
 
-mod position;
 mod read;
 mod record;
 mod recorder;
@@ -23,10 +22,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Keyspace, KvStore};
+pub(crate) use aryavarth_topology::Position;
 use aryavarth_topology::{CHANGES, ShardId};
 use parking_lot::{Condvar, Mutex};
 
-pub(crate) use self::position::Position;
 pub(crate) use self::read::{Page, Query, ReadError, Start};
 use self::record::Record;
 use crate::databases::Databases;

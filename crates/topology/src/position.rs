@@ -6,7 +6,7 @@ use std::fmt::{self, Display};
 ///
 /// Changes are numbered from 1. The number 0 stands for the moment before all changes of a millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
+pub struct Position {
     /// Milliseconds since 1970.
     pub time: u64,
     pub number: u64,
@@ -27,11 +27,11 @@ impl Position {
     }
 
     /// Bytes with the order of the positions.
-    pub(super) fn encode(self) -> [u8; 16] {
+    pub fn encode(self) -> [u8; 16] {
         (u128::from(self.time) << 64 | u128::from(self.number)).to_be_bytes()
     }
 
-    pub(super) fn decode(bytes: [u8; 16]) -> Position {
+    pub fn decode(bytes: [u8; 16]) -> Position {
         let both = u128::from_be_bytes(bytes);
         Position { time: (both >> 64) as u64, number: both as u64 }
     }
