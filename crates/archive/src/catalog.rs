@@ -1,0 +1,86 @@
+//! What an archive holds, from the names of its objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth_topology::Position;
+
+use crate::names::{Attempt, Name};
+use crate::{Error, Full, Moment, Part, Result, Slots};
+
+#[derive(Debug, Default)]
+pub struct Catalog {
+    /// The complete full backups, the oldest first.
+    pub fulls: Vec<Full>,
+    /// Full backups with a manifest that have lost a piece.
+    pub broken: Vec<Full>,
+    /// The parts of each shard, in the order of their last positions. They may overlap after a failover.
+    pub logs: BTreeMap<u16, Vec<Part>>,
+    pub(crate) pieces: BTreeMap<Attempt, BTreeSet<u64>>,
+}
+
+impl Catalog {
+    pub(crate) fn of(names: &[String]) -> Catalog {
+        let (mut catalog, mut fulls) = (Catalog::default(), Vec::new());
+        for name in names.iter().filter_map(|name| Name::parse(name)) {
+            match name {
+                Name::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
+                Name::Piece(of, number) => _ = catalog.pieces.entry(of).or_default().insert(number),
+                Name::Full(full) => fulls.push(full),
+            }
+        }
+        catalog.logs.values_mut().for_each(|log| log.sort_by_key(|part| (part.last, part.until)));
+        fulls.sort_by_key(|full| full.time);
+        let has = |of, number| catalog.pieces.get(&of).is_some_and(|it| it.contains(&number));
+        let is_complete = |full: &Full| (0..full.pieces).all(|number| has(full.attempt, number));
+        (catalog.fulls, catalog.broken) = fulls.into_iter().partition(is_complete);
+        catalog
+    }
+
+    /// The full backups without a manifest: they are being written, or were interrupted.
+    pub fn unfinished(&self) -> impl Iterator<Item = Attempt> {
+        let has_manifest =
+            |of: &Attempt| self.fulls.iter().chain(&self.broken).any(|it| it.attempt == *of);
+        self.pieces.keys().copied().filter(move |attempt| !has_manifest(attempt))
+    }
+
+    pub(crate) fn log(&self, shard: u16) -> &[Part] {
+        self.logs.get(&shard).map_or(&[], Vec::as_slice)
+    }
+
+    /// The newest full backups up to `time` that together have each slot once, the oldest first.
+    pub(crate) fn cover(&self, time: u64) -> Result<Vec<Full>> {
+        let mut chosen: Vec<Full> = Vec::new();
+        let lacks = |slots: Slots, chosen: &[Full]| {
+            slots.lowest_outside(chosen.iter().map(|full| full.slots)).is_some()
+        };
+        for full in self.fulls.iter().rev().filter(|full| full.time <= time) {
+            if lacks(full.slots, &chosen) {
+                // A backup from before a split stands for both halves.
+                chosen.retain(|newer| !full.slots.contains(newer.slots));
+                chosen.insert(0, *full);
+            }
+        }
+        if lacks(Slots::ALL, &chosen) { Err(Error::NoFull) } else { Ok(chosen) }
+    }
+
+    /// The parts that have all changes of a shard after a position, up to `time`. There is at least one.
+    pub(crate) fn chain(&self, shard: u16, mut after: Position, time: u64) -> Result<Vec<Part>> {
+        let log = self.log(shard);
+        let (mut chain, mut has_later) = (Vec::new(), false);
+        for part in &log[log.partition_point(|part| part.last < after)..] {
+            has_later = part.after > after;
+            if has_later {
+                continue;
+            }
+            chain.push(*part);
+            if part.until >= time {
+                return Ok(chain);
+            }
+            after = part.last;
+        }
+        match has_later {
+            true => Err(Error::Gap { shard, after }),
+            false => Err(Error::LogEnds { shard, needed: Moment(time) }),
+        }
+    }
+}

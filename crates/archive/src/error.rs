@@ -1,0 +1,52 @@
+//! The errors of this crate.
+
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use aryavarth_topology::Position;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// No text contains credentials.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid URL of backups: {0}")]
+    Url(String),
+    #[error("invalid moment: {0}")]
+    Until(&'static str),
+    #[error("object storage failed: {0}")]
+    Storage(String),
+    #[error("object {0} is missing")]
+    Missing(String),
+    #[error("object {0} is corrupt")]
+    Corrupt(String),
+    #[error("the URL has the backups of {0}: use another prefix")]
+    Foreign(String),
+    #[error("shard {0} has older data than its backups, as after a restore: use another prefix")]
+    Diverged(u16),
+    /// The server cannot read a shard, or cannot run a command.
+    #[error("{0}")]
+    Server(String),
+    #[error("no backups at this URL")]
+    Empty,
+    #[error("no complete full backup of all keys is old enough")]
+    NoFull,
+    #[error("the log of shard {shard} has a gap after position {after}")]
+    Gap { shard: u16, after: Position },
+    #[error("the log of shard {shard} ends before {needed}")]
+    LogEnds { shard: u16, needed: Moment },
+    #[error("no log of slot {0} reaches that moment")]
+    NoLog(u16),
+}
+
+/// Milliseconds since 1970, shown as in RFC 3339.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment(pub u64);
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const END_OF_9999: u64 = 253_402_300_799_999;
+        let time = UNIX_EPOCH + Duration::from_millis(self.0.min(END_OF_9999));
+        humantime::format_rfc3339_millis(time).fmt(f)
+    }
+}

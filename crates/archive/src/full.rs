@@ -1,0 +1,107 @@
+//! Makes a full backup of a shard when it needs one, and removes what is no longer needed.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use aryavarth_topology::Position;
+
+use crate::names::Attempt;
+use crate::{Archive, Catalog, Entry, Error, Full, Result, Shard, Slots};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    /// Time between two full backups.
+    pub every: Duration,
+    /// Each moment of this time before now stays restorable.
+    pub keep: Duration,
+}
+
+/// The moment of a full backup.
+pub struct Copied {
+    /// The last change in it.
+    pub position: Position,
+    pub time: u64,
+    pub slots: Slots,
+    /// What a restore must know of the server.
+    pub settings: String,
+}
+
+/// Writes the commands of a full backup.
+pub struct Pieces<'a> {
+    archive: &'a Archive,
+    attempt: Attempt,
+    written: u64,
+    bytes: Vec<u8>,
+}
+
+impl Pieces<'_> {
+    pub fn add(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
+        Entry { position: Position::ZERO, batch_end: 0, database, command }
+            .append_to(&mut self.bytes);
+        if self.bytes.len() >= self.archive.object_size { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if !self.bytes.is_empty() {
+            self.archive.put(&self.attempt.piece(self.written), std::mem::take(&mut self.bytes))?;
+            self.written += 1;
+        }
+        Ok(())
+    }
+}
+
+/// Removes old objects of a shard. Makes a full backup if the newest one is due, or a gap follows it. Returns
+/// the newest one.
+///
+/// The shard's log must have been [shipped](crate::Log::ship) before `catalog` was read.
+pub fn upkeep(
+    archive: &Archive,
+    catalog: &Catalog,
+    shard: &dyn Shard,
+    schedule: Schedule,
+    now: u64,
+) -> Result<Full> {
+    let number = shard.number();
+    // First, as it makes room in a full bucket. A failure does not prevent the backup.
+    let removed =
+        remove_old(archive, catalog, number, now.saturating_sub(schedule.keep.as_millis() as u64));
+    let newest = catalog.fulls.iter().rfind(|full| full.attempt.shard == number);
+    let is_good = |full: &&Full| {
+        let has_gap =
+            matches!(catalog.chain(number, full.position, u64::MAX), Err(Error::Gap { .. }));
+        !has_gap && now < full.time + schedule.every.as_millis() as u64
+    };
+    let full =
+        newest.filter(is_good).map_or_else(|| write(archive, shard, now), |full| Ok(*full))?;
+    removed.map(|()| full)
+}
+
+fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
+    let attempt =
+        Attempt { shard: shard.number(), began, random: RandomState::new().hash_one(began) };
+    let mut pieces = Pieces { archive, attempt, written: 0, bytes: Vec::new() };
+    let Copied { position, time, slots, settings } = shard.copy(&mut pieces)?;
+    pieces.flush()?;
+    let full =
+        Full { attempt, time: time.max(position.time), position, slots, pieces: pieces.written };
+    archive.put(&full.name(), settings.into_bytes())?;
+    Ok(full)
+}
+
+/// Removes the objects of a shard that no moment from `oldest` on needs.
+fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
+    let remove_pieces = |attempt: Attempt| {
+        let mut numbers = catalog.pieces.get(&attempt).into_iter().flatten();
+        numbers.try_for_each(|number| archive.remove(&attempt.piece(*number)))
+    };
+    catalog.unfinished().filter(|attempt| attempt.shard == shard).try_for_each(remove_pieces)?;
+    let cover = catalog.cover(oldest).unwrap_or_default();
+    let Some(needed) = cover.iter().find(|full| full.attempt.shard == shard) else { return Ok(()) };
+    let fulls = catalog.fulls.iter().chain(&catalog.broken);
+    for full in fulls.filter(|full| full.attempt.shard == shard && full.time < needed.time) {
+        archive.remove(&full.name())?;
+        remove_pieces(full.attempt)?;
+    }
+    let mut parts = catalog.log(shard).iter().filter(|part| part.last < needed.position);
+    parts.try_for_each(|part| archive.remove(&part.name()))
+}

@@ -1,0 +1,37 @@
+//! Backups in object storage: full backups of shards, and the parts of their change streams.
+//!
+//! ```text
+//!  Shard ─ changes ─▶ Log::ship ──▶ parts ────────────┐
+//!        └ keys ────▶ upkeep ─────▶ pieces, manifest ─┴─▶ Catalog ─▶ Plan ─▶ replay ─▶ commands
+//! ```
+//!
+//! This crate knows no commands and no store. The server implements [`Shard`], and runs what a [`Plan`] replays.
+//!
+//! # Invariants
+//! - An object is written whole and never changed. Its name says what it holds, so one listing describes all.
+//! - A manifest is written after its pieces, and removed before them.
+//! - A plan exists only for a moment that a complete full backup and a log without a gap reach, in each slot.
+#![allow(missing_docs, reason = "only the server uses this crate")]
+
+mod archive;
+mod catalog;
+mod entries;
+mod error;
+mod full;
+mod log;
+mod names;
+mod object_storage;
+mod plan;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+pub use archive::{Archive, Storage};
+pub use catalog::Catalog;
+pub use entries::Entry;
+pub use error::{Error, Moment, Result};
+pub use full::{Copied, Pieces, Schedule, upkeep};
+pub use log::{Log, Mark, Read, Shard, Shipped};
+pub use names::{Attempt, Full, Part, Slots};
+pub use object_storage::ObjectStorage;
+pub use plan::{Plan, Until};

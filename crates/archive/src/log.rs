@@ -1,0 +1,104 @@
+//! Copies the change stream of a shard to the archive.
+//!
+//! The archive is the only state: a new leader continues after the last part that it finds there.
+
+use aryavarth_topology::Position;
+
+use crate::{Archive, Copied, Entry, Error, Part, Pieces, Result, Slots};
+
+/// The start of the stream of a shard that was split off.
+pub(crate) const ORIGIN: Position = Position { time: 0, number: 1 };
+
+/// A shard that this server leads.
+pub trait Shard {
+    fn number(&self) -> u16;
+    /// Waits until all changes so far can be read.
+    fn mark(&self) -> Result<Mark>;
+    /// Some durable changes that follow a position.
+    fn read(&self, after: Position) -> Result<Read>;
+    /// Adds commands that create all keys of one moment.
+    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied>;
+}
+
+pub struct Mark {
+    /// No later change has this time or an earlier one.
+    pub time: u64,
+    pub slots: Slots,
+}
+
+pub enum Read {
+    /// Empty at the end of the stream.
+    Changes(Vec<Entry>),
+    /// The next changes were not recorded, or not kept.
+    Lost { resumes_after: Position },
+}
+
+pub struct Shipped {
+    /// The archive has the changes up to this time.
+    pub until: u64,
+    /// Whether changes were skipped. The shard needs a full backup then.
+    pub has_gap: bool,
+}
+
+/// The end of a shard's log in the archive.
+pub struct Log {
+    newest: Option<Part>,
+}
+
+impl Log {
+    pub fn resume(archive: &Archive, shard: u16) -> Result<Log> {
+        Ok(Log { newest: archive.catalog_of(shard)?.log(shard).last().copied() })
+    }
+
+    /// Writes all changes so far, in at least one part. After an error, it can be called again.
+    pub fn ship(&mut self, archive: &Archive, shard: &dyn Shard) -> Result<Shipped> {
+        let Mark { time, slots } = shard.mark()?;
+        let start = self.newest.map_or(ORIGIN, |part| part.last);
+        let mut part =
+            Part { shard: shard.number(), after: start, last: start, until: time, slots };
+        let (mut bytes, mut has_gap) = (Vec::new(), false);
+        // More changes of the last millisecond may follow.
+        let cut = |part: Part| Part { until: time.min(part.last.time.saturating_sub(1)), ..part };
+        loop {
+            match shard.read(part.last)? {
+                Read::Changes(entries) => {
+                    let Some(last) = entries.last().map(|entry| entry.position) else { break };
+                    if bytes.len() >= archive.object_size {
+                        self.put(archive, cut(part), std::mem::take(&mut bytes))?;
+                        part.after = part.last;
+                    }
+                    entries.iter().for_each(|entry| entry.append_to(&mut bytes));
+                    part.last = last;
+                    if last.time > time {
+                        break;
+                    }
+                }
+                Read::Lost { resumes_after } if resumes_after <= part.last => {
+                    return Err(Error::Diverged(part.shard));
+                }
+                Read::Lost { resumes_after } => {
+                    if !part.is_empty() {
+                        self.put(archive, cut(part), std::mem::take(&mut bytes))?;
+                    }
+                    (part.after, part.last, has_gap) = (resumes_after, resumes_after, true);
+                }
+            }
+        }
+        self.put(archive, part, bytes)?;
+        Ok(Shipped { until: time, has_gap })
+    }
+
+    fn put(&mut self, archive: &Archive, part: Part, bytes: Vec<u8>) -> Result<()> {
+        archive.put(&part.name(), bytes)?;
+        let is_replaced = |old: &Part| {
+            old.is_empty()
+                && (old.last, old.slots) == (part.after, part.slots)
+                && old.until < part.until
+        };
+        // Otherwise an idle shard would add objects for ever.
+        self.newest
+            .replace(part)
+            .filter(is_replaced)
+            .map_or(Ok(()), |old| archive.remove(&old.name()))
+    }
+}

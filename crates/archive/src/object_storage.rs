@@ -1,0 +1,230 @@
+//! [`Storage`] in S3, Google Cloud Storage, Azure or a directory. Each call blocks.
+//!
+//! Credentials come only from the environment or the platform, never from the URL.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use tokio::runtime::{Builder, Runtime};
+use url::Url;
+
+use crate::{Error, Result, Storage};
+
+/// The options that a URL may have. None is a credential.
+const OPTIONS: [&str; 5] =
+    ["endpoint", "region", "allow_http", "virtual_hosted_style_request", "timeout"];
+/// Delays before the repetitions of a failed request.
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
+/// Interval at which a request checks whether it is cancelled.
+const TICK: Duration = Duration::from_millis(100);
+/// Maximum number of characters of an error.
+const ERROR_LENGTH: usize = 400;
+
+pub struct ObjectStorage {
+    store: Box<dyn ObjectStore>,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+    is_cancelled: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl ObjectStorage {
+    /// Sends no request yet. Requests fail once `is_cancelled` returns true.
+    pub fn open(
+        url: &str,
+        is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Result<ObjectStorage> {
+        let url = parse(url)?;
+        // It fails only if a provider is installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let store = connect(&url).map_err(|error| Error::Url(describe(&error)))?;
+        let runtime =
+            Builder::new_current_thread().thread_name("aryavarth-objects").enable_all().build();
+        let runtime = runtime.map_err(|error| Error::Storage(error.to_string()))?;
+        Ok(ObjectStorage { store, runtime: Some(runtime), is_cancelled: Box::new(is_cancelled) })
+    }
+
+    /// The result of a request; `None` if its object does not exist.
+    fn run<T, F>(&self, request: impl Fn() -> F) -> Result<Option<T>>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let repeated = async {
+            let mut delays = RETRY_DELAYS.into_iter();
+            loop {
+                match (request().await, delays.next()) {
+                    (Ok(result), _) => return Ok(Some(result)),
+                    (Err(object_store::Error::NotFound { .. }), _) => return Ok(None),
+                    (Err(_), Some(delay)) => tokio::time::sleep(delay).await,
+                    (Err(error), None) => return Err(Error::Storage(describe(&error))),
+                }
+            }
+        };
+        self.runtime.as_ref().expect("it is not dropped").block_on(async {
+            let mut repeated = pin!(repeated);
+            while !(self.is_cancelled)() {
+                if let Ok(result) = tokio::time::timeout(TICK, &mut repeated).await {
+                    return result;
+                }
+            }
+            Err(Error::Storage("the server stops".to_owned()))
+        })
+    }
+}
+
+impl Drop for ObjectStorage {
+    fn drop(&mut self) {
+        // A name lookup or a network file system may hang.
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl Storage for ObjectStorage {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        let (path, payload) = (Path::from(name), PutPayload::from(bytes));
+        self.run(|| self.store.put(&path, payload.clone()))?.map(drop).ok_or_else(no_bucket)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let path = Path::from(name);
+        Ok(self.run(|| async { self.store.get(&path).await?.bytes().await })?.map(Vec::from))
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        let path = Path::from(name);
+        self.run(|| self.store.delete(&path)).map(drop)
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let folder = Path::from(folder);
+        let names = || self.store.list(Some(&folder)).map_ok(|it| it.location.to_string());
+        self.run(|| names().try_collect::<Vec<String>>())?.ok_or_else(no_bucket)
+    }
+}
+
+fn no_bucket() -> Error {
+    Error::Storage("the bucket does not exist".to_owned())
+}
+
+/// Errors never quote the URL, which may contain a credential by mistake.
+fn parse(text: &str) -> Result<Url> {
+    let url =
+        Url::parse(text).ok().filter(|url| ["s3", "gs", "az", "file"].contains(&url.scheme()));
+    let url =
+        url.ok_or(Error::Url("it must begin with s3://, gs://, az:// or file:///".to_owned()))?;
+    let is_refused =
+        |name: &str, value: &str| !OPTIONS.contains(&name) || value.contains(['@', '?']);
+    if text.contains('@')
+        || url.fragment().is_some()
+        || url.query_pairs().any(|(name, value)| is_refused(&name, &value))
+    {
+        let options = OPTIONS.join(", ");
+        return Err(Error::Url(format!(
+            "its options are {options}; credentials belong in the environment"
+        )));
+    }
+    if url.scheme() == "file" && url.host().is_some() {
+        return Err(Error::Url(
+            "a directory needs an absolute path, as in file:///backups".to_owned(),
+        ));
+    }
+    Ok(url)
+}
+
+fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
+    let prefix = Path::from_url_path(url.path())?;
+    let bucket = url.host_str().unwrap_or_default();
+    // The library would log the errors that it retries, with what the provider has put into them.
+    let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+    macro_rules! with_options {
+        ($builder:expr) => {{
+            let mut builder = $builder.with_retry(retry);
+            for (name, value) in url.query_pairs() {
+                builder = builder.with_config(name.parse()?, value);
+            }
+            Box::new(PrefixStore::new(builder.build()?, prefix))
+        }};
+    }
+    Ok(match url.scheme() {
+        "s3" => with_options!(AmazonS3Builder::from_env().with_bucket_name(bucket)),
+        "gs" => with_options!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)),
+        "az" => with_options!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
+        _ => Box::new(LocalFileSystem::new_with_prefix(format!("/{prefix}"))?.with_fsync(true)),
+    })
+}
+
+fn describe(error: &object_store::Error) -> String {
+    let variables = std::env::vars_os();
+    let variables = variables
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    redact(&error.to_string(), variables)
+}
+
+/// An error without credentials: those of the environment, queries of URLs, and all of a provider's reply
+/// but its code.
+fn redact(text: &str, variables: impl Iterator<Item = (String, String)>) -> String {
+    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+    let before_reply = text.split(['<', '{']).next().unwrap_or_default();
+    let words = before_reply.split_whitespace().chain(code.map(|(code, _)| code));
+    let words: Vec<&str> = words.filter_map(|word| word.split('?').next()).collect();
+    let mut text = words.join(" ");
+    for (name, value) in variables.filter(|(_, value)| !value.is_empty()) {
+        let is_of_provider = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|it| name.starts_with(it));
+        if is_of_provider && ["KEY", "SECRET", "TOKEN"].iter().any(|it| name.contains(it)) {
+            text = text.replace(&value, "***");
+        }
+    }
+    text.chars().take(ERROR_LENGTH).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_lose_credentials() {
+        let text = "PUT https://host/a?sig=hunter2 by AKIA1 failed: 403: <?xml?><Code>Denied</Code><Token>t0</Token>";
+        let variables = [("AWS_ACCESS_KEY_ID".to_owned(), "AKIA1".to_owned())];
+        assert_eq!(
+            redact(text, variables.into_iter()),
+            "PUT https://host/a by *** failed: 403: Denied"
+        );
+    }
+
+    #[test]
+    fn a_url_with_credentials_is_refused_and_not_quoted() {
+        for url in [
+            "s3://id:hunter2@bucket/a",
+            "s3://bucket/a?secret_access_key=hunter2",
+            "s3://bucket/a?endpoint=https://id:hunter2%40host",
+            "hunter2://bucket",
+            "file://hunter2/a",
+        ] {
+            let error = ObjectStorage::open(url, || false).err().expect(url).to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_directory_stores_objects() {
+        let directory = tempfile::tempdir().unwrap();
+        let storage =
+            ObjectStorage::open(&format!("file://{}", directory.path().display()), || false)
+                .unwrap();
+        for name in ["shard-1/a", "shard-12/b"] {
+            storage.put(name, name.into()).unwrap();
+        }
+        assert_eq!(storage.list("shard-1").unwrap(), ["shard-1/a"]);
+        assert_eq!(storage.get("shard-1/a").unwrap().unwrap(), b"shard-1/a");
+        (0..2).for_each(|_| storage.remove("shard-1/a").unwrap());
+        assert_eq!(storage.get("shard-1/a").unwrap(), None);
+        assert_eq!(storage.list("").unwrap(), ["shard-12/b"]);
+    }
+}

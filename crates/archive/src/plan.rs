@@ -1,0 +1,130 @@
+//! Chooses the objects that restore a moment.
+//!
+//! ```text
+//!  shard 1    full ──────── log ──┬── log ─────────│
+//!  shard 33                 split └── log ─────────│ the moment
+//! ```
+//!
+//! A shard that was split off after a full backup is replayed from the start of its log, after its parent. A
+//! parent has a lower number than its children.
+
+use std::ops::RangeInclusive;
+use std::time::UNIX_EPOCH;
+
+use aryavarth_topology::Position;
+
+use crate::log::ORIGIN;
+use crate::{Catalog, Error, Full, Part, Result};
+
+/// The moment to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// The newest one.
+    End,
+    /// With all changes of this millisecond.
+    Time(u64),
+    /// With the batches that end at this position or before it.
+    Position(Position),
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    /// The last position to replay.
+    pub end: Position,
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Full(Full),
+    Log { after: Position, parts: Vec<Part> },
+}
+
+impl Until {
+    /// A time such as `2026-12-21T10:15:00Z`, or a position such as `1798265371204-3`.
+    pub fn parse(text: &str) -> Result<Until> {
+        if let Some(position) = Position::parse(text.as_bytes()).filter(|_| text.contains('-')) {
+            return Ok(Until::Position(position));
+        }
+        let time =
+            humantime::parse_rfc3339(text).ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        let expected = "give a time in UTC, such as 2026-12-21T10:15:00Z, or a position, such as 1798265371204-3";
+        time.map(|time| Until::Time(time.as_millis() as u64)).ok_or(Error::Until(expected))
+    }
+}
+
+impl Plan {
+    /// # Errors
+    /// Why the moment cannot be restored. [`Until::End`] fails if a gap hides later changes.
+    pub fn new(catalog: &Catalog, until: Until) -> Result<Plan> {
+        match until {
+            Until::Time(time) => Plan::at(catalog, time, time),
+            Until::Position(_) if catalog.logs.len() > 1 => {
+                Err(Error::Until("each shard has its own positions: give a time"))
+            }
+            Until::Position(end) => {
+                // A full backup of the same millisecond may have later changes.
+                Ok(Plan { end, ..Plan::at(catalog, end.time.saturating_sub(1), end.time)? })
+            }
+            Until::End => {
+                let newest_full = catalog.fulls.last().ok_or(Error::NoFull)?.time;
+                let time = Plan::windows(catalog).last().map_or(newest_full, |it| *it.end());
+                let logs = catalog.logs.keys().filter_map(|shard| {
+                    let full = catalog
+                        .fulls
+                        .iter()
+                        .rfind(|it| it.attempt.shard == *shard && it.time <= time);
+                    catalog.chain(*shard, full.map_or(ORIGIN, |it| it.position), time + 1).err()
+                });
+                let gap = logs.into_iter().find(|error| matches!(error, Error::Gap { .. }));
+                gap.map_or_else(|| Plan::at(catalog, time, time), Err)
+            }
+        }
+    }
+
+    /// A plan for `time` with full backups up to `full_time`.
+    fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<Plan> {
+        let mut steps = Vec::new();
+        for full in catalog.cover(full_time)? {
+            steps.push(Step::Full(full));
+            let parts = catalog.chain(full.attempt.shard, full.position, time)?;
+            let mut reached: Vec<_> = parts.last().map(|part| part.slots).into_iter().collect();
+            steps.push(Step::Log { after: full.position, parts });
+            for (shard, log) in catalog.logs.iter().filter(|(it, _)| **it > full.attempt.shard) {
+                let slots = log[0].slots;
+                // Its parent may still have had the slots at that time.
+                if full.slots.contains(slots)
+                    && slots.lowest_outside(reached.iter().copied()).is_some()
+                {
+                    let parts = catalog.chain(*shard, ORIGIN, time)?;
+                    reached.extend(parts.last().map(|part| part.slots));
+                    steps.push(Step::Log { after: ORIGIN, parts });
+                }
+            }
+            if let Some(slot) = full.slots.lowest_outside(reached.into_iter()) {
+                return Err(Error::NoLog(slot));
+            }
+        }
+        Ok(Plan { end: Position { time, number: u64::MAX }, steps })
+    }
+
+    /// The times that can be restored, in their order.
+    pub fn windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
+        let is_reached = |time| Plan::at(catalog, time, time).is_ok();
+        let end = catalog.logs.values().flatten().map(|part| part.until).max().unwrap_or(0);
+        let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();
+        let mut windows: Vec<RangeInclusive<u64>> = Vec::new();
+        for (index, &start) in starts.iter().enumerate().filter(|(_, it)| is_reached(**it)) {
+            // The same full backups are used up to the next one, so the logs alone decide.
+            let mut beyond = starts.get(index + 1).copied().unwrap_or(end + 1).max(start + 1);
+            let mut last = if is_reached(beyond - 1) { beyond - 1 } else { start };
+            while last + 1 < beyond {
+                let middle = last.midpoint(beyond);
+                if is_reached(middle) { last = middle } else { beyond = middle }
+            }
+            let joined = windows.pop_if(|before| before.end() + 1 >= start);
+            windows.push(joined.map_or(start, |before| *before.start())..=last);
+        }
+        windows
+    }
+}

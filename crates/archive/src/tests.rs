@@ -1,0 +1,351 @@
+//! Shards whose state is the list of their commands, and a storage that fails at a chosen call.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use aryavarth_topology::Position;
+
+use crate::log::ORIGIN;
+use crate::*;
+
+const SCHEDULE: Schedule =
+    Schedule { every: Duration::from_millis(30), keep: Duration::from_millis(45) };
+const HALVES: [Slots; 2] = [Slots { first: 0, last: 8191 }, Slots { first: 8192, last: 16383 }];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    /// The request does not arrive.
+    Refused,
+    /// The request takes effect, and the connection breaks.
+    Unanswered,
+    /// Writes fail from this call on.
+    Full,
+    /// All calls fail from this one on, as after a crash.
+    Crash,
+}
+
+#[derive(Default)]
+struct Bucket {
+    objects: BTreeMap<String, Vec<u8>>,
+    calls: usize,
+    fault: Option<(usize, Fault)>,
+}
+
+#[derive(Clone, Default)]
+struct Memory(Arc<Mutex<Bucket>>);
+
+impl Memory {
+    fn bucket(&self) -> MutexGuard<'_, Bucket> {
+        self.0.lock().unwrap()
+    }
+
+    fn archive(&self) -> Archive {
+        let mut archive = Archive::new(self.clone());
+        archive.object_size = 70;
+        archive
+    }
+
+    fn call<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T,
+    ) -> Result<T> {
+        let mut bucket = self.bucket();
+        bucket.calls += 1;
+        match bucket.fault {
+            Some((at, Fault::Unanswered)) if at == bucket.calls => drop(work(&mut bucket.objects)),
+            Some((at, Fault::Refused)) if at == bucket.calls => {}
+            Some((at, Fault::Full)) if at <= bucket.calls && name == "put" => {}
+            Some((at, Fault::Crash)) if at <= bucket.calls => {}
+            _ => return Ok(work(&mut bucket.objects)),
+        }
+        Err(Error::Storage("injected".to_owned()))
+    }
+}
+
+impl Storage for Memory {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.call("put", |objects| drop(objects.insert(name.to_owned(), bytes)))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        self.call("get", |objects| objects.get(name).cloned())
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        self.call("remove", |objects| drop(objects.remove(name)))
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let is_inside =
+            |name: &&String| folder.is_empty() || name.starts_with(&format!("{folder}/"));
+        self.call("list", |objects| objects.keys().filter(is_inside).cloned().collect())
+    }
+}
+
+/// A cluster of one shard, or of two after its split. A command names its half of the slots and its position.
+#[derive(Default)]
+struct Cluster {
+    now: Cell<u64>,
+    is_split: Cell<bool>,
+    /// Each change with its shard.
+    changes: RefCell<Vec<(u16, Entry)>>,
+    /// The streams lack the changes up to this position.
+    lost: Cell<Option<Position>>,
+}
+
+struct Leader<'c>(&'c Cluster, u16);
+
+impl Cluster {
+    /// Commits a batch of three changes in each half.
+    fn write(&self) {
+        let time = self.now.get() + 5;
+        for number in 1..=6 {
+            let half = u16::from(number > 3);
+            let (position, batch_end) = (Position { time, number }, 3 + 3 * u64::from(half));
+            let entry =
+                Entry { position, batch_end, database: half, command: position.to_string().into() };
+            self.changes.borrow_mut().push((if self.is_split.get() { 1 + half } else { 1 }, entry));
+        }
+        self.now.set(time + 5);
+    }
+
+    fn state(&self, end: Position) -> [Vec<Vec<u8>>; 2] {
+        let changes = self.changes.borrow();
+        by_half(changes.iter().map(|(_, it)| it.clone()).filter(|it| it.position <= end).collect())
+    }
+
+    /// What a new leader of each shard does. Returns the time that it reports as backed up.
+    fn back_up(&self, archive: &Archive) -> Result<u64> {
+        archive.claim("cluster")?;
+        let leaders = (1..=1 + u16::from(self.is_split.get())).map(|shard| Leader(self, shard));
+        for leader in leaders {
+            Log::resume(archive, leader.1)?.ship(archive, &leader)?;
+            upkeep(archive, &archive.catalog()?, &leader, SCHEDULE, self.now.get())?;
+        }
+        Ok(self.now.get())
+    }
+}
+
+impl Leader<'_> {
+    fn slots(&self) -> Slots {
+        if self.0.is_split.get() { HALVES[usize::from(self.1 - 1)] } else { Slots::ALL }
+    }
+
+    fn stream(&self) -> Vec<Entry> {
+        self.0
+            .changes
+            .borrow()
+            .iter()
+            .filter(|(shard, _)| *shard == self.1)
+            .map(|(_, it)| it.clone())
+            .collect()
+    }
+}
+
+impl Shard for Leader<'_> {
+    fn number(&self) -> u16 {
+        self.1
+    }
+
+    fn mark(&self) -> Result<Mark> {
+        Ok(Mark { time: self.0.now.get(), slots: self.slots() })
+    }
+
+    fn read(&self, after: Position) -> Result<Read> {
+        Ok(match self.0.lost.get().filter(|lost| *lost > after) {
+            Some(resumes_after) => Read::Lost { resumes_after },
+            None => Read::Changes(
+                self.stream().into_iter().filter(|it| it.position > after).take(2).collect(),
+            ),
+        })
+    }
+
+    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
+        for (_, entry) in self.0.changes.borrow().iter() {
+            if self.slots().contains(HALVES[usize::from(entry.database)]) {
+                pieces.add(entry.database, entry.command.clone())?;
+            }
+        }
+        let position = self.stream().last().map_or(ORIGIN, |entry| entry.position);
+        Ok(Copied {
+            position,
+            time: self.0.now.get(),
+            slots: self.slots(),
+            settings: String::new(),
+        })
+    }
+}
+
+fn by_half(entries: Vec<Entry>) -> [Vec<Vec<u8>>; 2] {
+    [0, 1].map(|half| {
+        entries.iter().filter(|it| it.database == half).map(|it| it.command.clone()).collect()
+    })
+}
+
+fn restored(archive: &Archive, until: Until) -> Result<[Vec<Vec<u8>>; 2]> {
+    let mut entries = Vec::new();
+    Plan::new(&archive.catalog()?, until)?.replay(archive, &mut |entry| {
+        entries.push(entry);
+        Ok(())
+    })?;
+    Ok(by_half(entries))
+}
+
+/// Each time is restored exactly or refused, as the windows say. Returns the windows.
+fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
+    let objects = memory.bucket().objects.clone();
+    let archive = Memory(Arc::new(Mutex::new(Bucket { objects, ..Bucket::default() }))).archive();
+    let windows = Plan::windows(&archive.catalog().unwrap());
+    for time in (0..=cluster.now.get() + 5).step_by(5) {
+        let is_listed = windows.iter().any(|window| window.contains(&time));
+        let expected = is_listed.then(|| cluster.state(Position { time, number: u64::MAX }));
+        assert_eq!(
+            restored(&archive, Until::Time(time)).ok(),
+            expected,
+            "at {time} of {windows:?}"
+        );
+    }
+    windows.into_iter().map(|window| window.into_inner()).collect()
+}
+
+/// Ten rounds with a split, an idle round and removals. A fault lasts until the end of its round.
+fn run(fault: Option<(usize, Fault)>) -> (Memory, Vec<(u64, u64)>) {
+    let (cluster, memory) = (Cluster::default(), Memory::default());
+    memory.bucket().fault = fault;
+    let mut reported = None;
+    for round in 0..10 {
+        cluster.is_split.set(round >= 3);
+        match round {
+            6 | 7 => cluster.now.set(cluster.now.get() + 10),
+            _ => cluster.write(),
+        }
+        let outcome = cluster.back_up(&memory.archive());
+        if outcome.is_err() {
+            memory.bucket().fault = None;
+            let windows = check_all_times(&cluster, &memory);
+            let has = |time| windows.iter().any(|(from, to)| (*from..=*to).contains(&time));
+            assert!(reported.is_none_or(has), "{fault:?} loses {reported:?}: {windows:?}");
+        }
+        reported = outcome.ok().or(reported);
+    }
+    let calls = memory.bucket().calls;
+    memory.bucket().fault = None;
+    cluster.back_up(&memory.archive()).unwrap();
+    memory.bucket().calls = calls;
+    let windows = check_all_times(&cluster, &memory);
+    (memory, windows)
+}
+
+#[test]
+fn a_fault_at_any_call_loses_nothing() {
+    let (memory, windows) = run(None);
+    assert_eq!(windows, [(40, 100)], "the backup of time 10 is removed");
+    let calls = memory.bucket().calls;
+    assert!(calls > 100, "{calls}");
+    for fault in [Fault::Refused, Fault::Unanswered, Fault::Full, Fault::Crash] {
+        for call in 1..=calls {
+            let (memory, windows) = run(Some((call, fault)));
+            assert!(matches!(windows[..], [(..=55, 100)]), "{fault:?} at {call}: {windows:?}");
+            assert_eq!(memory.archive().catalog().unwrap().unfinished().count(), 0);
+        }
+    }
+}
+
+fn two_rounds() -> (Cluster, Memory) {
+    let (cluster, memory) = (Cluster::default(), Memory::default());
+    for _ in 0..2 {
+        cluster.write();
+        cluster.back_up(&memory.archive()).unwrap();
+    }
+    (cluster, memory)
+}
+
+#[test]
+fn a_missing_or_corrupt_object_never_gives_wrong_data() {
+    let (cluster, memory) = two_rounds();
+    let (objects, archive) = (memory.bucket().objects.clone(), memory.archive());
+    let expected = cluster.state(Position { time: 20, number: 0 });
+    let mut refused = 0;
+    for (name, bytes) in objects.iter().filter(|(name, _)| *name != "source") {
+        memory.bucket().objects.remove(name);
+        check_all_times(&cluster, &memory);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            memory.bucket().objects.insert(name.clone(), flipped);
+            assert_eq!(archive.verify(&archive.catalog().unwrap()).unwrap().len(), 1, "{name}");
+            match restored(&archive, Until::End) {
+                Ok(state) => assert_eq!(state, expected),
+                Err(_) => refused += 1,
+            }
+        }
+        memory.bucket().objects.insert(name.clone(), bytes.clone());
+    }
+    assert!(refused > 0);
+}
+
+#[test]
+fn a_gap_is_refused_and_followed_by_a_full_backup() {
+    let (cluster, memory) = two_rounds();
+    let archive = memory.archive();
+    cluster.write();
+    cluster.lost.set(Some(Position { time: 25, number: 2 }));
+    assert!(
+        Log::resume(&archive, 1).unwrap().ship(&archive, &Leader(&cluster, 1)).unwrap().has_gap
+    );
+    assert!(matches!(restored(&archive, Until::End), Err(Error::Gap { shard: 1, .. })));
+    cluster.back_up(&archive).unwrap();
+    assert_eq!(check_all_times(&cluster, &memory), [(10, 20), (30, 30)]);
+    assert!(restored(&archive, Until::End).is_ok());
+}
+
+#[test]
+fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
+    let (cluster, memory) = two_rounds();
+    let archive = memory.archive();
+    cluster.is_split.set(true);
+    cluster.write();
+    for (shard, end) in [(1, 20), (2, 30)] {
+        Log::resume(&archive, shard).unwrap().ship(&archive, &Leader(&cluster, shard)).unwrap();
+        assert_eq!(check_all_times(&cluster, &memory), [(10, end)]);
+    }
+}
+
+#[test]
+fn a_deposed_leader_repeats_no_change() {
+    let (cluster, memory) = two_rounds();
+    let archive = memory.archive();
+    let mut logs = [(); 2].map(|()| Log::resume(&archive, 1).unwrap());
+    for turn in [0, 1, 0] {
+        cluster.write();
+        logs[turn].ship(&archive, &Leader(&cluster, 1)).unwrap();
+    }
+    assert_eq!(check_all_times(&cluster, &memory), [(10, 50)]);
+}
+
+#[test]
+fn a_position_never_cuts_a_batch() {
+    let (cluster, memory) = two_rounds();
+    for (asked, reached) in [("15-2", 0), ("15-3", 3), ("15-5", 3), ("15-6", 6)] {
+        let state = restored(&memory.archive(), Until::parse(asked).unwrap()).unwrap();
+        assert_eq!(state, cluster.state(Position { time: 15, number: reached }), "{asked}");
+    }
+    assert_eq!(Until::parse("1970-01-01T00:00:01.5Z").unwrap(), Until::Time(1500));
+}
+
+#[test]
+fn an_idle_shard_adds_one_object() {
+    let (cluster, memory) = two_rounds();
+    let (archive, before) = (memory.archive(), memory.bucket().objects.len());
+    let mut log = Log::resume(&archive, 1).unwrap();
+    for now in 21..30 {
+        cluster.now.set(now);
+        log.ship(&archive, &Leader(&cluster, 1)).unwrap();
+    }
+    assert_eq!(memory.bucket().objects.len(), before + 1);
+    assert_eq!(check_all_times(&cluster, &memory), [(10, 29)]);
+    assert!(matches!(archive.claim("another cluster"), Err(Error::Foreign(_))));
+}
