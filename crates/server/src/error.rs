@@ -29,6 +29,9 @@ pub enum Error {
     /// The data of a Redis in the directory cannot be loaded: the text says what to do.
     #[error("{0}")]
     OldData(String),
+    /// Correct the setting `backup-to`.
+    #[error("backup-to: {0}")]
+    Backups(#[from] aryavarth_archive::Error),
     /// Choose another address, or stop the program that uses it.
     #[error("cannot listen on {address}: {source}")]
     Listen { address: String, source: io::Error },

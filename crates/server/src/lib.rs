@@ -15,6 +15,7 @@
 
 pub mod acl;
 mod admin;
+mod backups;
 mod changes;
 pub mod clients;
 mod clock;
@@ -35,6 +36,7 @@ mod notify;
 mod os;
 mod replica;
 mod replicas;
+pub mod restore;
 pub mod run;
 mod scripting;
 mod sentinel;

@@ -28,12 +28,17 @@ use clap::{Arg, ArgAction, FromArgMatches};
 /// the terminal has sent already.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
+#[path = "main/archive.rs"]
+mod archive;
 #[path = "main/redis.rs"]
 mod redis;
 
 fn main() -> ExitCode {
     if redis::is_called() {
         return redis::main();
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == archive::WORD) {
+        return archive::main();
     }
     let (arguments, style) = match read_arguments() {
         Ok(read) => read,
@@ -106,7 +111,7 @@ fn serve(
 fn failure(error: Error) -> Failure {
     let exit = match &error {
         Error::Config(_) | Error::NoListener | Error::Users(_) | Error::User { .. } => Exit::Usage,
-        Error::Cluster(NodeError::Setting { .. }) => Exit::Usage,
+        Error::Cluster(NodeError::Setting { .. }) | Error::Backups(_) => Exit::Usage,
         Error::Cluster(refusal) if refusal.is_refusal() => Exit::Refused,
         _ => Exit::Io,
     };

@@ -14,9 +14,11 @@
 //! | `checkpoints` | `SAVE` and `BGSAVE` |
 //! | `data_limit`, `eviction` | `maxmemory`, and the removal of keys because of it |
 //! | `event_log` | lines of the log about slow commands, latency and administrative changes |
+//! | `backup_progress` | how far the backup of each shard has come |
 //! | `consumers` | serves the clients that read the change stream |
 //! | `drain` | waits at shutdown until clients have moved to other nodes |
 
+pub(crate) mod backup_progress;
 pub(crate) mod build;
 pub mod checkpoints;
 pub(crate) mod consumers;
@@ -161,6 +163,7 @@ pub struct Server {
     pub(crate) upkeep_of_replicas: Mutex<Option<JoinHandle<()>>>,
     /// `None` unless the store has the keyspace of the change stream.
     changes: Option<Arc<ChangeStream>>,
+    pub(crate) backups: backup_progress::BackupProgress,
     /// Clients in `CHANGES` that their thread has not taken yet.
     consumers: Mutex<Vec<Consumer>>,
     /// Whether `SAVE` writes a dump file: not in a cluster, and not on a simulated disk.

@@ -20,6 +20,7 @@ use aryavarth_topology::{Mode, Sharding};
 
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
+use crate::backups;
 use crate::cluster::{
     ClusterOptions, Home, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
 };
@@ -245,6 +246,7 @@ fn launch(
         return Err(NodeError::Setting { setting: "replicated", detail }.into());
     }
     process::fit_clients(&mut config);
+    let destination = backups::Destination::open(&config)?;
     let start_admin = match config.place_of("admin-address") {
         Place::Default => Admin::start_near,
         _ => Admin::start,
@@ -273,6 +275,9 @@ fn launch(
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     }
     jobs.extend(consumers::start(&server).map_err(Error::io("start a thread"))?);
+    if let Some(destination) = destination {
+        jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
+    }
     shared::start::admit_clients(&server);
     if let Some(admin) = &admin {
         admin.set_server(&server);
@@ -280,6 +285,19 @@ fn launch(
     log_start(&server, admin.as_ref());
     let queue = Arc::clone(&server.sync_queue);
     Ok(Running { server, workers: handles, committer, queue, jobs, admin, sentinel, load: None })
+}
+
+/// Starts a single server without sockets, for its own connections. No key expires in it.
+pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
+    let tls = Tls::new(tls::load(&config)?);
+    let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
+    server.store.clock().unset();
+    let workers = start_workers(&server, Vec::new())?;
+    let committer = start_committer(&server)?;
+    let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    jobs.push(removed_collections::start(&server).map_err(Error::io("start a thread"))?);
+    let queue = Arc::clone(&server.sync_queue);
+    Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
 }
 
 /// Logs the start, unless a person started the server in a terminal: `main` greets that person.

@@ -145,6 +145,15 @@ settings! {
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
         /// How long `CHANGES` can read a change; 0s records no changes. Give all nodes the same time
         "changes-keep" changes_keep: Span = Span(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
+        /// Where backups are written: s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY; see
+        /// docs/backups.md. Without `changes-keep`, changes are then kept for an hour
+        "backup-to" backup_to: Secret = Secret::new(""), Restart;
+        /// Time between two full backups
+        "backup-every" backup_every: Span = Span(std::time::Duration::from_secs(86_400)), [1_000, 31_536_000_000] "", Restart;
+        /// Maximum age of a write that is not in the backup yet
+        "backup-lag" backup_lag: Span = Span(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
+        /// How far back a restore can go; older backups are removed
+        "backup-keep" backup_keep: Span = Span(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
         /// What a Redis gets that follows this server: redis-7, or redis-6 for Redis 6.2, without functions
         /// and some counters of streams
         "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Redis7, Restart;

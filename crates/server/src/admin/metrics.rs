@@ -445,7 +445,25 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
     let uptime = clock::monotonic().saturating_sub(server.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
+    of_backups(page, server)?;
     of_certificates(page, &server.tls.expiries.all())
+}
+
+fn of_backups(page: &mut Page<'_>, server: &Server) -> fmt::Result {
+    let (config, seconds) = (server.config.current(), Some(&Unit::Seconds));
+    if config.backup_to.reveal().is_none() {
+        return Ok(());
+    }
+    page.gauge(
+        "aryavarth_backup_age",
+        "Age of the newest moment in the backup, for the shard of this leader that lags most",
+        seconds,
+        server.backups.age().as_secs_f64(),
+    )?;
+    let lag = config.backup_lag.0.as_secs_f64();
+    page.gauge("aryavarth_backup_lag", "The setting backup-lag", seconds, lag)?;
+    let failures = server.backups.failures.load(Ordering::Relaxed);
+    page.counter("aryavarth_backup_failures", "Steps of backups that failed", None, failures)
 }
 
 fn of_certificates(page: &mut Page<'_>, files: &[(&str, Expiry)]) -> fmt::Result {

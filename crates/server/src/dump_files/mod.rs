@@ -24,6 +24,7 @@ mod transfer;
 pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
 pub(crate) use found::{Found, find, warn_of_append_only};
 pub(crate) use load::{LoadError, load};
+pub(crate) use moment::Moment;
 pub(crate) use own_connection::OwnConnection;
 pub(crate) use save::{Content, save};
 pub(crate) use transfer::{Pieces, send, start_transfer};

@@ -17,9 +17,10 @@ use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Element};
 use crate::value::rdb::{self, Object};
 use crate::value::types::{self, ValueType};
+use crate::write_path::QueueIds;
 
 /// The data of a single or replicated server.
-pub(super) struct Moment<'s> {
+pub(crate) struct Moment<'s> {
     server: &'s Server,
     snapshot: Snapshot,
     /// By the clock of the store.
@@ -30,7 +31,7 @@ pub(super) struct Moment<'s> {
 }
 
 /// A value as `DUMP` returns it.
-pub(super) struct Dumped {
+pub(crate) struct Dumped {
     pub payload: Vec<u8>,
     /// A time of day in milliseconds.
     pub expires_at: Option<u64>,
@@ -39,14 +40,23 @@ pub(super) struct Dumped {
 impl<'s> Moment<'s> {
     /// The present moment, with all acknowledged writes. Writers wait until those in flight are committed.
     pub fn now(server: &'s Server) -> io::Result<Moment<'s>> {
+        Ok(Moment::of(server, server.write_queues.queue_ids(), || ())?.0)
+    }
+
+    /// The present moment of the keys of some queues, and what `observe` returns at that moment.
+    pub fn of<T>(
+        server: &'s Server,
+        queue_ids: QueueIds,
+        observe: impl FnOnce() -> T,
+    ) -> io::Result<(Moment<'s>, T)> {
         let take = || {
             let databases = server.databases.all().map(|it| (it, server.databases.keyspace(it)));
-            Ok((server.store.snapshot()?, databases.collect()))
+            Ok((server.store.snapshot()?, databases.collect(), observe()))
         };
         let libraries = server.functions.libraries(server).map_err(refused)?;
-        let taken = server.exclusively(server.write_queues.queue_ids(), take);
-        let (snapshot, databases) = taken.map_err(refused)?;
-        Ok(Moment { server, snapshot, now: server.store.now(), databases, libraries })
+        let taken = server.exclusively(queue_ids, take);
+        let (snapshot, databases, observed) = taken.map_err(refused)?;
+        Ok((Moment { server, snapshot, now: server.store.now(), databases, libraries }, observed))
     }
 
     /// About how many keys there are.

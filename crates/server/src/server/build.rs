@@ -121,6 +121,7 @@ pub(crate) fn build(
         feed,
         upkeep_of_replicas: Mutex::new(None),
         changes,
+        backups: super::backup_progress::BackupProgress::default(),
         consumers: Mutex::default(),
         writes_dump_file: AtomicBool::new(false),
         transfers: Arc::default(),
@@ -147,7 +148,10 @@ fn open_changes(
     config: &Config,
     observed: &Observed,
 ) -> Result<Option<Arc<ChangeStream>>> {
-    let keep = config.changes_keep.0;
+    let keep = match config.backup_to.reveal() {
+        Some(_) if config.changes_keep.0.is_zero() => super::backup_progress::CHANGES_KEEP,
+        _ => config.changes_keep.0,
+    };
     // Each node of a cluster needs the keyspace, as another node may record changes.
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);

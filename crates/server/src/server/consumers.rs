@@ -103,7 +103,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
         }
         Some(page) => page,
         None => match begin_stream(server, consumer.query.shard) {
-            Ok(()) if !server.is_closing() => return Served::Waiting,
+            Ok(_) if !server.is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
     };
@@ -136,11 +136,11 @@ fn read(
 }
 
 /// Gives a stream a valid head, so that consumers have a position. Does nothing while another writer has the
-/// queue, such as `SWAPDB`. A commit wakes the thread in both cases.
-fn begin_stream(server: &Server, shard: ShardId) -> CommandResult {
+/// queue, such as `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
+pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = server.write_queues.of(QueueId::of(shard)).lock();
     if state.access() != Access::Everyone {
-        return Ok(());
+        return Ok(false);
     }
     if !server.leads(&mut state) {
         return Err(NOT_LED);
@@ -152,5 +152,6 @@ fn begin_stream(server: &Server, shard: ShardId) -> CommandResult {
     let batch = state.open_batch();
     state.propose_gathered();
     drop(state);
-    Ok(server.await_commit(batch)?)
+    server.await_commit(batch)?;
+    Ok(true)
 }

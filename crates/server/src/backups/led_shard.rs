@@ -1,0 +1,198 @@
+//! Reads the keys and the changes of a shard for its backup, during one leadership.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use aryavarth::Term;
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_archive::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
+use aryavarth_resp::{Command, cmd};
+use aryavarth_topology::{ShardId, Slot};
+
+use super::SETTINGS_OF_DATA;
+use crate::changes::{Page, Position, Query, ReadError, Start};
+use crate::dump_files::Moment;
+use crate::feed::records;
+use crate::server::{Server, consumers};
+use crate::write_path::{QueueId, QueueIds};
+
+/// Maximum number of changes that are read at once.
+const PAGE: usize = 10_000;
+/// Delay before retrying while another writer has the shard's queue.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+pub(super) struct LedShard<'s> {
+    pub server: &'s Server,
+    pub id: ShardId,
+    /// `None` on a single server.
+    pub term: Option<Term>,
+}
+
+impl<'s> LedShard<'s> {
+    /// The shards that this server leads now.
+    pub fn all(server: &'s Server) -> Vec<LedShard<'s>> {
+        let Some(cluster) = &server.cluster else {
+            let only = LedShard { server, id: ShardId(1), term: None };
+            return if server.loading.is_active() { Vec::new() } else { vec![only] };
+        };
+        let led =
+            |id| Some(LedShard { server, id, term: Some(cluster.shards.of(id).lease()?.term) });
+        cluster
+            .shards
+            .slots()
+            .map()
+            .into_iter()
+            .flat_map(|map| map.shards())
+            .filter_map(led)
+            .collect()
+    }
+
+    /// The name under which this server or its cluster claims an archive.
+    pub fn source(&self) -> Result<String> {
+        let Some(cluster) = &self.server.cluster else { return Ok("a single server".to_owned()) };
+        let id = cluster.views.newest().topology.as_ref().map(|topology| topology.cluster().0);
+        id.map(|id| format!("cluster {id:016x}")).ok_or_else(|| self.failed("topology unknown"))
+    }
+
+    /// Fails if the leadership has ended. A follower may lack changes, or replace them by a snapshot.
+    pub fn check(&self) -> Result<()> {
+        let lease =
+            self.server.cluster.as_ref().and_then(|cluster| cluster.shards.of(self.id).lease());
+        match lease.map(|lease| lease.term) == self.term {
+            true => Ok(()),
+            false => Err(self.failed("leadership changed")),
+        }
+    }
+
+    fn slots(&self) -> Result<Slots> {
+        let Some(cluster) = &self.server.cluster else { return Ok(Slots::ALL) };
+        let slots = cluster.shards.slots().map().and_then(|map| map.slots_of(self.id));
+        let slots = slots.ok_or_else(|| self.failed("slots unknown"))?;
+        Ok(Slots { first: *slots.start(), last: *slots.end() })
+    }
+
+    /// The time that a change would get now.
+    fn time(&self) -> u64 {
+        let clock = self.server.store.clock();
+        clock.time_of_day(clock.running()).0
+    }
+
+    fn page(&self, start: Start) -> std::result::Result<Option<Page>, ReadError> {
+        let query = Query { shard: self.id, start, prefix: Vec::new(), count: PAGE };
+        self.server.change_stream().map_or(Ok(None), |stream| stream.read(&query))
+    }
+
+    /// After a power failure, the backup must not have changes that the store has lost.
+    fn make_durable(&self) -> Result<()> {
+        if self.server.cluster.is_none() {
+            self.server.store.sync().map_err(|error| self.failed(error))?;
+        }
+        self.check()
+    }
+
+    fn add_keys(&self, moment: &Moment<'_>, slots: Slots, pieces: &mut Pieces<'_>) -> Result<u64> {
+        let mut keys = 0;
+        for (database, keyspace) in &moment.databases {
+            for key in moment.keys(keyspace) {
+                let key = key.map_err(|error| self.failed(error))?;
+                if self.server.is_closing() {
+                    return Err(self.failed("the server stops"));
+                }
+                if !(slots.first..=slots.last).contains(&Slot::of(&key).number()) {
+                    continue;
+                }
+                let Some(value) =
+                    moment.dump(keyspace, &key).map_err(|error| self.failed(error))?
+                else {
+                    continue;
+                };
+                if value.payload.len() as u64 > MAX_VALUE_LENGTH as u64 {
+                    return Err(self.failed("a value exceeds 512 MiB, and could not be restored"));
+                }
+                let restore = cmd("RESTORE").arg(key).number(value.expires_at.unwrap_or(0));
+                pieces.add(
+                    database.0,
+                    restore.arg(value.payload).arg("REPLACE").arg("ABSTTL").packed(),
+                )?;
+                keys += 1;
+            }
+        }
+        Ok(keys)
+    }
+
+    fn failed(&self, error: impl Display) -> Error {
+        Error::Server(format!("cannot read shard {}: {error}", self.id))
+    }
+}
+
+impl Shard for LedShard<'_> {
+    fn number(&self) -> u16 {
+        self.id.0
+    }
+
+    /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
+    fn mark(&self) -> Result<Mark> {
+        let time = self.time().saturating_sub(1);
+        while !consumers::begin_stream(self.server, self.id).map_err(|error| self.failed(error))? {
+            if self.server.ends_within(RETRY_DELAY) {
+                return Err(self.failed("the server stops"));
+            }
+        }
+        let slots = self.slots()?;
+        self.check().map(|()| Mark { time, slots })
+    }
+
+    fn read(&self, after: Position) -> Result<Read> {
+        let page = self.page(Start::After(after));
+        self.make_durable()?;
+        let changes = match page {
+            Ok(page) => page.ok_or_else(|| self.failed("change stream interrupted"))?.changes,
+            Err(ReadError::Lost { resumes_after, .. }) => return Ok(Read::Lost { resumes_after }),
+            Err(error) => return Err(self.failed(error)),
+        };
+        // `CHANGED` stands for a write that was too long to record.
+        let recorded = changes.iter().take_while(|change| !change.command.args().is(0, "CHANGED"));
+        let entries: Vec<Entry> = recorded
+            .map(|change| Entry {
+                position: change.position,
+                batch_end: change.batch.number,
+                database: change.database.0,
+                command: change
+                    .command
+                    .args()
+                    .iter()
+                    .fold(Command::default(), Command::arg)
+                    .packed(),
+            })
+            .collect();
+        Ok(match changes.first().filter(|_| entries.is_empty()) {
+            Some(unrecorded) => Read::Lost { resumes_after: unrecorded.position },
+            None => Read::Changes(entries),
+        })
+    }
+
+    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
+        let slots = self.mark()?.slots;
+        let observe = || (self.page(Start::Newest), self.time());
+        let taken = Moment::of(self.server, QueueIds::only(QueueId::of(self.id)), observe);
+        let (moment, (page, time)) = taken.map_err(|error| self.failed(error))?;
+        let page = page.map_err(|error| self.failed(error))?;
+        let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
+        if self.mark()?.slots != slots {
+            return Err(self.failed("it was split"));
+        }
+        self.make_durable()?;
+        let functions =
+            self.server.functions.for_snapshot(self.server).map_err(|error| self.failed(error))?;
+        pieces.add(0, records::functions(functions.as_deref()).packed())?;
+        let keys = self.add_keys(&moment, slots, pieces)?;
+        // The replica may have been removed meanwhile.
+        self.check()?;
+        tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
+        let config = self.server.config.current();
+        let values = [u64::from(config.databases), config.max_key_length.0];
+        let settings =
+            SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n"));
+        Ok(Copied { position, time, slots, settings: settings.collect() })
+    }
+}

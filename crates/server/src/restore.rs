@@ -1,0 +1,95 @@
+//! Creates a store from backups in object storage: a server without sockets runs the commands of a plan.
+//!
+//! No key expires meanwhile, as a later command may extend its lifetime. Keys whose deadlines have passed
+//! expire when the store is opened again.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+
+use aryavarth_archive::{Archive, Error, Plan, Result};
+use aryavarth_resp::cmd;
+use aryavarth_topology::reserved::is_reserved;
+
+use crate::backups::SETTINGS_OF_DATA;
+use crate::config::{Config, Sources};
+use crate::dump_files::Applier;
+use crate::server::Server;
+use crate::startup::start_private;
+
+/// Restores the keys with `prefix` to a new directory. Returns their number.
+///
+/// # Errors
+/// The directory has an incomplete store then, which the caller must remove.
+pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) -> Result<u64> {
+    let settings = plan.settings(archive)?;
+    let settings = settings.lines().filter_map(|line| line.split_once(' '));
+    let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
+    let flags =
+        settings.chain([("durability", "os")]).map(|(name, value)| (name.into(), value.into()));
+    let sources = Sources { flags: flags.collect(), ..Sources::default() };
+    let mut config = Config::load(&sources).map_err(failed)?;
+    config.dir = directory.to_owned();
+    let running = start_private(config, &sources).map_err(failed)?;
+    let keys = fill(running.server(), archive, plan, prefix);
+    running.server().end();
+    let closed = running.wait().map_err(failed);
+    keys.and_then(|keys| closed.map(|()| keys))
+}
+
+fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> Result<u64> {
+    let mut writer = Writer { applier: Applier::open(server).map_err(failed)?, database: 0 };
+    plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
+    writer.flush(0)?;
+    // Only now, as a key with the prefix may have been renamed from any other.
+    let (snapshot, mut kept) = (server.store.snapshot().map_err(failed)?, 0);
+    let now = server.store.clock().running();
+    for database in server.databases.all() {
+        let keyspace = server.databases.keyspace(database);
+        for key in snapshot.iter(keyspace).keys() {
+            let key = key.map_err(failed)?;
+            if is_reserved(&key) {
+                continue;
+            }
+            if key.starts_with(prefix) {
+                let is_live = snapshot
+                    .read_entry(keyspace, &key, |it| it.expires_at.is_none_or(|at| at > now));
+                kept += u64::from(is_live.map_err(failed)? == Some(true));
+            } else {
+                writer.run(database.0, &cmd("DEL").arg(key).packed())?;
+            }
+        }
+    }
+    writer.flush(0)?;
+    Ok(kept)
+}
+
+struct Writer {
+    applier: Applier<'static>,
+    /// The selected database.
+    database: u16,
+}
+
+impl Writer {
+    fn run(&mut self, database: u16, command: &[u8]) -> Result<()> {
+        if std::mem::replace(&mut self.database, database) != database {
+            self.applier.add(&cmd("SELECT").number(database.into()), 0);
+        }
+        self.applier.add_packed(0, |batch| {
+            batch.extend_from_slice(command);
+            Ok::<u64, Error>(1)
+        })?;
+        if self.applier.is_full() { self.flush(1) } else { Ok(()) }
+    }
+
+    fn flush(&mut self, in_flight: usize) -> Result<()> {
+        match self.applier.flush(in_flight).map_err(failed)?.first() {
+            Some(refused) => Err(failed(&refused.error)),
+            None => Ok(()),
+        }
+    }
+}
+
+fn failed(error: impl Display) -> Error {
+    Error::Server(format!("restore failed: {error}"))
+}
