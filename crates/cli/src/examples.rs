@@ -66,7 +66,15 @@ Examples:
 
 pub const RESTORE: &str = "\
 Examples:
-  aryavarth --dir /var/lib/new restore /backups/monday";
+  aryavarth --dir /var/lib/new restore /backups/monday
+  aryavarth --dir /var/lib/new restore s3://backups/shop --until 2026-12-21T10:15:00Z";
+
+pub const BACKUPS: &str = "\
+Shows the full backups and the times that can be restored. Credentials are read from the
+environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+
+Examples:
+  aryavarth backups s3://backups/shop";
 
 pub const IMPORT: &str = "\
 Examples:

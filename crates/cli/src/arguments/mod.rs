@@ -185,6 +185,9 @@ pub enum Command {
     /// Create a store in --dir, a new or empty directory, from a backup
     #[command(after_help = examples::RESTORE)]
     Restore(Restore),
+    /// List and verify the backups in object storage
+    #[command(after_help = examples::BACKUPS)]
+    Backups(Backups),
     /// Load the records of a file, or of a Redis server
     #[command(after_help = examples::IMPORT)]
     Import(Import),
@@ -218,7 +221,7 @@ pub enum Command {
 impl Command {
     /// Whether the command uses `--addr`.
     pub fn may_have_server(&self) -> bool {
-        !matches!(self, Command::Completions(_) | Command::Serve(_))
+        !matches!(self, Command::Completions(_) | Command::Serve(_) | Command::Backups(_))
     }
 
     /// Whether the command uses `--keyspace`.
@@ -250,6 +253,7 @@ impl Command {
             Command::Compact(_) => "compact",
             Command::Backup(_) => "backup",
             Command::Restore(_) => "restore",
+            Command::Backups(_) => "backups",
             Command::Import(_) => "import",
             Command::Export(_) => "export",
             Command::Migrate(_) => "migrate",
@@ -388,8 +392,24 @@ pub struct Backup {
 
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// A directory made by `backup` or `cluster backup`
+    /// A directory made by `backup` or `cluster backup`, or the URL of a server's `backup-to`
     pub backup: PathBuf,
+    /// From a URL: restore this moment instead of the newest one. A time in UTC, such as
+    /// 2026-12-21T10:15:00Z, or a position of `changes`
+    #[arg(long, value_name = "TIME|POSITION")]
+    pub until: Option<String>,
+    /// From a URL: restore only the keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Option<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub struct Backups {
+    /// The URL of a server's `backup-to`
+    pub url: String,
+    /// Read no object, and so check no checksum
+    #[arg(long)]
+    pub list_only: bool,
 }
 
 #[derive(Debug, Args)]

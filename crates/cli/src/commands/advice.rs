@@ -29,7 +29,7 @@ impl Context {
                 let advice = "use a directory made by `backup` or `cluster backup`";
                 return failure.hinted_if_bare(Exit::NoStore, advice);
             }
-            (Location::Server(_), _) => return failure,
+            (Location::Server(_), _) | (_, "backups") => return failure,
             (Location::Directory(directory), _) => directory,
         };
         if failure.is(Exit::NoStore) {

@@ -5,7 +5,7 @@ use indicatif::HumanBytes;
 use serde_json::json;
 
 use super::advice::not_to_server;
-use super::{Context, Location, cluster};
+use super::{Context, Location, archive, cluster};
 use crate::arguments::{Backup, Restore};
 use crate::backup_set;
 use crate::exit::Exit;
@@ -25,6 +25,14 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
 }
 
 pub fn run_restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
+    if let Some(url) = arguments.backup.to_str().filter(|text| text.contains("://")) {
+        return archive::restore(url, arguments, context, output);
+    }
+    if arguments.until.is_some() || arguments.prefix.is_some() {
+        let text =
+            "--until and --prefix need the URL of a server's `backup-to`, such as file:///backups";
+        return Err(Failure::new(Exit::Usage, text));
+    }
     if let Location::Server(endpoint) = context.location() {
         return Err(not_to_server(&arguments.backup, endpoint));
     }

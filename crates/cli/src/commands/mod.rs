@@ -4,6 +4,7 @@
 //! much data open it with background maintenance.
 
 mod advice;
+mod archive;
 mod backup;
 mod bench;
 mod changes;
@@ -258,6 +259,7 @@ fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<
         Command::Compact(arguments) => compact::run(&arguments, context, output),
         Command::Backup(arguments) => backup::run(&arguments, context, output),
         Command::Restore(arguments) => backup::run_restore(&arguments, context, output),
+        Command::Backups(arguments) => archive::list(&arguments, output),
         Command::Import(arguments) => import::run(arguments, context, output),
         Command::Export(arguments) => export::run(&arguments, context, output),
         Command::Migrate(arguments) => migrate::run(&arguments, context, output),

@@ -30,6 +30,7 @@ mod load;
 mod migration;
 mod network;
 mod nodes;
+mod object_storage;
 mod one_template;
 mod partitions;
 #[path = "../support/ports.rs"]

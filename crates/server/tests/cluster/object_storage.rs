@@ -1,0 +1,240 @@
+//! `backup-to`, `aryavarth backups` and `aryavarth restore URL`, with a directory as the storage.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use aryavarth_archive::Moment;
+use tempfile::TempDir;
+
+use crate::client::{Client, Connection, Outcome};
+use crate::nodes::Cluster;
+use crate::replicated::{ask, await_that, connect, expect, roles, shown};
+
+struct Bucket {
+    directory: TempDir,
+    url: &'static str,
+}
+
+impl Bucket {
+    fn new() -> Bucket {
+        let directory = tempfile::tempdir().unwrap();
+        Bucket { url: format!("file://{}", directory.path().display()).leak(), directory }
+    }
+
+    fn settings(&self, others: &[&'static str]) -> &'static [&'static str] {
+        [&["--backup-to", self.url, "--backup-lag", "600ms"], others].concat().leak()
+    }
+
+    /// A time after all writes so far. Returns once it can be restored.
+    fn moment(&self) -> String {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let moment = Moment(now.as_millis() as u64 + 50).to_string();
+        await_that("the backup does not reach the moment", || {
+            std::thread::sleep(Duration::from_millis(100));
+            self.end().is_some_and(|end| end >= moment)
+        });
+        moment
+    }
+
+    fn end(&self) -> Option<String> {
+        let words = ["--json", "backups", self.url, "--list-only"];
+        let listed = Command::new(crate::program()).args(words).output().unwrap();
+        let listing: serde_json::Value = serde_json::from_slice(&listed.stdout).ok()?;
+        Some(listing["restorable"].as_array()?.last()?["to"].as_str()?.to_owned())
+    }
+
+    /// The exit code and the output.
+    fn restore(&self, to: &Path, options: &[&str]) -> (Option<i32>, String) {
+        let mut command = Command::new(crate::program());
+        let ended = command
+            .arg("--dir")
+            .arg(to)
+            .args(["restore", self.url])
+            .args(options)
+            .output()
+            .unwrap();
+        (ended.status.code(), String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap())
+    }
+
+    /// Restores, and calls `check` with a connection to a server of the result.
+    fn inspect(&self, options: &[&str], check: impl FnOnce(&mut Connection)) {
+        let site = Cluster::plan(1, None);
+        let (code, said) = self.restore(&site.store(0), options);
+        assert_eq!(code, Some(0), "{said}");
+        let _server = site.start_single(0, &[]);
+        check(&mut connect(&site, 0));
+    }
+}
+
+#[test]
+fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+    let server = site.start_single(0, &[]);
+    let mut client = connect(&site, 0);
+    let items: Vec<String> = (0..5000).map(|item| format!("item-{item}")).collect();
+    expect(
+        &mut client,
+        &[(&format!("RPUSH a:list {}", items.join(" ")), "5000"), ("HSET a:hash f 1", "1")],
+    );
+    expect(&mut client, &[("XADD stream 1-1 f v", "1-1"), ("SET timed 1 EX 1000", "OK")]);
+    expect(&mut client, &[("HSET fields f 1 g 2", "2"), ("HEXPIRE fields 1000 FIELDS 1 f", "[1]")]);
+    client.ask(&["FUNCTION", "LOAD", library]).unwrap();
+    drop(server);
+    let server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    let mut client = connect(&site, 0);
+    expect(
+        &mut client,
+        &[("LPOP a:list", "item-0"), ("HINCRBY a:hash f 2", "3"), ("SET b 1", "OK")],
+    );
+    expect(&mut client, &[("RENAME b a:moved", "OK"), ("XADD stream 2-1 f v", "2-1")]);
+    // The first deadline has passed when the log is replayed.
+    expect(
+        &mut client,
+        &[("SET saved 1 PX 1500", "OK"), ("PERSIST saved", "1"), ("SET brief 1 PX 1500", "OK")],
+    );
+    let position = ask(&mut client, "CHANGES $").split(' ').nth(1).unwrap().to_owned();
+    let before = bucket.moment();
+    drop(server);
+    let server = site.start_single(0, bucket.settings(&[]));
+    let mut client = connect(&site, 0);
+    await_that("the key does not expire", || ask(&mut client, "EXISTS brief") == "0");
+    expect(&mut client, &[("DEL a:list", "1"), ("SWAPDB 0 3", "OK"), ("SET last 1", "OK")]);
+    bucket.moment();
+    drop(server);
+
+    for until in [&before, &position] {
+        bucket.inspect(&["--until", until], |it| {
+            expect(it, &[("LLEN a:list", "4999"), ("HGET a:hash f", "3"), ("XLEN stream", "2")]);
+            expect(it, &[("TTL saved", "-1"), ("EXISTS brief last", "0"), ("FCALL f 0", "7")]);
+            assert_ne!(ask(it, "HTTL fields FIELDS 1 f"), "[-1]");
+            expect(it, &[("HLEN fields", "2")]);
+            assert!((500..1000).contains(&ask(it, "TTL timed").parse::<i64>().unwrap()));
+        });
+    }
+    bucket.inspect(&["--until", &before, "--prefix", "a:"], |it| {
+        expect(it, &[("DBSIZE", "3"), ("GET a:moved", "1"), ("LINDEX a:list -1", "item-4999")]);
+    });
+    bucket.inspect(&[], |it| {
+        expect(it, &[("KEYS *", "[last]"), ("SELECT 3", "OK"), ("EXISTS a:list a:hash", "1")]);
+    });
+
+    let target = site.store(0).with_file_name("refused");
+    assert_eq!(bucket.restore(&target, &["--until", "2999-01-01T00:00:00Z"]).0, Some(18));
+    let piece = std::fs::read_dir(bucket.directory.path().join("shard-1/piece")).unwrap().next();
+    std::fs::write(piece.unwrap().unwrap().path(), "other bytes").unwrap();
+    let (code, said) = bucket.restore(&target, &[]);
+    assert!(code == Some(3) && said.contains("is corrupt") && !target.exists(), "{said}");
+    let verified = Command::new(crate::program()).args(["backups", bucket.url]).output().unwrap();
+    assert_eq!(verified.status.code(), Some(3));
+}
+
+#[test]
+fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    drop(server);
+    let mut set = Command::new(crate::program());
+    assert!(
+        set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]).status().unwrap().success()
+    );
+    let within = Moment(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64);
+    let _server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    let (code, said) =
+        bucket.restore(&site.store(0).with_file_name("gap"), &["--until", &within.to_string()]);
+    assert!(code == Some(18) && said.contains("has a gap"), "{said}");
+    bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
+
+    // The stream has only the key of so long a value.
+    connect(&site, 0).ask(&["SET", "long", &"x".repeat(40 << 20)]).unwrap();
+    bucket.moment();
+    bucket.inspect(&[], |it| expect(it, &[("STRLEN long", &(40 << 20).to_string())]));
+}
+
+#[test]
+fn a_graceful_shutdown_writes_the_last_changes() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
+    await_that("no full backup", || bucket.directory.path().join("shard-1/full").exists());
+    expect(&mut connect(&site, 0), &[("SET a 1", "OK")]);
+    std::thread::sleep(Duration::from_millis(10));
+    server.signal("-TERM");
+    await_that("the log does not reach the full backup", || bucket.end().is_some());
+    bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
+}
+
+/// Appends to some lists in turn: a missing or repeated change alters their lengths.
+fn push(cluster: &Cluster, writes: usize) {
+    let mut client = Client::new(cluster.running());
+    (0..writes)
+        .for_each(|number| _ = client.ask(&["RPUSH", &format!("list:{}", number % 20), "x"]));
+}
+
+/// A moment, and the lengths of the lists at it.
+fn note(cluster: &Cluster, bucket: &Bucket) -> (String, Vec<String>) {
+    let mut client = Client::new(cluster.running());
+    let length = |key| loop {
+        if let Outcome::Answered(reply) = client.ask(&["LLEN", &format!("list:{key}")])
+            && shown(&reply).parse::<u64>().is_ok()
+        {
+            return shown(&reply);
+        }
+    };
+    let lengths = (0..20).map(length).collect();
+    (bucket.moment(), lengths)
+}
+
+fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
+    for (moment, lengths) in moments {
+        bucket.inspect(&["--until", moment], |it| {
+            let restored: Vec<String> =
+                (0..20).map(|key| ask(it, &format!("LLEN list:{key}"))).collect();
+            assert_eq!(&restored, lengths, "at {moment}");
+        });
+    }
+}
+
+#[test]
+fn the_next_leader_continues_the_backup() {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::plan(3, None).with(bucket.settings(&["--replicated"])).begun();
+    let mut moments = vec![note(&cluster, &bucket)];
+    for _ in 0..2 {
+        let [leader, ..] = roles(&cluster);
+        push(&cluster, 60);
+        cluster.kill(leader);
+        push(&cluster, 60);
+        moments.push(note(&cluster, &bucket));
+        cluster.run(leader);
+    }
+    assert_restored(&bucket, &moments);
+    assert_eq!(std::fs::read_dir(bucket.directory.path().join("shard-1/full")).unwrap().count(), 1);
+}
+
+#[test]
+fn all_shards_are_restored_to_one_moment_across_splits() {
+    let bucket = Bucket::new();
+    let mut cluster =
+        Cluster::plan(3, None).with(bucket.settings(&["--backup-every", "3s"])).begun();
+    let shards = |cluster: &Cluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
+    push(&cluster, 100);
+    let mut moments = vec![note(&cluster, &bucket)];
+    cluster.add();
+    while shards(&cluster) <= 4 {
+        push(&cluster, 20);
+    }
+    for _ in 0..2 {
+        moments.push(note(&cluster, &bucket));
+        push(&cluster, 100);
+    }
+    assert_restored(&bucket, &moments);
+
+    // The restored directory founds a new cluster.
+    let new = Cluster::plan(1, 4);
+    assert_eq!(bucket.restore(&new.store(0), &["--until", &moments[1].0]).0, Some(0));
+    assert_eq!(note(&new.begun(), &bucket).1, moments[1].1);
+}
