@@ -266,3 +266,19 @@ tests:
             exp_annotations:
               summary: "The certificate in tls-cert-file of a expires within a week"
               description: "Renew it, then reload the server."
+  - name: BackupTooOld
+    interval: 1m
+    input_series:
+      - series: 'aryavarth_backup_age_seconds{job="aryavarth",instance="a"}'
+        values: '20x9 80+60x20'
+      - series: 'aryavarth_backup_lag_seconds{job="aryavarth",instance="a"}'
+        values: '60x30'
+    alert_rule_test:
+      - {alertname: AryavarthBackupTooOld, eval_time: 14m}
+      - alertname: AryavarthBackupTooOld
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {job: "aryavarth", instance: "a", severity: "critical"}
+            exp_annotations:
+              summary: "The backup of a is older than backup-lag"
+              description: "The log of the server has the cause. Check the bucket and the credentials."

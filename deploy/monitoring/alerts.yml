@@ -114,3 +114,10 @@ groups:
         annotations:
           summary: "The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within a week"
           description: "Renew it, then reload the server."
+      - alert: AryavarthBackupTooOld
+        expr: aryavarth_backup_age_seconds > aryavarth_backup_lag_seconds
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} is older than backup-lag"
+          description: "The log of the server has the cause. Check the bucket and the credentials."
