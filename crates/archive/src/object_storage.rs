@@ -26,7 +26,7 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_
 /// Interval at which a request checks whether it is cancelled.
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of characters of an error.
-const ERROR_LENGTH: usize = 400;
+const ERROR_LENGTH: usize = 600;
 
 pub struct ObjectStorage {
     store: Box<dyn ObjectStore>,
@@ -164,7 +164,13 @@ fn describe(error: &object_store::Error) -> String {
     let variables = std::env::vars_os();
     let variables = variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    redact(&error.to_string(), variables)
+    // The text of the error lacks causes such as "connection refused".
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let text = error.to_string();
+    match causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+        Some(cause) => redact(&format!("{text}: {cause}"), variables),
+        None => redact(&text, variables),
+    }
 }
 
 /// An error without credentials: those of the environment, queries of URLs, and all of a provider's reply
