@@ -67,16 +67,24 @@ impl Catalog {
     pub(crate) fn chain(&self, shard: u16, mut after: Position, time: u64) -> Result<Vec<Part>> {
         let log = self.log(shard);
         let (mut chain, mut has_later) = (Vec::new(), false);
-        for part in &log[log.partition_point(|part| part.last < after)..] {
+        let mut parts = log[log.partition_point(|part| part.last < after)..].iter();
+        while let Some(part) = parts.next() {
             has_later = part.after > after;
             if has_later {
                 continue;
             }
             chain.push(*part);
+            after = part.last;
             if part.until >= time {
+                // Changes of this time follow only if the clock has stepped back.
+                for part in parts.take_while(|part| part.last.time <= time) {
+                    if part.after <= after && after < part.last {
+                        chain.push(*part);
+                        after = part.last;
+                    }
+                }
                 return Ok(chain);
             }
-            after = part.last;
         }
         match has_later {
             true => Err(Error::Gap { shard, after }),

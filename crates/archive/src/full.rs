@@ -50,8 +50,8 @@ impl Pieces<'_> {
     }
 }
 
-/// Removes old objects of a shard. Makes a full backup if the newest one is due, or a gap follows it. Returns
-/// the newest one.
+/// Removes old objects of a shard. Makes a full backup if the newest one is due, or if a gap or a split
+/// follows it. Returns the newest one.
 ///
 /// The shard's log must have been [shipped](crate::Log::ship) before `catalog` was read.
 pub fn upkeep(
@@ -69,7 +69,9 @@ pub fn upkeep(
     let is_good = |full: &&Full| {
         let has_gap =
             matches!(catalog.chain(number, full.position, u64::MAX), Err(Error::Gap { .. }));
-        !has_gap && now < full.time + schedule.every.as_millis() as u64
+        // While a backup from before a split is in use, the other half cannot end a gap in its log.
+        let was_split = catalog.log(number).last().is_some_and(|it| it.slots != full.slots);
+        !has_gap && !was_split && now < full.time + schedule.every.as_millis() as u64
     };
     let full =
         newest.filter(is_good).map_or_else(|| write(archive, shard, now), |full| Ok(*full))?;

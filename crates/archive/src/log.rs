@@ -8,6 +8,8 @@ use crate::{Archive, Copied, Entry, Error, Part, Pieces, Result, Slots};
 
 /// The start of the stream of a shard that was split off.
 pub(crate) const ORIGIN: Position = Position { time: 0, number: 1 };
+/// Maximum number of reads of the stream in one call, while the clock is behind the backup.
+const READS_AFTER_STEP: usize = 256;
 
 /// A shard that this server leads.
 pub trait Shard {
@@ -36,8 +38,8 @@ pub enum Read {
 pub struct Shipped {
     /// The archive has the changes up to this time.
     pub until: u64,
-    /// Whether changes were skipped. The shard needs a full backup then.
-    pub has_gap: bool,
+    /// Whether changes were skipped, or the shard was split.
+    pub needs_full: bool,
 }
 
 /// The end of a shard's log in the archive.
@@ -56,7 +58,10 @@ impl Log {
         let start = self.newest.map_or(ORIGIN, |part| part.last);
         let mut part =
             Part { shard: shard.number(), after: start, last: start, until: time, slots };
-        let (mut bytes, mut has_gap) = (Vec::new(), false);
+        let mut needs_full = self.newest.is_some_and(|newest| newest.slots != slots);
+        // After the clock has stepped back, all changes are later than `time`.
+        let before_step = self.newest.map(|newest| newest.until).filter(|until| *until > time);
+        let (mut bytes, mut reads) = (Vec::new(), 0);
         // More changes of the last millisecond may follow.
         let cut = |part: Part| Part { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {
@@ -69,7 +74,8 @@ impl Log {
                     }
                     entries.iter().for_each(|entry| entry.append_to(&mut bytes));
                     part.last = last;
-                    if last.time > time {
+                    reads += 1;
+                    if last.time > time && (before_step.is_none() || reads >= READS_AFTER_STEP) {
                         break;
                     }
                 }
@@ -80,12 +86,15 @@ impl Log {
                     if !part.is_empty() {
                         self.put(archive, cut(part), std::mem::take(&mut bytes))?;
                     }
-                    (part.after, part.last, has_gap) = (resumes_after, resumes_after, true);
+                    (part.after, part.last, needs_full) = (resumes_after, resumes_after, true);
                 }
             }
         }
+        if let Some(before_step) = before_step {
+            part.until = before_step.max(part.last.time);
+        }
         self.put(archive, part, bytes)?;
-        Ok(Shipped { until: time, has_gap })
+        Ok(Shipped { until: time, needs_full })
     }
 
     fn put(&mut self, archive: &Archive, part: Part, bytes: Vec<u8>) -> Result<()> {

@@ -27,7 +27,7 @@ pub struct Part {
     /// The position before its first change.
     pub after: Position,
     pub last: Position,
-    /// No change of this time or an earlier one follows `last`.
+    /// No change of this time or an earlier one follows `last`, unless the clock has stepped back.
     pub until: u64,
     /// The shard had these slots at `until`, or later.
     pub slots: Slots,

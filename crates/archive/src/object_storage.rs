@@ -42,6 +42,7 @@ impl ObjectStorage {
         is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<ObjectStorage> {
         let url = parse(url)?;
+        check_options(&url, variables())?;
         // It fails only if a provider is installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let store = connect(&url).map_err(|error| Error::Url(describe(&error)))?;
@@ -138,6 +139,41 @@ fn parse(text: &str) -> Result<Url> {
     Ok(url)
 }
 
+/// Refuses options and variables on which the library would panic in its first request.
+fn check_options(url: &Url, variables: impl Iterator<Item = (String, String)>) -> Result<()> {
+    let prefix = match url.scheme() {
+        "s3" => "AWS_",
+        "az" => "AZURE_",
+        _ => return Ok(()),
+    };
+    let options = url.query_pairs().map(|(name, value)| (name.into_owned(), value.into_owned()));
+    for (name, value) in options.chain(variables.filter(|(name, _)| name.starts_with(prefix))) {
+        let is = |kind: &str| name.to_ascii_lowercase().contains(kind);
+        let is_http =
+            || Url::parse(&value).is_ok_and(|it| ["http", "https"].contains(&it.scheme()));
+        let is_one_word = value.bytes().all(|byte| byte.is_ascii_graphic());
+        let expected = match () {
+            () if value.contains(char::is_control) => {
+                "not contain a line break or control character"
+            }
+            () if is("region") && !is_one_word => "be the name of a region",
+            () if (name == "endpoint" || name.ends_with("_ENDPOINT") || is("endpoint_url"))
+                && !(is_http() && is_one_word && value.contains("://")) =>
+            {
+                "begin with http:// or https://"
+            }
+            () => continue,
+        };
+        return Err(Error::Url(format!("{name} must {expected}")));
+    }
+    Ok(())
+}
+
+fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
 fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
     let prefix = Path::from_url_path(url.path())?;
     let bucket = url.host_str().unwrap_or_default();
@@ -161,15 +197,12 @@ fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
 }
 
 fn describe(error: &object_store::Error) -> String {
-    let variables = std::env::vars_os();
-    let variables = variables
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     // The text of the error lacks causes such as "connection refused".
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let text = error.to_string();
     match causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
-        Some(cause) => redact(&format!("{text}: {cause}"), variables),
-        None => redact(&text, variables),
+        Some(cause) => redact(&format!("{text}: {cause}"), variables()),
+        None => redact(&text, variables()),
     }
 }
 
@@ -215,6 +248,21 @@ mod tests {
         ] {
             let error = ObjectStorage::open(url, || false).err().expect(url).to_string();
             assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn malformed_options_and_variables_are_refused_at_the_start() {
+        for (options, key, is_accepted) in [
+            ("endpoint=http://minio:9000&region=eu-west-1", "id", true),
+            ("endpoint=minio:9000", "id", false),
+            ("endpoint=http://minio/a%20b", "id", false),
+            ("region=eu%0A", "id", false),
+            ("", "id\n", false),
+        ] {
+            let url = parse(&format!("s3://bucket/a?{options}")).unwrap();
+            let variables = [("AWS_ACCESS_KEY_ID".to_owned(), key.to_owned())];
+            assert_eq!(check_options(&url, variables.into_iter()).is_ok(), is_accepted, "{url}");
         }
     }
 

@@ -294,7 +294,7 @@ fn a_gap_is_refused_and_followed_by_a_full_backup() {
     cluster.write();
     cluster.lost.set(Some(Position { time: 25, number: 2 }));
     assert!(
-        Log::resume(&archive, 1).unwrap().ship(&archive, &Leader(&cluster, 1)).unwrap().has_gap
+        Log::resume(&archive, 1).unwrap().ship(&archive, &Leader(&cluster, 1)).unwrap().needs_full
     );
     assert!(matches!(restored(&archive, Until::End), Err(Error::Gap { shard: 1, .. })));
     cluster.back_up(&archive).unwrap();
@@ -311,6 +311,45 @@ fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
     for (shard, end) in [(1, 20), (2, 30)] {
         Log::resume(&archive, shard).unwrap().ship(&archive, &Leader(&cluster, shard)).unwrap();
         assert_eq!(check_all_times(&cluster, &memory), [(10, end)]);
+    }
+}
+
+#[test]
+fn a_gap_after_a_split_ends_with_the_next_full_backups() {
+    let (cluster, memory) = (Cluster::default(), Memory::default());
+    cluster.write();
+    cluster.back_up(&memory.archive()).unwrap();
+    cluster.is_split.set(true);
+    cluster.write();
+    let (archive, parent) = (memory.archive(), Leader(&cluster, 1));
+    assert!(Log::resume(&archive, 1).unwrap().ship(&archive, &parent).unwrap().needs_full);
+    // Only the new shard loses changes.
+    cluster.lost.set(Some(Position { time: 15, number: 5 }));
+    let child = Leader(&cluster, 2);
+    Log::resume(&archive, 2).unwrap().ship(&archive, &child).unwrap();
+    for leader in [parent, child] {
+        upkeep(&archive, &archive.catalog().unwrap(), &leader, SCHEDULE, 20).unwrap();
+    }
+    assert_eq!(check_all_times(&cluster, &memory), [(10, 10), (20, 20)]);
+}
+
+/// The positions of changes never go back, so they keep the time of the last change before the step.
+#[test]
+fn no_change_is_omitted_after_the_clock_steps_back() {
+    let (cluster, memory) = two_rounds();
+    let archive = memory.archive();
+    cluster.write();
+    cluster.now.set(12);
+    for first in [7, 13] {
+        for number in first..first + 6 {
+            let position = Position { time: 25, number };
+            let command = position.to_string().into();
+            let entry = Entry { position, batch_end: number, database: 0, command };
+            cluster.changes.borrow_mut().push((1, entry));
+        }
+        cluster.back_up(&archive).unwrap();
+        let all = cluster.state(Position { time: 25, number: u64::MAX });
+        assert_eq!(restored(&archive, Until::End).unwrap(), all);
     }
 }
 

@@ -25,8 +25,9 @@ pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) 
     let settings = plan.settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
-    let flags =
-        settings.chain([("durability", "os")]).map(|(name, value)| (name.into(), value.into()));
+    // The source may have accepted more arguments than the default.
+    let own = [("durability", "os"), ("max-arguments", "2147483647")];
+    let flags = settings.chain(own).map(|(name, value)| (name.into(), value.into()));
     let sources = Sources { flags: flags.collect(), ..Sources::default() };
     let mut config = Config::load(&sources).map_err(failed)?;
     config.dir = directory.to_owned();

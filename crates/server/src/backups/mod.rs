@@ -117,7 +117,7 @@ fn write_logs(destination: &Destination, server: &Server) {
             let mut shards = server.backups.shards.lock();
             let Some(progress) = shards.get_mut(&shard.id) else { continue };
             match shipped {
-                Some(Shipped { until, has_gap: false })
+                Some(Shipped { until, needs_full: false })
                     if continues && progress.check_at.is_some() =>
                 {
                     progress.safe_until =
