@@ -410,6 +410,8 @@ impl Connection {
             && match self.blocked_on {
                 BlockedOn::Pause(_) | BlockedOn::Leader => true,
                 BlockedOn::Keys(_) => self.client().blocked.end(),
+                // Otherwise wrong logins at the admin endpoint could use up `maxclients`.
+                BlockedOn::Until(_) => self.session.is_console,
                 _ => false,
             }
     }

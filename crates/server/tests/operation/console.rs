@@ -1,5 +1,7 @@
 //! What the console lets a browser see and do. `tests/console/test` uses its pages in a real browser.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -155,6 +157,33 @@ fn without_a_password_only_a_local_browser_reads_and_only_a_login_writes() {
     }
     let rebound = Browser::with(&service, &format!("Host: attacker.example\r\n{JSON}"));
     assert_eq!(rebound.run("TYPE k"), Err(421));
+}
+
+#[test]
+fn behind_a_proxy_no_browser_is_local() {
+    let service = Service::start(&[("admin-hosts", "proxy.example")]);
+    assert_eq!(Browser::new(&service).run("TYPE k"), Err(401));
+    assert_eq!(Browser::new(&service).log_in("default", ""), 403);
+}
+
+#[test]
+fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
+    let service = Service::start(&[PASSWORD]);
+    let body = r#"{"user": "default", "password": "wrong"}"#;
+    let head = format!("Host: localhost\r\n{JSON}Content-Length: {}", body.len());
+    let send = |_| {
+        let mut browser = TcpStream::connect(service.admin()).unwrap();
+        write!(browser, "POST /api/session HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+        browser
+    };
+    let browsers: Vec<TcpStream> = (0..60).map(send).collect();
+    let clients = || service.server().clients.all().len();
+    eventually("logins wait", || clients() >= 30);
+    drop(browsers);
+    // Ten delayed logins are checked in a second.
+    let left = Instant::now();
+    eventually("their clients are closed", || clients() == 0);
+    assert!(left.elapsed() < Duration::from_millis(2500), "{:?}", left.elapsed());
 }
 
 #[test]

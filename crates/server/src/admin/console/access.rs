@@ -70,11 +70,13 @@ pub fn admit_logins(server: &Server) -> Result<(), Refusal> {
 /// reach further, so only a browser that could use that port as well is admitted.
 pub fn admit(server: &Server, browser: &Browser, login: &Login) -> Result<(), Refusal> {
     admit_logins(server)?;
-    let reaches_port = browser.is_local && server.config.current().port != 0;
+    let config = server.config.current();
+    // A listed name stands for a proxy, whose clients can claim to be local.
+    let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if login.last_seen().needs_no_password() && !reaches_port {
         return Err(Refusal::forbidden(
-            "A user without a password can log in only at localhost, and only if `port` is open. \
-             Give the user a password.",
+            "A user without a password can log in only at localhost, and only if `port` is open \
+             and `admin-hosts` is empty. Give the user a password.",
         ));
     }
     Ok(())
