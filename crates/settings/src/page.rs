@@ -61,6 +61,8 @@ about half a second. Other nodes apply it when they [return or join](security.md
   Instead of `requirepass`, use `ACL CLUSTER-SETUSER default resetpass >PASSWORD`.
 * **A node may be unable to apply a value**, such as a `maxclients` above its limit of open files. It logs `setting not applied`,
   and keeps its value. `aryavarth cluster status` shows [where nodes differ](cluster.md#differences-between-nodes).
+* **Keep your connection open** after you lower `maxclients` or `maxmemory-clients`. A restart does not undo a value that locks
+  out all clients; only `CONFIG CLUSTER-UNSET` does.
 * **Size.** All entries together have at most 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry until
   `ACL CLUSTER-UNSETUSER`.
 * **Backups** contain neither settings nor users.

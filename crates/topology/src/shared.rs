@@ -19,6 +19,10 @@ pub struct Entry<T> {
     /// The epoch of the topology in which the value was set. Nodes apply an entry again if only its
     /// epoch has changed, which ends their local changes.
     pub epoch: u64,
+    /// For a user: the epoch in which this name was last deleted. A node that has missed the
+    /// deletion closes the connections of the earlier user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<u64>,
 }
 
 /// The settings and users that are in force on a node.

@@ -74,7 +74,7 @@ fn arguments(command: &str, args: Args<'_>) -> String {
         let word = &args[number];
         let is_hidden = match command {
             // `SLOWLOG` hides all rules. An audit needs those that grant permissions.
-            _ if command.starts_with("acl|") => {
+            "acl|setuser" | "acl|cluster-setuser" if number > 2 => {
                 matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!'))
             }
             "config|set" => number % 2 == 1 && is_secret(&args[number - 1]),

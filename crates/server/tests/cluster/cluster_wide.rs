@@ -64,6 +64,16 @@ fn a_sharded_cluster_shares_settings_and_users() {
     assert_eq!(ask_node(&cluster, 1, "CONFIG GET timeout"), "[timeout 200]");
     await_reply(&cluster, 2, "CONFIG GET maxmemory", "[maxmemory 1073741824]");
 
+    // A node that sees only the new user of a name closes the connections of the deleted one.
+    let mut bob = connect(&cluster, 2);
+    expect(&mut bob, &[("AUTH bob old", "OK")]);
+    change(&cluster, 0, "ACL CLUSTER-DELUSER bob");
+    assert_eq!(change(&cluster, 0, "ACL CLUSTER-SETUSER bob on >old ~* +ping"), "OK");
+    await_that("the connection of an earlier user stays open", || bob.ask(&["PING"]).is_err());
+    cluster.await_status(0, "a node lacks the new user", |status| {
+        status["configuration"]["differing_users"] == json!({})
+    });
+
     // A node that is down misses changes.
     let mut bob = connect(&cluster, 1);
     expect(&mut bob, &[("AUTH bob old", "OK")]);

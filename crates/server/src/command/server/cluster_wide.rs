@@ -116,7 +116,8 @@ fn refusal(error: &SetError) -> CommandError {
 /// such as `+@all -acl|setuser`, would allow more than they say.
 fn require(cx: &Context<'_, '_>, local: [&str; 2]) -> CommandResult {
     let (user, name) = (cx.session.login.last_seen(), local.join("|"));
-    match registry::find_full(name.as_bytes()) {
+    // By its original name, which `rename-command` does not change.
+    match registry::all().find(|command| command.full_name == name) {
         Some(command) if user.permits(command, &local[..]).is_ok() => Ok(()),
         _ => Err(CommandError::new(format!(
             "NOPERM This command also needs the permission '{name}'"

@@ -70,6 +70,10 @@ fn adopt_users(server: &Server, old: &Shared, new: &Shared) {
     }
     let changed = new.users.iter().filter(|(name, entry)| old.users.get(*name) != Some(entry));
     for (name, entry) in changed {
+        if entry.deleted > old.users.get(name).and_then(|old| old.deleted) {
+            server.acl.set_shared(name.as_bytes(), None);
+            server.close_orphans(None);
+        }
         let parsed = entry.value.as_ref().map(|line| server.acl.parse_shared(name, line));
         // A newer release may have stored rules that this one does not know. Older rules could
         // grant too much.

@@ -32,7 +32,9 @@ const AMBIGUOUS: CommandError =
 pub(crate) fn set_settings(server: &Server, values: &[(&str, String)]) -> CommandResult {
     update(server, |shared, epoch| {
         for (name, value) in values {
-            shared.settings.insert((*name).to_owned(), Entry { value: value.clone(), epoch });
+            shared
+                .settings
+                .insert((*name).to_owned(), Entry { value: value.clone(), epoch, deleted: None });
         }
         Ok(())
     })
@@ -61,7 +63,8 @@ pub(crate) fn set_user(server: &Server, name: &str, rules: &[Vec<u8>]) -> Comman
         if !acl.parse_shared(name, &line).is_ok_and(|read| read.line() == line.as_bytes()) {
             return Err(AMBIGUOUS);
         }
-        shared.users.insert(name.to_owned(), Entry { value: Some(line), epoch });
+        let deleted = shared.users.get(name).and_then(|old| old.deleted);
+        shared.users.insert(name.to_owned(), Entry { value: Some(line), epoch, deleted });
         Ok(())
     })
 }
@@ -75,7 +78,8 @@ pub(crate) fn delete_users(server: &Server, names: &[String]) -> Result<usize, C
     update(server, |shared, epoch| {
         let existed = |name: &&String| {
             let is_local = server.acl.get(name.as_bytes()).is_some();
-            let old = shared.users.insert((*name).clone(), Entry { value: None, epoch });
+            let entry = Entry { value: None, epoch, deleted: Some(epoch) };
+            let old = shared.users.insert((*name).clone(), entry);
             old.map_or(is_local, |old| old.value.is_some())
         };
         Ok(names.iter().filter(existed).count())
