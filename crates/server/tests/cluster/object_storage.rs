@@ -95,12 +95,14 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
         &mut client,
         &[("SET saved 1 PX 1500", "OK"), ("PERSIST saved", "1"), ("SET brief 1 PX 1500", "OK")],
     );
+    let deadline = SystemTime::now() + Duration::from_millis(1500);
     let position = ask(&mut client, "CHANGES $").split(' ').nth(1).unwrap().to_owned();
     let before = bucket.moment();
     drop(server);
     let server = site.start_single(0, bucket.settings(&[]));
     let mut client = connect(&site, 0);
-    await_that("the key does not expire", || ask(&mut client, "EXISTS brief") == "0");
+    // By the wall clock: after a crash, the server's own clock starts up to two seconds ahead.
+    await_that("the deadline does not pass", || SystemTime::now() > deadline);
     expect(&mut client, &[("DEL a:list", "1"), ("SWAPDB 0 3", "OK"), ("SET last 1", "OK")]);
     bucket.moment();
     drop(server);
