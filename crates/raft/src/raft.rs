@@ -255,6 +255,12 @@ impl<D: Clone> Raft<D> {
         }
     }
 
+    /// Whether this voter has led the current term, and knows no later one. Others may still take it
+    /// for the leader.
+    pub fn has_resigned(&self) -> bool {
+        self.vote.choice == Choice::Leader(self.node) && self.role() == Role::Follower
+    }
+
     pub fn log(&self) -> &Log {
         &self.log
     }

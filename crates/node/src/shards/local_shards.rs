@@ -100,12 +100,10 @@ impl LocalShard {
         group.lease().filter(|lease| lease.term.0 == self.ready.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, and must not answer now.
+    /// Whether this node leads, or has no known successor, and must not answer now.
     pub fn is_hindered(&self) -> bool {
         let group = self.group.read();
-        group.as_ref().is_some_and(|group| {
-            self.lease_of(group).is_none() && group.leadership().borrow().role == Role::Leader
-        })
+        group.as_ref().is_some_and(|group| self.lease_of(group).is_none() && group.is_last_leader())
     }
 
     /// Records that this node may answer as the leader in `term`.

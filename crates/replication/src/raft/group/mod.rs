@@ -112,6 +112,13 @@ impl Group {
         self.0.state().is_ready()
     }
 
+    /// Whether this node is the last leader that it knows of, even if it has stepped down.
+    pub fn is_last_leader(&self) -> bool {
+        let state = self.0.state();
+        let leads = state.raft.leader() == Some(self.0.node);
+        state.stopped.is_none() && (leads || state.raft.has_resigned())
+    }
+
     /// Watches who leads. The channel closes when the group stops. Release a borrowed value before
     /// any other call of the group.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
