@@ -283,6 +283,11 @@ fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Re
     if work > APPLIED_INLINE {
         return None;
     }
+    // Simulations on other threads share the lock, and must not change this one.
+    #[cfg(feature = "simulation")]
+    if crate::simulation::Host::current().is_some() {
+        return Some(log.apply(up_to));
+    }
     let _small = LARGE.try_read()?;
     Some(log.apply(up_to))
 }
