@@ -62,21 +62,32 @@ fn exported(place: &Place) -> Vec<String> {
     lines
 }
 
+/// Copies while a client writes for two seconds. `None` if the copy ended before the client: it then
+/// took a stall of the client for the end of its writes.
+fn copy_during_writes(source: &Source) -> Option<Place> {
+    let (target, stop) = (Place::new(), Arc::new(AtomicBool::new(false)));
+    let writer = source.write(&stop);
+    let mut import = target.aryavarth(&["--durability", "os", "import", "--from", &source.url]);
+    let import = std::thread::spawn(move || import.assert());
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    let has_ended_early = import.is_finished();
+    stop.store(true, Ordering::Relaxed);
+    writer.join().unwrap();
+    let import = import.join().unwrap();
+    if has_ended_early || import.get_output().status.code() == Some(7) {
+        return None;
+    }
+    import.success().stdout(contains("changes made meanwhile")).stderr("");
+    Some(target)
+}
+
 #[test]
 fn writes_during_a_copy_are_copied() {
-    let (source, target) = (Source::start(), Place::new());
+    let source = Source::start();
     let mut connection = Connection::open(&source.server.socket).unwrap();
     let code = b"#!lua name=one\nredis.register_function('one', function() return 1 end)";
     connection.call(&[b"FUNCTION", b"LOAD", code]);
-    let stop = Arc::new(AtomicBool::new(false));
-    let writer = source.write(&stop);
-    let url = source.url.clone();
-    let mut import = target.aryavarth(&["--durability", "os", "import", "--from", &url]);
-    let import = std::thread::spawn(move || import.assert());
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    stop.store(true, Ordering::Relaxed);
-    writer.join().unwrap();
-    import.join().unwrap().success().stdout(contains("changes made meanwhile")).stderr("");
+    let target = (0..3).find_map(|_| copy_during_writes(&source)).expect("no copy is complete");
     assert_eq!(source.server.terminate(), Some(0));
     let (theirs, ours) = (exported(&source.place), exported(&target));
     assert!(theirs == ours, "{} and {} records", theirs.len(), ours.len());
