@@ -16,7 +16,6 @@ use tonic::transport::Server;
 
 use crate::entry_log::ShardId;
 use crate::error::{Error, Result};
-use crate::log::entry_cache::EntryCaches;
 use crate::log::syncer::Syncer;
 use crate::network::listener::{Listener, PeerHandler, ServedReplicas};
 use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
@@ -27,7 +26,6 @@ use crate::raft::group::Group;
 use crate::raft::pledge;
 use crate::raft::replica::NodeContext;
 use crate::raft::status::Role;
-use crate::raft::ticker::Ticker;
 use crate::raft::timing::Timing;
 use crate::runtime;
 use crate::security::acceptor::Incoming;
@@ -100,19 +98,8 @@ impl Node {
                 TcpListener::bind(config.listen).await.map_err(|error| unusable(&error))?;
             let address = socket.local_addr().map_err(|error| unusable(&error))?;
             let syncer = syncer(&store).map_err(|error| unusable(&error))?;
-            let timing = config.timing;
-            let (me, caches) = (config.identity.node, EntryCaches::default());
-            let ticker = Ticker::default();
-            let context = NodeContext {
-                node: me,
-                store,
-                syncer,
-                caches,
-                peers,
-                timing,
-                ticker,
-                peer_handler,
-            };
+            let (me, timing) = (config.identity.node, config.timing);
+            let context = NodeContext::new(me, store, syncer, peers, timing, peer_handler);
             let node = Node::new(identity_headers, context, address);
             let incoming = Incoming::new(socket, tls, config.secret);
             let server = serve(incoming, node.listener(), node.stop.subscribe());
@@ -149,18 +136,7 @@ impl Node {
                 address: config.listen.to_string(),
                 cause: error.to_string(),
             })?;
-            let caches = EntryCaches::default();
-            let ticker = Ticker::default();
-            let context = NodeContext {
-                node: me,
-                store,
-                syncer,
-                caches,
-                peers,
-                timing,
-                ticker,
-                peer_handler,
-            };
+            let context = NodeContext::new(me, store, syncer, peers, timing, peer_handler);
             let node = Node::new(identity_headers, context, config.listen);
             network.open(me, config.listen.to_string(), host, node.listener());
             node.open_all()?;

@@ -53,6 +53,20 @@ pub(crate) struct NodeContext {
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
 }
 
+impl NodeContext {
+    pub fn new(
+        node: NodeId,
+        store: Arc<dyn NodeStore>,
+        syncer: Syncer,
+        peers: Peers,
+        timing: Timing,
+        peer_handler: Option<Arc<dyn PeerHandler>>,
+    ) -> NodeContext {
+        let (caches, ticker) = (EntryCaches::default(), Ticker::default());
+        NodeContext { node, store, syncer, caches, peers, timing, ticker, peer_handler }
+    }
+}
+
 pub(crate) struct Replica {
     pub shard: ShardId,
     pub node: NodeId,

@@ -17,6 +17,8 @@ use crate::runtime::Moment;
 /// Called with the outcome of a proposal.
 pub(crate) type Done = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
 
+pub(crate) const STOPPED_EARLY: Error =
+    Error::Unknown { cause: "the group stopped before the entry was applied" };
 const DEPOSED: Error =
     Error::Unknown { cause: "leadership changed before a majority had the entry" };
 
@@ -201,8 +203,7 @@ impl State {
     /// Stops for good, and fails everything that waits.
     pub fn stop(&mut self, cause: Error) -> Actions {
         self.stopped.get_or_insert(cause);
-        let lost = Error::Unknown { cause: "the group stopped before the entry was applied" };
-        self.fail_pending_after(None, &lost);
+        self.fail_pending_after(None, &STOPPED_EARLY);
         let answers = self.held.drain(..).map(|(_, respond)| (Answer::Refused, respond)).collect();
         Actions { requests: Vec::new(), answers, outcomes: std::mem::take(&mut self.outcomes) }
     }

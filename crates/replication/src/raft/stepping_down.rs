@@ -8,8 +8,8 @@
 //! Writes after an entry that cannot be applied would never be answered. The node may still win an
 //! election, if only it has all entries. Then it leads long enough to send them to the others.
 //!
-//! If an entry cannot be read, another node may have it intact. If this node leads again, followers
-//! are sent a snapshot: the records contain all applied entries.
+//! A leader that cannot read an entry steps down, because the next leader may have a good copy.
+//! After the purge, this node sends a snapshot to any follower that needs the entry.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::Group;
 use crate::entry_log::{EntryId, EntryIndex, Term};
 use crate::error::{Error, Result};
-use crate::raft::state::{Done, State};
+use crate::raft::state::{Done, STOPPED_EARLY, State};
 
 /// What a proposal was computed from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +101,5 @@ pub(super) fn outcome() -> (Done, impl Future<Output = Result<EntryIndex>> + Sen
     let (done, outcome) = oneshot::channel();
     // The caller may be gone.
     let done = Box::new(move |result| _ = done.send(result));
-    let lost = Error::Unknown { cause: "the group stopped before the entry was applied" };
-    (done, async move { outcome.await.unwrap_or(Err(lost)) })
+    (done, async move { outcome.await.unwrap_or(Err(STOPPED_EARLY)) })
 }
