@@ -15,6 +15,7 @@ use crate::log::{Segment, Segments};
 use crate::manifest::Role;
 use crate::reclaim::pin;
 use crate::record::{Batch, Header, Kind, Record, encode, encoded_length};
+use crate::replicated::LockedLogs;
 use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
 
@@ -235,8 +236,14 @@ impl Survivors {
         output.write(&self.scratch, &compactor.segments.fence)
     }
 
-    /// Makes all copies durable, and all newer records that replaced the others.
-    pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
+    /// Makes the copies from `victim` durable, and all newer records that replaced the others.
+    pub(super) fn make_durable(&mut self, compactor: &Compactor, victim: &Segment) -> Result<()> {
+        if compactor.replicas.in_use() && victim.is_referenced() {
+            // Recovery applies an entry only if it finds its commit. Without it, the index would get
+            // a `Deadline` record that the entry has replaced, and whose value is gone.
+            let Compactor { contents, log_end, replicas, .. } = compactor;
+            LockedLogs::new(contents, log_end.lock(), replicas).write_states()?;
+        }
         compactor.syncer.sync()?;
         self.sync(&compactor.segments)?;
         let filled = std::mem::take(&mut self.filled);

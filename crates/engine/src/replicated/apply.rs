@@ -77,11 +77,15 @@ impl ReplicatedLog {
         let core = self.store.core();
         core.contents.check_open()?;
         loop {
-            let mut places: Vec<Place> = {
+            let mut places = {
                 let mut tables = core.replicas.lock();
                 let log = tables.replica(self.shard)?;
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
-                log.places(next, up_to.next()).take(APPLIED_AT_ONCE).cloned().collect()
+                let due = log.places(next, up_to.next()).take(APPLIED_AT_ONCE);
+                let due: Vec<Place> = due.cloned().collect();
+                // Before the index changes, so that compaction can store the commit that it relies on.
+                log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
+                due
             };
             if places.is_empty() {
                 return Ok(());
@@ -117,7 +121,6 @@ impl ReplicatedLog {
         }
         let log = logs.tables.replica(self.shard)?;
         log.applied = Some(last.id);
-        log.state.committed = log.state.committed.max(log.applied);
         log.state.config = config.or(log.state.config.take());
         logs.note_reflected(places.iter().map(|place| &place.segment));
         Ok(())

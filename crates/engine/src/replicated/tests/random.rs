@@ -365,6 +365,14 @@ impl World {
     }
 }
 
+fn run(steps: &[Step]) {
+    let mut world = World::new();
+    for step in steps {
+        world.take(step);
+        world.check();
+    }
+}
+
 #[test]
 fn random_steps_leave_what_a_map_has() {
     let mut config = Config { failure_persistence: None, ..Config::default() };
@@ -375,11 +383,7 @@ fn random_steps_leave_what_a_map_has() {
     }
     let steps = proptest::collection::vec(step(), 1..250);
     let outcome = TestRunner::new(config).run(&steps, |steps| {
-        let mut world = World::new();
-        for step in &steps {
-            world.take(step);
-            world.check();
-        }
+        run(&steps);
         Ok(())
     });
     match outcome {
@@ -389,4 +393,33 @@ fn random_steps_leave_what_a_map_has() {
         }
         outcome => outcome.unwrap(),
     }
+}
+
+/// The commit of the last entry is only in memory when compaction finds the value replaced.
+#[test]
+fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
+    let set = |key, length| (key, Effect::Set { length, lives: None });
+    let again = |key, lives| (key, Effect::Again { lives });
+    let mut steps = vec![
+        Step::Write(vec![set(4, 513)]),
+        Step::Append(
+            0,
+            vec![set(0, 0), set(0, 0), (0, Effect::Set { length: 545, lives: Some(1) })],
+        ),
+        Step::Write(vec![again(4, None), set(0, 1), set(0, 25)]),
+        Step::Write(vec![set(0, 753), set(3, 32)]),
+        Step::Write(vec![again(3, Some(1)), set(0, 600)]),
+        Step::Apply(0, 0),
+        Step::Write(vec![set(0, 8)]),
+    ];
+    steps.extend([8, 0, 0, 0, 0].map(|length| Step::Append(0, vec![set(0, length)])));
+    steps.extend([
+        Step::Install(0, vec![again(0, None)]),
+        Step::Checkpoint,
+        Step::Append(0, vec![set(0, 0)]),
+        Step::Apply(0, 0),
+        Step::Compact,
+        Step::Kill(BTreeSet::from([0])),
+    ]);
+    run(&steps);
 }
