@@ -50,6 +50,8 @@ pub struct Policy {
     pub scrub_period: Option<Duration>,
     /// What to do with a store whose corruption cannot be repaired.
     pub on_damage: OnDamage,
+    /// Whether the server records a change stream.
+    pub records_changes: bool,
 }
 
 impl ClusterOptions {
@@ -122,6 +124,7 @@ impl Policy {
             log_keep: u64::from(config.raft_log_keep),
             scrub_period: config.scrub_period.above_zero(),
             on_damage: config.on_damage,
+            records_changes: config.changes_kept().is_some(),
         }
     }
 }

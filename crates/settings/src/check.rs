@@ -1,11 +1,16 @@
 //! Checks combinations of settings. Each setting is valid by itself.
 
+use std::time::Duration;
+
 use aryavarth::Options;
 use aryavarth_topology::CLUSTERED_DATABASES;
 
 use super::error::Problem;
 use super::table::Config;
 use super::types::{ClientCertificates, Switch};
+
+/// How long changes are kept for backups, unless `changes-keep` is set.
+const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
 
 /// A conflict between settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +126,12 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
 }
 
 impl Config {
+    /// How long the change stream keeps a change; `None` if the server records no changes.
+    pub fn changes_kept(&self) -> Option<Duration> {
+        let for_backups = self.backup_to.reveal().map(|_| CHANGES_KEPT_FOR_BACKUPS);
+        self.changes_keep.above_zero().or(for_backups)
+    }
+
     /// The maximum number of connections to the Sentinel port; 0 without that port.
     pub fn sentinel_connections(&self) -> u32 {
         if self.sentinel_port == 0 { 0 } else { self.sentinel_maxclients }

@@ -64,8 +64,13 @@ impl Host for FakeHost {
     }
 
     fn policy(&self) -> Policy {
-        let (scrub_period, on_damage) = (None, OnDamage::Replace);
-        Policy { lost_after: self.lost_after, log_keep: 100, scrub_period, on_damage }
+        Policy {
+            lost_after: self.lost_after,
+            log_keep: 100,
+            scrub_period: None,
+            on_damage: OnDamage::Replace,
+            records_changes: false,
+        }
     }
 
     fn end(&self, why: NodeError) {

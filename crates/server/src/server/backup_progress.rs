@@ -9,9 +9,6 @@ use parking_lot::Mutex;
 
 use crate::clock;
 
-/// How long changes are kept for backups, unless `changes-keep` is set.
-pub(crate) const CHANGES_KEEP: Duration = Duration::from_secs(3600);
-
 #[derive(Default)]
 pub(crate) struct BackupProgress {
     pub shards: Mutex<BTreeMap<ShardId, ShardProgress>>,

@@ -148,10 +148,7 @@ fn open_changes(
     config: &Config,
     observed: &Observed,
 ) -> Result<Option<Arc<ChangeStream>>> {
-    let keep = match config.backup_to.reveal() {
-        Some(_) if config.changes_keep.0.is_zero() => super::backup_progress::CHANGES_KEEP,
-        _ => config.changes_keep.0,
-    };
+    let keep = config.changes_kept().unwrap_or_default();
     // Each node of a cluster needs the keyspace, as another node may record changes.
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);

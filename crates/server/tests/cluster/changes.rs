@@ -21,7 +21,7 @@ impl Consumer {
     fn start(cluster: &Cluster, options: &[&str]) -> Consumer {
         let words = [&["changes", "--json"], options].concat();
         let mut command = Cluster::command_at(&cluster.addresses().join(","), &words);
-        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         Consumer { process, lines }
     }
@@ -31,6 +31,14 @@ impl Consumer {
         let line: Value = serde_json::from_str(&self.lines.next()?.unwrap()).unwrap();
         let words = line["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
         Some((line["position"].as_str().unwrap().to_owned(), words.collect::<Vec<_>>().join(" ")))
+    }
+
+    /// As `next`, from a consumer that must not end.
+    fn expect_next(&mut self) -> (String, String) {
+        self.next().unwrap_or_else(|| {
+            let errors = std::io::read_to_string(self.process.stderr.take().unwrap());
+            panic!("the consumer has ended: {}", errors.unwrap())
+        })
     }
 
     fn commands(mut self) -> Vec<String> {
@@ -52,13 +60,13 @@ fn a_consumer_continues_after_a_restart() {
     let mut client = connect(&site, 0);
     expect(&mut client, &[("SET user:1 a", "OK"), ("SET other 1", "OK"), ("HSET user:2 f 1", "1")]);
     let mut consumer = Consumer::start(&site, &["--prefix", "user:"]);
-    let (position, first) = consumer.next().unwrap();
+    let (position, first) = consumer.expect_next();
     assert_eq!(first, "SET user:1 a");
     drop(server);
     let server = site.start_single(0, KEEP);
     let mut client = connect(&site, 0);
     expect(&mut client, &[("HINCRBY user:2 f 2", "3"), ("SET user:3 c PX 50", "OK")]);
-    let later = [(); 5].map(|()| consumer.next().unwrap().1);
+    let later = [(); 5].map(|()| consumer.expect_next().1);
     assert_eq!(later[..3], ["DEL user:2", "HSET user:2 f 1", "HSET user:2 f 3"]);
     assert!(later[3].starts_with("SET user:3 c PXAT ") && later[4] == "DEL user:3", "{later:?}");
     let options = ["--from", &position, "--limit", "2"];
@@ -130,7 +138,7 @@ fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
     });
     let (mut seen, mut position) = ([0; 10], String::new());
     while seen != last {
-        let (after, command) = consumer.next().unwrap();
+        let (after, command) = consumer.expect_next();
         let (key, value) = command.strip_prefix("SET counter:").unwrap().split_once(' ').unwrap();
         let seen = &mut seen[key.parse::<usize>().unwrap()];
         (*seen, position) = (*seen + 1, after);
@@ -153,7 +161,7 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     }
     assert_counted(&cluster, &mut consumer);
     expect(&mut connect(&cluster, 0), &[("SWAPDB 0 1", "OK"), ("DBSIZE", "0")]);
-    assert_eq!(consumer.next().unwrap().1, "SWAPDB 0 1");
+    assert_eq!(consumer.expect_next().1, "SWAPDB 0 1");
 }
 
 #[test]
@@ -175,4 +183,14 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
         Consumer::start(&cluster, &["--from", &position, "--limit", "10"]).commands().len(),
         10
     );
+}
+
+#[test]
+fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
+    let cluster = Cluster::plan(3, None).with(KEEP).begun();
+    let shards = |status: &Value| status["shards"].as_array().unwrap().clone();
+    cluster.await_status(0, "no shard is split", |status| shards(status).len() > 3);
+    count(&cluster, 100);
+    // The position of a consumer that has not seen the splits yet.
+    assert_counted(&cluster, &mut Consumer::start(&cluster, &["--from", "1:0"]));
 }

@@ -94,8 +94,10 @@ const NO_SHARD: CommandError = CommandError::text("ERR no such shard");
 
 /// Redirects the client if another node leads the shard.
 fn led(cluster: &Clustered, shard: ShardId) -> Result<ShardId, CommandError> {
-    let map = cluster.shards.slots().map().filter(|map| map.shards().any(|open| open == shard));
-    let slots = map.and_then(|map| map.slots_of(shard)).ok_or(NO_SHARD)?;
+    let map = cluster.shards.slots().map().filter(|map| shard.0 <= map.most().get());
+    // Other nodes may have learned of a split first.
+    let unknown = CommandError::retry("TRYAGAIN This node knows of no such shard yet");
+    let slots = map.ok_or(NO_SHARD)?.slots_of(shard).ok_or(unknown)?;
     let view = cluster.views.newest();
     let leader = match cluster.shards.of(shard).authority() {
         Authority::Elsewhere(node) => Some(node),
