@@ -9,7 +9,7 @@ use crate::home::Home;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The identity file cannot be read or written, or is invalid.
+    /// The identity file or the version file cannot be read or written, or is invalid.
     #[error("{path}: {detail}")]
     IdentityFile { path: PathBuf, detail: String },
     /// A setting is missing or wrong. Correct it.
@@ -132,6 +132,7 @@ impl NodeError {
     /// another way.
     pub fn is_refusal(&self) -> bool {
         use aryavarth_replication::Error;
+        use aryavarth_topology::Error::{ReleaseTooNew, ReleaseTooOld};
         matches!(
             self,
             NodeError::Refused(_)
@@ -140,6 +141,7 @@ impl NodeError {
                 | NodeError::Contradicted { .. }
                 | NodeError::OfCluster { .. }
                 | NodeError::NotNow { .. }
+                | NodeError::Topology(ReleaseTooOld { .. } | ReleaseTooNew { .. })
                 | NodeError::Replication(Error::Refused(_))
         )
     }

@@ -36,6 +36,7 @@ mod sentinel_addresses;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod view;
 
 pub use aryavarth_topology::{Start, block, status};

@@ -62,6 +62,8 @@ use crate::shards::splitting::{self, SplitAdopter};
 use crate::shards::startup_catch_up::StartupCatchUp;
 use crate::status::Summary;
 use crate::tasks::spawn;
+use crate::upgrade::finalization::Finalizer;
+use crate::upgrade::version_file::VersionFile;
 use crate::{ClusterView, reserved};
 
 /// A node that belongs to a cluster.
@@ -72,6 +74,7 @@ pub struct Member {
     /// The store as the Raft groups see it.
     pub(crate) data: EngineStore,
     pub(crate) identity_file: Mutex<IdentityFile>,
+    pub(crate) version_file: VersionFile,
     pub(crate) known: Mutex<Known>,
     /// Held while a group is created or dropped, and while this node promises to keep one.
     pub(crate) replica_changes: tokio::sync::Mutex<()>,
@@ -194,7 +197,9 @@ impl Member {
         // The file may be left over from another cluster.
         let known = known.into_iter().flatten().filter(|it| it.cluster().0 == identity.cluster.0);
         let known = known.max_by_key(Topology::epoch);
+        let version_file = VersionFile::open(&options)?;
         if let Some(topology) = &known {
+            options.newest_version.check_runs_in(topology.version())?;
             fill(&roster, topology);
             context.shards.slots().open(topology.shards().shards());
         }
@@ -243,6 +248,7 @@ impl Member {
             node,
             data: store,
             identity_file: Mutex::new(identity_file),
+            version_file,
             known: Mutex::default(),
             replica_changes: tokio::sync::Mutex::default(),
             split: Notify::new(),
@@ -291,6 +297,7 @@ impl Member {
         spawn(Quarantiner::new(self).run());
         spawn(ReplacementSeeker::new(self).run());
         spawn(Reconciler::new(self).run());
+        spawn(Finalizer::new(self).run());
         if self.is_alone() {
             spawn(AccidentalClusterDetector::new(self, contacts).run());
         }

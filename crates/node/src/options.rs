@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_replication::{Secret, Timing, Tls};
 use aryavarth_settings::{Config, OnDamage, warn_if_public};
-use aryavarth_topology::{Address, Mode, Zone};
+use aryavarth_topology::{Address, ClusterVersion, Mode, Zone};
 
 use crate::error::NodeError;
 use crate::home::Home;
@@ -34,6 +34,8 @@ pub struct ClusterOptions {
     pub tls: Option<Tls>,
     /// Raft timeouts.
     pub timing: Timing,
+    /// The cluster version of this release. Tests give other ones.
+    pub newest_version: ClusterVersion,
     /// The simulated network, if any.
     #[cfg(feature = "simulated-cluster")]
     pub simulated: Option<crate::simulation::Simulated>,
@@ -50,6 +52,8 @@ pub struct Policy {
     pub scrub_period: Option<Duration>,
     /// What to do with a store whose corruption cannot be repaired.
     pub on_damage: OnDamage,
+    /// After this long with a new release, the node agrees that the upgrade is finalized; `None`: never.
+    pub finalize_after: Option<Duration>,
     /// Whether the server records a change stream.
     pub records_changes: bool,
 }
@@ -102,6 +106,7 @@ impl ClusterOptions {
             secret: Secret::new(secret),
             tls,
             timing: Timing::default(),
+            newest_version: ClusterVersion::NEWEST,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,
         })
@@ -124,6 +129,7 @@ impl Policy {
             log_keep: u64::from(config.raft_log_keep),
             scrub_period: config.scrub_period.above_zero(),
             on_damage: config.on_damage,
+            finalize_after: config.finalize_after.above_zero(),
             records_changes: config.changes_kept().is_some(),
         }
     }

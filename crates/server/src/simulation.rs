@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use aryavarth::{KvStore, Options};
 use aryavarth_replication::simulation::Host;
 use aryavarth_replication::{Group, Secret, Timing};
-use aryavarth_topology::{Address, NodeId, ShardId, Topology};
+use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
 use tokio::sync::Notify;
 
 pub use crate::cluster::simulation::{Simulated, Watcher};
@@ -52,6 +52,8 @@ pub struct Setup {
     pub client: Address,
     /// The timeouts of the cluster.
     pub timing: Timing,
+    /// The cluster version of its release.
+    pub newest_version: ClusterVersion,
     /// Whether it resumes, founds or joins its cluster.
     pub start: Start,
     /// Its simulated environment.
@@ -76,7 +78,8 @@ impl SimServer {
     /// If there is no current machine.
     pub async fn start(setup: Setup) -> Result<SimServer> {
         let machine = Host::current().expect("a simulated server is started on its machine");
-        let Setup { home, config, store, peer, client, timing, start, simulated } = setup;
+        let Setup { home, config, store, peer, client, timing, newest_version, start, simulated } =
+            setup;
         let options = ClusterOptions {
             home,
             peer,
@@ -87,6 +90,7 @@ impl SimServer {
             secret: Secret::new("simulation"),
             tls: None,
             timing,
+            newest_version,
             simulated: Some(simulated),
         };
         let store = open_or_replace(&options, config.on_damage, store, &start).await?;

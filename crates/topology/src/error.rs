@@ -3,6 +3,7 @@
 
 use crate::node::{Address, NodeId, NodeState};
 use crate::shards::{META_GROUP, ShardId};
+use crate::version::ClusterVersion;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -69,6 +70,17 @@ pub enum Error {
     #[error("node {node} has no vote in shard {shard}, so it can't lead it")]
     NotAVoter { shard: ShardId, node: NodeId },
     /// A topology breaks an invariant. This is a bug.
+    #[error(
+        "this release is too old: it has cluster version {release}, and the cluster was finalized at \
+         {cluster}. Run the release of the other nodes"
+    )]
+    ReleaseTooOld { release: ClusterVersion, cluster: ClusterVersion },
+    #[error(
+        "this release is too new: it has cluster version {release}, and the cluster has {cluster}. First \
+         upgrade all nodes to a release with version {}, and run `aryavarth cluster finalize`",
+        cluster.next()
+    )]
+    ReleaseTooNew { release: ClusterVersion, cluster: ClusterVersion },
     #[error("invalid topology: {rule}")]
     Invalid { rule: String },
     #[error("{what} has version {found}, written by a newer release; use that release")]

@@ -55,6 +55,7 @@
 //! | [`reserved`] | keys that belong to the nodes, not to clients |
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
 //! | `position.rs` | positions in a change stream |
+//! | `version.rs` | the cluster version, which decides when new features are used |
 //! | `value_type.rs` | the types of values: string, list, … |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
@@ -83,6 +84,7 @@ pub mod status;
 mod testing;
 mod topology;
 mod value_type;
+mod version;
 
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
 pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace};
@@ -111,3 +113,4 @@ pub use topology::{
     MAX_SETTINGS, MAX_VOTERS, Move, NewNode, Replicas, ReplicationFactor, Topology,
 };
 pub use value_type::{ValueType, is_root};
+pub use version::ClusterVersion;

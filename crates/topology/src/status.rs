@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::shared::SharedStatus;
-use crate::{Outage, ShardId};
+use crate::{ClusterVersion, Outage, ShardId};
 
 /// Whether the cluster serves, and goes on if a node fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +106,11 @@ pub struct ClusterStatus {
     pub summary: Summary,
     #[serde(default)]
     pub mode: crate::Mode,
+    #[serde(default)]
+    pub cluster_version: ClusterVersion,
+    /// `None` unless a node runs a release with a newer cluster version.
+    #[serde(default)]
+    pub upgrade: Option<Upgrade>,
     pub replication_factor: u8,
     pub meta_leader: Option<u64>,
     pub nodes: Vec<NodeStatus>,
@@ -127,6 +132,39 @@ impl ClusterStatus {
         self.summary.state != Condition::Down
             && self.summary.moves == 0
             && self.shards.iter().all(is_made)
+    }
+}
+
+/// An upgrade that is not finalized.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Upgrade {
+    /// The cluster version afterwards.
+    pub to: ClusterVersion,
+    /// Nodes that run the new release.
+    pub upgraded: Vec<u64>,
+    /// Nodes that run the old release.
+    pub not_upgraded: Vec<u64>,
+    /// Nodes whose release is unknown.
+    pub unreachable: Vec<u64>,
+    /// When the cluster finalizes the upgrade by itself; `None` if it does not.
+    pub due_in_seconds: Option<u64>,
+}
+
+impl Upgrade {
+    pub fn can_be_finalized(&self) -> bool {
+        self.not_upgraded.is_empty() && self.unreachable.is_empty()
+    }
+
+    /// Why it cannot be finalized, and what to do.
+    pub fn obstacle(&self) -> Option<String> {
+        let named = |nodes: &[u64]| {
+            let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        let old = named(&self.not_upgraded).map(|nodes| format!("first upgrade {nodes}"));
+        old.or(named(&self.unreachable)
+            .map(|nodes| format!("first start or replace the unreachable {nodes}")))
     }
 }
 

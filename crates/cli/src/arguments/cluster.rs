@@ -41,6 +41,9 @@ pub enum ClusterCommand {
     ReplicationFactor(Factor),
     /// Make a replicated server a sharded cluster, for good
     EnableSharding,
+    /// End an upgrade once all nodes run the new release: its features are used, and no node can go
+    /// back
+    Finalize,
     /// Copy the cluster to a new directory on this machine; clients can read and write meanwhile
     #[command(after_help = examples::CLUSTER_BACKUP)]
     Backup(ClusterBackup),

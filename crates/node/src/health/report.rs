@@ -16,6 +16,7 @@ use crate::heartbeat::receiver;
 use crate::node::ClusterNode;
 use crate::peers::messages::{News, PeerRequest, PeerResponse};
 use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
+use crate::upgrade;
 
 impl ClusterNode {
     /// The state of the cluster, from the leader of the meta group; if there is none, as this node
@@ -95,12 +96,18 @@ impl<'n> Report<'n> {
     }
 
     fn status(&self) -> ClusterStatus {
-        let topology = self.evidence.topology;
+        let Evidence { topology, heartbeats, node_reachability, .. } = &self.evidence;
+        let recent_heartbeat = |node| {
+            let is_reachable = node_reachability.get(&node) == Some(&Reachability::Reachable);
+            heartbeats.get(&node).copied().filter(|_| is_reachable)
+        };
         ClusterStatus {
             cluster: topology.cluster().to_string(),
             epoch: topology.epoch().0,
             summary: self.evidence.summary(),
             mode: topology.mode(),
+            cluster_version: topology.version(),
+            upgrade: upgrade::progress(topology, recent_heartbeat),
             replication_factor: topology.replication_factor().get(),
             meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
             nodes: topology.nodes().map(|node| self.node(node)).collect(),

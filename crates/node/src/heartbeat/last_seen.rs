@@ -182,6 +182,16 @@ impl LastSeen {
         self.reachability(node, now, gap) == Reachability::Reachable
     }
 
+    /// The last heartbeat of a node, if it came within `gap`.
+    pub fn recent_heartbeat(
+        &self,
+        node: NodeId,
+        now: Instant,
+        gap: Duration,
+    ) -> Option<&Heartbeat> {
+        self.nodes.get(&node).filter(|_| self.is_recent(node, now, gap)).map(|it| &it.heartbeat)
+    }
+
     pub fn reachability(&self, node: NodeId, now: Instant, gap: Duration) -> Reachability {
         match self.nodes.get(&node) {
             Some(record) if now.duration_since(record.at) < gap => Reachability::Reachable,

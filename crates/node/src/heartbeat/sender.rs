@@ -22,6 +22,7 @@ use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::reserved::{TOPOLOGY, keys_of};
 use crate::status::Missing;
 use crate::tasks::{all, spawn};
+use crate::upgrade;
 
 /// Heartbeat interval: usually, and while replicas move.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -136,6 +137,7 @@ impl HeartbeatSender {
             synced: self.member.data.synced().0,
             meta_term: self.member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term),
             profile: self.profile_digest(),
+            upgrade: topology.and_then(|it| upgrade::offer(&self.member, it.version())),
         }
     }
 

@@ -39,6 +39,15 @@ impl Member {
 
     /// Replaces the known topology by a newer one.
     pub(crate) fn note_topology(&self, topology: Topology) {
+        // Any newer version is one that this node has confirmed, unless it is new or was lost.
+        let (release, version) = (self.context.options.newest_version, topology.version());
+        if release < version {
+            let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };
+            return self.context.host.end(too_old.into());
+        }
+        if let Err(error) = self.version_file.raise(version) {
+            tracing::warn!(%error, "cluster version not written");
+        }
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {

@@ -14,6 +14,7 @@ use crate::membership::removal::{self, Copies};
 use crate::node::ClusterNode;
 use crate::peers::messages::{Action, AdminRequest, PeerRequest, PeerResponse};
 use crate::placement::reconciler;
+use crate::upgrade::finalization;
 
 /// How long to try one transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,6 +84,7 @@ pub(crate) async fn execute_admin_request(
             member.log(&Change::SetReplicationFactor(factor)).await
         }
         AdminRequest::EnableSharding => member.log(&Mode::Sharded.change()).await,
+        AdminRequest::Finalize => finalization::finalize(member).await,
         AdminRequest::SetSetting { name, old, new } => {
             let replace = |topology: &Topology| {
                 if topology.settings().get(&name) != old.as_ref() {

@@ -37,6 +37,9 @@ pub(crate) async fn forward_join_request(
 
 /// Admits a new node. Asking twice returns the same id.
 pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welcome, NodeError> {
+    if let Some(topology) = member.topology() {
+        applicant.newest_version.check_runs_in(topology.version())?;
+    }
     if applicant.listens {
         check_reachable(member, &applicant.peer).await?;
     }
@@ -51,6 +54,8 @@ pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welc
         if applicant.mode != topology.mode() {
             return Err(NodeError::other_mode(topology.mode()));
         }
+        // Again, as an upgrade may have been finalized meanwhile.
+        applicant.newest_version.check_runs_in(topology.version())?;
         let known = find(topology);
         if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
             return Err(NodeError::Refused(format!(

@@ -71,6 +71,7 @@ impl Member {
             };
             let mut topology = Topology::found(cluster, shards, factor, first);
             topology.apply(&options.mode.change())?;
+            topology.apply(&options.newest_version.change())?;
             // A single server has used the store.
             if let Some(functions) = member.context.store.get(FUNCTIONS)? {
                 let (name, value) = (FUNCTIONS_SETTING.to_owned(), Some(BASE64.encode(functions)));

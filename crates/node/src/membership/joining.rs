@@ -145,6 +145,7 @@ async fn ask_once(
         replaces,
         listens,
         mode: options.mode,
+        newest_version: options.newest_version,
     };
     let body = encode(&PeerRequest::Join(applicant));
     let answer = say(options, incarnation, member, body).await?;

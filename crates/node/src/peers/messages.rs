@@ -9,7 +9,8 @@
 //! effect and may be sent again. No reply begins with 'J'.
 //!
 //! Compatibility: fields are only ever added, and a missing field has its default. A node refuses a
-//! request that it does not know. Names on the wire never change: hence `rename`.
+//! request that it does not know. Names on the wire never change: hence `rename`. What an older node
+//! would misunderstand needs a new [`ClusterVersion`].
 //!
 //! A message may arrive late, twice, or not at all. So a request contains everything it depends on:
 //! the term of the sender, the term and the membership of the group, the epoch of the topology.
@@ -17,7 +18,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::shared::Profile;
-use aryavarth_topology::{Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation};
+use aryavarth_topology::{
+    ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation,
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +72,8 @@ pub enum PeerRequest {
     Waiting,
     /// Asks for the settings and users that are in force on the node.
     Profile,
+    /// Asks a node to make its directory refuse releases before this cluster version.
+    RequireVersion(ClusterVersion),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,6 +125,9 @@ pub struct Applicant {
     /// How its clients see the cluster.
     #[serde(default)]
     pub mode: aryavarth_topology::Mode,
+    /// The cluster version of its release.
+    #[serde(default)]
+    pub newest_version: ClusterVersion,
 }
 
 /// A process that belongs to no cluster yet.
@@ -219,6 +227,17 @@ pub struct Heartbeat {
     /// The digest of its settings and users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<u64>,
+    /// `None` if the cluster has the version of its release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeOffer>,
+}
+
+/// A cluster version that a node supports, and that its cluster does not have yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeOffer {
+    pub version: ClusterVersion,
+    /// When the node's `finalize-after` has passed; `None`: never.
+    pub due_in_seconds: Option<u64>,
 }
 
 impl Heartbeat {
@@ -422,6 +441,8 @@ pub enum AdminRequest {
     ReplicationFactor(u8),
     /// Makes a replicated server a sharded cluster.
     EnableSharding,
+    /// Gives the cluster the version of the release that all its nodes run.
+    Finalize,
     /// Replaces a setting of the topology, if it still has the old value.
     SetSetting { name: String, old: Option<String>, new: Option<String> },
 }

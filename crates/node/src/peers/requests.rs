@@ -20,6 +20,7 @@ use crate::peers::messages::{
 };
 use crate::placement::orders;
 use crate::repair::{replacement_request, rollback};
+use crate::upgrade::finalization;
 
 /// Timeout of a request that the other node can answer at once.
 pub(crate) const PROMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -221,6 +222,9 @@ impl Member {
             }
             PeerRequest::Stays => {
                 replacement_request::revoke_leave(self, from).await.map(|()| PeerResponse::Done)
+            }
+            PeerRequest::RequireVersion(version) => {
+                finalization::require(self, version).map(|()| PeerResponse::Done)
             }
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)

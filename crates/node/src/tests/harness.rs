@@ -69,6 +69,7 @@ impl Host for FakeHost {
             log_keep: 100,
             scrub_period: None,
             on_damage: OnDamage::Replace,
+            finalize_after: None,
             records_changes: false,
         }
     }
@@ -134,6 +135,7 @@ impl Place {
             secret: Secret::new(self.secret),
             tls: None,
             timing: Timing { connect: 1_000, ..Timing::quick() },
+            newest_version: aryavarth_topology::ClusterVersion::NEWEST,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,
         }

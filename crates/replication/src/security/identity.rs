@@ -26,7 +26,8 @@ pub use aryavarth_topology::{ClusterId, Incarnation, NodeId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
-/// The protocol version of this build. Peers with a newer one are refused.
+/// The protocol version of this build. Peers with a newer one are refused, so raising it prevents
+/// rolling upgrades. New features use a [`ClusterVersion`](aryavarth_topology::ClusterVersion) instead.
 pub const PROTOCOL: u32 = 4;
 
 /// The cluster of a process that is not a node yet.

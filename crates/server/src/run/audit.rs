@@ -17,6 +17,7 @@ const AUDITED: &[&str] = &[
     "acl|setuser",
     "cluster|drain",
     "cluster|enable-sharding",
+    "cluster|finalize",
     "cluster|init",
     "cluster|meet",
     "cluster|rebalance",

@@ -16,7 +16,7 @@ use aryavarth_replication::{Group, NodeId, ShardId, Timing};
 use aryavarth_server::cluster::{Home, Start};
 use aryavarth_server::config::{Config, OnDamage, Reads, Routing, Span, Switch};
 use aryavarth_server::simulation::{Setup, SimServer, Simulated};
-use aryavarth_topology::{Address, ELEMENTS, Sharding, is_root};
+use aryavarth_topology::{Address, ClusterVersion, ELEMENTS, Sharding, is_root};
 use aryavarth_values::elements::CollectionId;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -153,6 +153,8 @@ impl Settings {
 pub struct Machine {
     /// Which one it is.
     pub id: MachineId,
+    /// The cluster version of the release that it starts next.
+    pub release: ClusterVersion,
     environment: Environment,
     random: Random,
     disk: SimDisk,
@@ -224,7 +226,16 @@ impl Machine {
         disk.set_wall_clock(UnixMillis(now.0 + random.below(MAX_SKEW)));
         let clock = (random.millis(0..=1_000_000), 1_000_000);
         let pace = Pace { sync: 1..=4, work: 0..=5 };
-        Machine { id, environment, random, disk, clock, pace, life: Life::Off }
+        Machine {
+            id,
+            release: ClusterVersion::NEWEST,
+            environment,
+            random,
+            disk,
+            clock,
+            pace,
+            life: Life::Off,
+        }
     }
 
     /// The node, if it runs.
@@ -473,6 +484,7 @@ impl Machine {
             peer: address(self.id),
             client: Address::new(&host_name(self.id), 1).expect("a name without odd letters"),
             timing: self.environment.timing,
+            newest_version: self.release,
             start,
             simulated: Simulated {
                 network: self.environment.network.clone(),

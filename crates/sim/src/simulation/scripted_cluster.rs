@@ -15,7 +15,7 @@ use aryavarth_replication::simulation::SimNetwork;
 use aryavarth_server::cluster::{AdminRequest, Start};
 use aryavarth_server::config::Routing;
 use aryavarth_server::simulation::ClientEnd;
-use aryavarth_topology::{ReplicationFactor, Sharding};
+use aryavarth_topology::{ClusterVersion, ReplicationFactor, Sharding};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -50,6 +50,8 @@ pub struct ScriptedCluster {
     clocks: Clocks,
     environment: Environment,
     factor: ReplicationFactor,
+    /// The cluster version of the release that machines start from now on.
+    pub release: ClusterVersion,
     faulty_network: FaultyNetwork,
     random: Random,
 }
@@ -122,6 +124,7 @@ impl ScriptedCluster {
             clocks,
             environment,
             factor: plan.factor,
+            release: ClusterVersion::NEWEST,
             faulty_network,
             random,
         }
@@ -145,6 +148,7 @@ impl ScriptedCluster {
             machine
         };
         let machine = self.machines.entry(id).or_insert_with(new);
+        machine.release = self.release;
         self.clocks.machines().insert(id, machine.disk().clone());
         self.runtime.block_on(machine.start(way_in))?;
         self.await_joined(id)
@@ -287,6 +291,15 @@ impl ScriptedCluster {
             format!("shard {shard} on {}, led by {leader}{moves}\n", on.join(" "))
         });
         nodes.chain(shards).collect::<String>().to_lowercase()
+    }
+
+    /// The cluster version that each running node knows.
+    pub fn versions(&self) -> String {
+        let line = |machine: &Machine| {
+            let version = machine.process()?.running.server.topology()?.version();
+            Some(format!("machine {} knows version {version}\n", machine.id))
+        };
+        self.machines.values().filter_map(line).collect()
     }
 
     /// What happened that must not.

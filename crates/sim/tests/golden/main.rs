@@ -22,6 +22,8 @@
 //! !routing forward               and whether requests are passed on
 //! !table                         nodes, and where the shards are; ~!table until it is as the script says
 //! !admin transfer all 2           what `aryavarth cluster transfer|drain|undrain|remove|…` asks a node for
+//! !release 1                     nodes that start from now on have a release with this cluster version
+//! !versions                      the cluster version that each running node knows
 //! !ended 2                       whether it has ended by itself, and why
 //! !crash 2                       loses its power; what was not synced is gone
 //! !kill 2                        its process is killed

@@ -96,6 +96,8 @@ impl Session {
                 let why = self.cluster().ended(MachineId(number(rest)));
                 return why.map_or_else(|| "no\n".to_owned(), |why| format!("{why}\n"));
             }
+            "!release" => self.cluster().release = number(rest),
+            "!versions" => return self.cluster().versions(),
             "!table" => return self.cluster().table(),
             "!crash" => self.end(rest, CrashPlan::LoseUnsynced),
             "!kill" => self.end(rest, CrashPlan::KillProcess),
@@ -211,6 +213,7 @@ fn read_request(text: &str) -> AdminRequest {
         ["transfer", shard, to] => {
             AdminRequest::Transfer { shard: Some(number(shard)), to: number(to) }
         }
+        ["finalize"] => AdminRequest::Finalize,
         ["replication-factor", factor] => AdminRequest::ReplicationFactor(number(factor)),
         _ => panic!("not a request: {text:?}"),
     }

@@ -40,6 +40,7 @@ use crate::mode::{Mode, REPLICATED_SETTING};
 use crate::node::{ClusterId, Node, NodeId, NodeSet, NodeState};
 use crate::shard_map::ShardMap;
 use crate::shards::{META_GROUP, ShardId};
+use crate::version::{ClusterVersion, VERSION_SETTING};
 
 pub use change::{Applied, Change, NewNode};
 pub use corrupt_nodes::Corruption;
@@ -244,6 +245,11 @@ impl Topology {
             true => Mode::Replicated,
             false => Mode::Sharded,
         }
+    }
+
+    /// The version that decides which features the nodes may use.
+    pub fn version(&self) -> ClusterVersion {
+        self.settings.get(VERSION_SETTING).and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 
     /// The settings that all nodes share.

@@ -163,6 +163,21 @@ pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<
         .result(&json!({"done": true}), "the cluster is sharded: it has a shard for each host soon")
 }
 
+/// `cluster finalize`
+pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
+    let mut link = connect(context)?;
+    let before = look(&mut link)?.cluster_version;
+    link.ask(&cmd("CLUSTER").arg("FINALIZE"), Effect::Writes)?;
+    let version = look(&mut link)?.cluster_version;
+    let text = match version > before {
+        true => format!("upgrade finalized: the cluster has version {version}"),
+        false => {
+            format!("nothing to finalize: the cluster has version {version}, as does its release")
+        }
+    };
+    output.result(&json!({"cluster_version": version, "changed": version > before}), &text)
+}
+
 /// `cluster transfer`
 pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;

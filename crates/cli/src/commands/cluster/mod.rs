@@ -39,6 +39,7 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
         ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
         ClusterCommand::ReplicationFactor(factor) => members::factor(factor, context, output),
         ClusterCommand::EnableSharding => members::enable_sharding(context, output),
+        ClusterCommand::Finalize => members::finalize(context, output),
         ClusterCommand::Backup(backup) => backup::run(backup, context, output),
         ClusterCommand::Restore(restore) => restore::run(restore, context, output),
     }

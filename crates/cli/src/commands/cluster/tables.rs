@@ -1,11 +1,12 @@
 //! Formats the status of a cluster as text.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use aryavarth_topology::Mode;
 use aryavarth_topology::shared::SharedStatus;
-use aryavarth_topology::status::{ClusterStatus, NodeStatus, ShardStatus};
-use indicatif::{HumanBytes, HumanCount};
+use aryavarth_topology::status::{ClusterStatus, NodeStatus, ShardStatus, Upgrade};
+use indicatif::{HumanBytes, HumanCount, HumanDuration};
 
 use crate::output::counted;
 
@@ -103,19 +104,40 @@ fn summary(status: &ClusterStatus) -> String {
             let _ = writeln!(text, "    -> {action}");
         }
     }
+    if let Some(upgrade) = &status.upgrade {
+        let _ = writeln!(
+            text,
+            "  upgrade to cluster version {} not finalized: nodes can still go back\n    -> {}",
+            upgrade.to,
+            next_step(upgrade)
+        );
+    }
     if status.mode == Mode::Replicated {
         return text;
     }
     let meta = status.meta_leader.map_or("no node".to_owned(), |node| format!("node {node}"));
     let _ = writeln!(
         text,
-        "\n{}, {}, {} wanted, epoch {}, meta group led by {meta}",
+        "\n{}, {}, {} wanted, cluster version {}, epoch {}, meta group led by {meta}",
         counted(status.nodes.len() as u64, "node"),
         counted(status.shards.len().saturating_sub(1) as u64, "shard"),
         copies(status.replication_factor),
+        status.cluster_version,
         status.epoch,
     );
     text
+}
+
+/// What the operator does next in an upgrade.
+fn next_step(upgrade: &Upgrade) -> String {
+    let finalize = "run `aryavarth cluster finalize`";
+    match (upgrade.obstacle(), upgrade.due_in_seconds.map(Duration::from_secs)) {
+        (Some(obstacle), _) => format!("{obstacle}, then {finalize}"),
+        (None, Some(due_in)) => {
+            format!("{finalize}, or the cluster does it in {}", HumanDuration(due_in))
+        }
+        (None, None) => finalize.to_owned(),
+    }
 }
 
 fn copies(count: u8) -> String {

@@ -1,5 +1,5 @@
-//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING`:
-//! commands for operators.
+//! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING
+//! FINALIZE`: commands for operators.
 //!
 //! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
 //! meta group, so that it survives failures. `CLUSTER STATUS` shows the resulting moves.
@@ -92,6 +92,16 @@ pub(in crate::command) fn rebalance(
 ) -> CommandResult {
     cluster(cx)?;
     grant(cx, AdminRequest::Rebalance, reply)
+}
+
+/// `CLUSTER FINALIZE`
+pub(in crate::command) fn finalize(
+    cx: &mut Context<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cluster(cx)?;
+    grant(cx, AdminRequest::Finalize, reply)
 }
 
 /// `CLUSTER ENABLE-SHARDING`

@@ -32,7 +32,8 @@ use crate::session::ReadFrom;
 use crate::spec::arg;
 
 use admin::{
-    drain, enable_sharding, init, meet, rebalance, remove, replication_factor, transfer, undrain,
+    drain, enable_sharding, finalize, init, meet, rebalance, remove, replication_factor, transfer,
+    undrain,
 };
 use backup::backup;
 use slots::{count_keys_in_slot, get_keys_in_slot};
@@ -206,6 +207,14 @@ const SUBCOMMANDS: &[Command] = &[
             "Forget earlier transfers, and balance leaders again",
             "7.2.0",
             "O(N) where N is the number of shards",
+        ),
+    Command::new("cluster|finalize", finalize)
+        .arity(2)
+        .flags("admin noscript stale no_multi")
+        .docs(
+            "End an upgrade: use the features of the new release, and refuse the old one",
+            "7.2.0",
+            "O(N) where N is the number of nodes",
         ),
     Command::new("cluster|transfer", transfer)
         .arity(4)

@@ -55,6 +55,8 @@ pub(in crate::command) fn help(
             "    have fewer copies.",
             "ENABLE-SHARDING",
             "    Make a replicated server a sharded cluster, for good.",
+            "FINALIZE",
+            "    End an upgrade: use the features of the new release, and refuse the old one.",
             "GETKEYSINSLOT <slot> <count>",
             "    Return key names stored by current node in a slot.",
             "INFO",

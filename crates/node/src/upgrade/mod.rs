@@ -1,0 +1,66 @@
+//! Upgrades: a cluster gets the next [`ClusterVersion`] once all its nodes run a release that has it.
+//!
+//! ```text
+//!  the heartbeats of all nodes offer the next version
+//!     └─▶ an operator asks, or `finalize-after` has passed on each node
+//!           └─▶ each node writes the version to its directory ─▶ the meta group logs it ─▶ new features are used
+//! ```
+//!
+//! | file | what |
+//! |---|---|
+//! | `finalization.rs` | the leader of the meta group raises the cluster version |
+//! | `version_file.rs` | `cluster.version`: keeps older releases out of a directory |
+//!
+//! # Invariant
+//! - Before the cluster has a version, the directory of each node with a replica refuses older releases. So no
+//!   node ever receives a message or an entry that it does not understand.
+
+pub(crate) mod finalization;
+pub(crate) mod version_file;
+
+use aryavarth_topology::{ClusterVersion, NodeId, NodeState, Topology};
+
+use crate::member::Member;
+use crate::peers::messages::{Heartbeat, UpgradeOffer};
+use crate::status::Upgrade;
+
+/// What this node offers in its heartbeats. `None` if the cluster has the version of this release.
+pub(crate) fn offer(member: &Member, cluster: ClusterVersion) -> Option<UpgradeOffer> {
+    let version = member.context.options.newest_version;
+    (version > cluster).then(|| {
+        let after = member.context.host.policy().finalize_after;
+        let due_in = after.map(|after| after.saturating_sub(member.started.elapsed()));
+        UpgradeOffer { version, due_in_seconds: due_in.map(|it| it.as_secs_f64().ceil() as u64) }
+    })
+}
+
+/// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns that of a reachable node.
+pub(crate) fn progress<'h>(
+    topology: &Topology,
+    heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,
+) -> Option<Upgrade> {
+    let to = topology.version().next();
+    let mut upgrade = Upgrade { to, ..Upgrade::default() };
+    let mut due_in_seconds = Some(0);
+    for node in participants(topology) {
+        // A node that stops may return with any release.
+        match heartbeat(node).filter(|it| !it.leaving).map(|it| it.upgrade) {
+            Some(Some(offer)) if offer.version == to => {
+                upgrade.upgraded.push(node.0);
+                due_in_seconds = due_in_seconds.zip(offer.due_in_seconds).map(|(a, b)| b.max(a));
+            }
+            Some(_) => upgrade.not_upgraded.push(node.0),
+            None => upgrade.unreachable.push(node.0),
+        }
+    }
+    upgrade.due_in_seconds = due_in_seconds.filter(|_| upgrade.can_be_finalized());
+    (!upgrade.upgraded.is_empty()).then_some(upgrade)
+}
+
+/// The nodes that must run the new release. A lost node counts while it has replicas, as it may return.
+fn participants(topology: &Topology) -> impl Iterator<Item = NodeId> {
+    let has_replicas = |node| topology.groups_of(node).next().is_some();
+    let nodes =
+        topology.nodes().filter(move |it| it.state != NodeState::Gone || has_replicas(it.id));
+    nodes.map(|node| node.id)
+}

@@ -1,0 +1,51 @@
+//! The file `cluster.version`: the oldest cluster version whose release may use the directory.
+
+use aryavarth_topology::{ClusterVersion, Error};
+use parking_lot::Mutex;
+
+use crate::error::NodeError;
+use crate::home::Home;
+use crate::options::ClusterOptions;
+
+const FILE: &str = "cluster.version";
+
+/// The file of a node that runs.
+pub(crate) struct VersionFile {
+    home: Home,
+    /// Locked while the file is written.
+    version: Mutex<ClusterVersion>,
+}
+
+impl VersionFile {
+    /// Reads the file. A directory without one has the first version.
+    ///
+    /// # Errors
+    /// If the file is invalid, or this release is too old for the directory.
+    pub fn open(options: &ClusterOptions) -> Result<VersionFile, NodeError> {
+        let home = options.home.clone();
+        let invalid = |error: Error| NodeError::IdentityFile {
+            path: home.directory().join(FILE),
+            detail: format!("{error}: copy the file from another node"),
+        };
+        let version = match home.read(FILE)? {
+            Some(bytes) => String::from_utf8_lossy(&bytes).trim().parse().map_err(invalid)?,
+            None => ClusterVersion::FIRST,
+        };
+        if options.newest_version < version {
+            return Err(
+                Error::ReleaseTooOld { release: options.newest_version, cluster: version }.into()
+            );
+        }
+        Ok(VersionFile { home, version: Mutex::new(version) })
+    }
+
+    /// Makes the directory refuse releases before `version`, durably.
+    pub fn raise(&self, version: ClusterVersion) -> Result<(), NodeError> {
+        let mut written = self.version.lock();
+        if *written < version {
+            self.home.replace(FILE, format!("{version}\n").as_bytes())?;
+            *written = version;
+        }
+        Ok(())
+    }
+}
