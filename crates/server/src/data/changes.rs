@@ -208,7 +208,7 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
             let expires_at = types::key_deadline(tag, value, expires_at);
             gathered(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
         }
-        effect => records::whole(&cx.server().store, key, effect).as_ref().map(Commands::of),
+        effect => records::whole(&cx.server().store, key, effect),
     }
 }
 

@@ -12,7 +12,7 @@ use super::selection::{NamedElements, Needed, Selection};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
-use crate::value::hash::{Fields, Hash};
+use crate::value::hash::{Field, Fields, Hash};
 use crate::value::types::ValueType;
 
 /// The hash at a key, which may not exist. Fields that have expired are invisible.
@@ -136,11 +136,15 @@ impl HashAt<'_, '_, '_> {
                 let mut present = Vec::new();
                 for name in names {
                     match fields.get(name) {
-                        Some((value, _)) => present.push((name, value.to_vec())),
+                        Some((value, deadline)) => present.push((name, value.to_vec(), deadline)),
                         None => absent.push(name.to_vec()),
                     }
                 }
-                it.set_fields(present.iter().map(|(name, value)| (*name, &value[..])));
+                it.set_fields(present.iter().map(|&(name, ref value, deadline)| Field {
+                    name,
+                    value,
+                    deadline,
+                }));
                 it.remove_fields(absent);
             });
             change.write(self.cx, |cx| {
@@ -163,7 +167,7 @@ impl HashAt<'_, '_, '_> {
         let change = Change::partial(self.cx, self.key, |it| {
             let Some(loaded) = fields.loaded_names() else { return it.give_up() };
             let present: HashSet<&[u8]> = fields.value.fields().map(|field| field.name).collect();
-            it.set_fields(fields.value.fields().map(|field| (field.name, field.value)));
+            it.set_fields(fields.value.fields());
             it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
         });
         change.write(self.cx, |cx| cx.selections().save(self.key, fields, (KeyEvents::HASH, event)))

@@ -268,8 +268,9 @@ impl Observer for Feed {
         let History { backlog, selected, changed_until, format, .. } = &mut *history;
         let before = backlog.end();
         let added = translate::changes(&self.store, batch, notes).and_then(|mut changes| {
-            if *format == ReplicaFormat::Redis6 {
-                for (_, commands) in &mut changes {
+            for (_, commands) in &mut changes {
+                records::remove_field_deadlines(commands);
+                if *format == ReplicaFormat::Redis6 {
                     *commands = Cow::Owned(redis_6::commands(&commands.packed));
                 }
             }

@@ -1,14 +1,17 @@
 //! Whole values as commands of Redis 7.0.
 //!
-//! That release has no fields that expire. So a replica gets the fields without their deadlines, and `HDEL`
-//! when they have expired.
+//! That release has no fields that expire. So their deadlines are separate commands, `HPEXPIREAT`, which only the
+//! change stream keeps. A replica gets the fields without their deadlines, and `HDEL` when they have expired.
 
 use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
 use aryavarth_resp::{Command, cmd};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
+use crate::value::hash::{Fields, LATEST_DEADLINE};
 use crate::value::rdb::{self, Object};
-use crate::value::types;
-use crate::write_path::State;
+use crate::value::types::{self, ValueType};
+use crate::write_path::{Commands, State};
 
 /// A value for a replica.
 pub(crate) enum Payload {
@@ -38,16 +41,67 @@ pub(crate) fn time_of_day(store: &KvStore, deadline: UnixMillis) -> u64 {
     store.clock().time_of_day(deadline).0.clamp(1, i64::MAX.unsigned_abs())
 }
 
-/// The command that has the effect of a record, whatever the key had before. `None` if the value is
+/// The commands that have the effect of a record, whatever the key had before. `None` if the value is
 /// malformed or a root.
-pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<Command> {
+pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<Commands> {
+    let now = store.now();
+    let mut commands = Commands::of(&without_field_deadlines(store, key, effect, now)?);
+    if let Effect::Set { value, tag, .. } = effect
+        && tag == ValueType::Hash.tag()
+    {
+        let fields = Fields::of(value, now).map(|field| (field.name, field.deadline));
+        field_deadlines(store, key, fields).for_each(|command| commands.add(&command));
+    }
+    Some(commands)
+}
+
+/// The commands that give fields their deadlines, one for each moment.
+pub(crate) fn field_deadlines<'f>(
+    store: &KvStore,
+    key: &[u8],
+    fields: impl Iterator<Item = (&'f [u8], Option<UnixMillis>)>,
+) -> impl Iterator<Item = Command> {
+    let mut by_deadline: BTreeMap<UnixMillis, Vec<&[u8]>> = BTreeMap::new();
+    for (name, deadline) in fields.filter_map(|(name, deadline)| Some((name, deadline?))) {
+        by_deadline.entry(deadline).or_default().push(name);
+    }
+    by_deadline.into_iter().map(move |(deadline, names)| {
+        let expire =
+            cmd("HPEXPIREAT").arg(key).number(time_of_day(store, deadline).min(LATEST_DEADLINE));
+        let expire = expire.arg("FIELDS").number(names.len() as u64);
+        names.into_iter().fold(expire, Command::arg)
+    })
+}
+
+/// Removes the [`field_deadlines`], which a replica would refuse.
+pub(super) fn remove_field_deadlines(commands: &mut Cow<'_, Commands>) {
+    // They always follow the command that writes the fields.
+    if commands.count < 2 {
+        return;
+    }
+    let mut others = Commands::default();
+    Commands::each(&commands.packed, |words, packed| {
+        if !words.is(0, "HPEXPIREAT") {
+            others.packed.extend_from_slice(packed);
+            others.count += 1;
+        }
+    });
+    *commands = Cow::Owned(others);
+}
+
+fn without_field_deadlines(
+    store: &KvStore,
+    key: &[u8],
+    effect: Effect<'_>,
+    now: UnixMillis,
+) -> Option<Command> {
     let Effect::Set { value, tag, expires_at } = effect else { return Some(cmd("DEL").arg(key)) };
     let deadline = types::key_deadline(tag, value, expires_at).map(|at| time_of_day(store, at));
     if tag == ValueTag::PLAIN {
         let set = cmd("SET").arg(key).arg(value);
         return Some(deadline.into_iter().fold(set, |set, at| set.arg("PXAT").number(at)));
     }
-    Some(match payload(tag, value, store.now())? {
+    Some(match payload(tag, value, now)? {
         Payload::Empty => cmd("DEL").arg(key),
         Payload::Dumped(payload) => {
             let restore = cmd("RESTORE").arg(key).number(deadline.unwrap_or(0)).arg(payload);

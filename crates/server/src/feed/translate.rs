@@ -69,7 +69,7 @@ fn add_record(
         let dump = if let Effect::Set { value, .. } = effect { Some(value) } else { None };
         changes.push((None, Cow::Owned(Commands::of(&records::functions(dump)))));
     } else if !is_reserved(key) {
-        let commands = Commands::of(&records::whole(store, key, effect)?);
+        let commands = records::whole(store, key, effect)?;
         changes.push((Some(keyspace), Cow::Owned(commands)));
     }
     Some(())

@@ -68,6 +68,47 @@ impl Bucket {
 }
 
 #[test]
+fn fields_of_hashes_are_restored_with_their_deadlines() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let _server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    let mut client = connect(&site, 0);
+    let many: String = (0..2000).map(|field| format!(" field-{field} value")).collect();
+    for (key, others) in [("small", ""), ("large", &many[..])] {
+        let lines = [
+            &format!("HSET KEY a 1 b 1 c 1 d 1 e 1 brief 1{others}"),
+            "HEXPIRE KEY 1000 FIELDS 3 a b c",
+            // These deadlines have passed when the log is replayed.
+            "HPEXPIRE KEY 1500 FIELDS 2 d brief",
+            "HPERSIST KEY FIELDS 1 d",
+            "HINCRBY KEY a 1",
+            "HSET KEY b 2",
+            "HSETEX KEY EX 2000 FIELDS 1 e 2",
+            "COPY KEY KEY:copy",
+            "RENAME KEY KEY:moved",
+        ];
+        for line in lines {
+            assert!(!ask(&mut client, &line.replace("KEY", key)).starts_with("ERR"), "{line}");
+        }
+    }
+    bucket.moment();
+    std::thread::sleep(Duration::from_millis(1500));
+    bucket.inspect(&[], |it| {
+        for key in ["small:moved", "small:copy", "large:moved", "large:copy"] {
+            let left = ask(it, &format!("HTTL {key} FIELDS 6 a b c d e brief"));
+            let left = left.trim_matches(['[', ']']).split(' ').map(|it| it.parse().unwrap());
+            let rounded =
+                |seconds: i64| if seconds < 0 { seconds } else { (seconds + 100) / 1000 * 1000 };
+            assert_eq!(
+                left.map(rounded).collect::<Vec<_>>(),
+                [1000, -1, 1000, -1, 2000, -2],
+                "{key}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
     let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
     let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";

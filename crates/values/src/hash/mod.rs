@@ -16,6 +16,9 @@ use super::rdb::{self, Object};
 use super::table::{Span, Table};
 use super::types::{Collection, Exchange, Named, ValueType};
 
+/// The latest deadline of a field in Redis, in milliseconds since 1970.
+pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
+
 /// Maximum number of fields of a listpack: `hash-max-listpack-entries` of Redis.
 const MAX_LISTPACK_FIELDS: usize = 512;
 /// Maximum length of its names and values, in bytes: `hash-max-listpack-value`.

@@ -5,11 +5,9 @@ use aryavarth::UnixMillis;
 use crate::data::context::Context;
 use crate::error::{CommandError, whole};
 use crate::resp::{Args, OwnedRequest};
+use crate::value::hash::LATEST_DEADLINE;
 use crate::value::integer;
 use crate::value::time_to_live::{Base, Expiry, Unit};
-
-/// The latest deadline of a field in Redis, in milliseconds.
-const LATEST: u64 = (1 << 46) - 1;
 
 /// The error if `numfields` is not positive. `HEXPIRE` and similar commands return another text.
 pub(super) const NOT_POSITIVE: CommandError =
@@ -86,6 +84,6 @@ pub(super) fn parse_deadline(
     }
     let deadline = Expiry { amount, unit, base }.of_a_key(cx.beginning());
     // The clock by which fields expire may be behind the time of day.
-    let deadline = deadline.map(|at| at.max(0).unsigned_abs()).filter(|at| *at <= LATEST);
+    let deadline = deadline.map(|at| at.max(0).unsigned_abs()).filter(|at| *at <= LATEST_DEADLINE);
     deadline.map(UnixMillis).ok_or(CommandError::InvalidExpiry(cx.spec.full_name))
 }

@@ -5,6 +5,7 @@ use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 
 use crate::feed::records;
+use crate::value::hash::Field;
 use crate::value::list::End;
 use crate::value::types;
 use crate::write_path::Commands;
@@ -56,7 +57,7 @@ impl<'d> Description<'d> {
 
     // --- any type ---
 
-    /// The key gets a packed value. `expires_at` is the deadline of the key.
+    /// The key gets a packed value, whatever was described before. `expires_at` is the deadline of the key.
     pub(super) fn replace(&mut self, packed: Effect<'_>) {
         let Effect::Set { value, tag, expires_at } = packed else { return self.give_up() };
         // The record of a hash whose fields all expire contains the deadline.
@@ -66,10 +67,7 @@ impl<'d> Description<'d> {
             tag,
             expires_at: Some(*end),
         });
-        match records::whole(self.store, self.key, record) {
-            Some(command) => self.add(command),
-            None => self.give_up(),
-        }
+        self.commands = records::whole(self.store, self.key, record);
     }
 
     pub fn set_deadline(&mut self, deadline: Option<UnixMillis>) {
@@ -139,8 +137,10 @@ impl<'d> Description<'d> {
 
     // --- hashes ---
 
-    pub fn set_fields<'f>(&mut self, fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>) {
-        self.add_with(self.begin("HSET"), fields.into_iter().flat_map(<[&[u8]; 2]>::from));
+    pub fn set_fields<'f>(&mut self, fields: impl Iterator<Item = Field<'f>> + Clone) {
+        self.add_with(self.begin("HSET"), fields.clone().flat_map(|it| [it.name, it.value]));
+        let deadlines = fields.map(|field| (field.name, field.deadline));
+        records::field_deadlines(self.store, self.key, deadlines).for_each(|it| self.add(it));
     }
 
     /// Must follow [`set_fields`](Description::set_fields): an empty hash would lose its deadline.
