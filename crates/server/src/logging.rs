@@ -28,6 +28,8 @@ use crate::config::{Config, LogFormat, LogLevel};
 
 /// The prefix of the targets of all Aryavarth crates.
 const OURS: &str = "aryavarth";
+/// The target of the lines that say who did what. They are logged at any level.
+pub const AUDIT: &str = "aryavarth::audit";
 
 /// Changes the level of the log.
 #[derive(Clone, Debug)]
@@ -128,7 +130,7 @@ impl Logging {
     }
 }
 
-/// Our own events from `level` on, and warnings of other crates.
+/// Our own events from `level` on, all audit lines, and warnings of other crates.
 fn filter(level: LogLevel) -> Targets {
     let ours = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -137,7 +139,10 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    Targets::new().with_target(OURS, ours).with_default(ours.min(LevelFilter::WARN))
+    Targets::new()
+        .with_target(OURS, ours)
+        .with_target(AUDIT, LevelFilter::INFO)
+        .with_default(ours.min(LevelFilter::WARN))
 }
 
 #[cfg(test)]
@@ -188,5 +193,10 @@ mod tests {
         assert!(!filter.would_enable("aryavarth_server::server", &tracing::Level::TRACE));
         assert!(filter.would_enable("hyper", &tracing::Level::WARN));
         assert!(!filter.would_enable("hyper", &tracing::Level::DEBUG));
+    }
+
+    #[test]
+    fn no_level_hides_the_audit_lines() {
+        assert!(filter(LogLevel::Error).would_enable(AUDIT, &tracing::Level::INFO));
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::clients::ClientId;
 use crate::clock;
+use crate::logging::AUDIT;
 use crate::logging::rate_limit::{Permit, RateLimit};
 use crate::metrics::Outcome;
 use crate::stats::latency::SlowCommand;
@@ -75,6 +76,7 @@ impl EventLog {
             Outcome::Failed => ("failed", None),
         };
         tracing::info!(
+            target: AUDIT,
             command = change.command,
             arguments = arguments.filter(|arguments| !arguments.is_empty()),
             user = change.user,
@@ -88,7 +90,7 @@ impl EventLog {
 
     pub fn console_login(&self, user: &str, address: SocketAddr) {
         let Some(Permit { suppressed }) = permit(&self.logins) else { return };
-        tracing::info!(user, address = address.to_string(), suppressed, "console login");
+        tracing::info!(target: AUDIT, user, address = address.to_string(), suppressed, "console login");
     }
 }
 
