@@ -169,6 +169,9 @@ settings! {
         /// Whether the server is a node of a replicated server: nodes that behave as one Redis, without
         /// slots; implies `cluster`
         "replicated" replicated: Switch = Switch::No, Restart;
+        /// Whether this node applies the values of `CONFIG CLUSTER-SET`; switch it off if one of them
+        /// locks out all clients
+        "cluster-wide-settings" cluster_wide_settings: Switch = Switch::Yes, Restart;
         /// Address at which other nodes reach this node, and from which it connects to them;
         /// `--peer-addr` is the same
         "peer-address" peer_address: Option<SocketAddr> = None, Restart;

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::client::Connection;
 use crate::nodes::{Cluster, TIMEOUT};
-use crate::replicated::{ask, await_that, connect, expect, roles};
+use crate::replicated::{ask, await_that, connect, expect, roles, shown};
 
 const USERS: &str = "user default on nopass ~* &* +@all\nuser bob on >old ~* +@all\n";
 const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -219,4 +219,24 @@ fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
             ("CONFIG GET timeout", "[timeout 200]"),
         ],
     );
+}
+
+#[test]
+fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
+    let mut cluster = crate::replicated::start();
+    let [leader, follower, _] = roles(&cluster);
+    // The only client that the leader still admits.
+    let mut other = connect(&cluster, leader);
+    expect(&mut other, &[("CONFIG CLUSTER-SET maxclients 1", "OK")]);
+    let answers = |cluster: &Cluster| {
+        let reply = connect(cluster, leader).ask(&["PING"]);
+        reply.is_ok_and(|reply| shown(&reply) == "PONG")
+    };
+    assert!(!answers(&cluster));
+    cluster.kill(follower);
+    cluster.configure(follower, &["--cluster-wide-settings", "no"]);
+    cluster.run(follower);
+    assert_ne!(ask_node(&cluster, follower, "CONFIG GET maxclients"), "[maxclients 1]");
+    assert_eq!(change(&cluster, follower, "CONFIG CLUSTER-UNSET maxclients"), "1");
+    await_that("the leader admits no client", || answers(&cluster));
 }

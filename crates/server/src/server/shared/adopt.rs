@@ -9,6 +9,7 @@ use aryavarth_topology::shared::Shared;
 use aryavarth_topology::{Epoch, Topology};
 
 use crate::clients::Origin;
+use crate::config::Switch;
 use crate::server::Server;
 
 #[derive(Default)]
@@ -31,7 +32,9 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
         // The error could quote the digest of a password.
         return tracing::error!("cluster-wide settings unreadable: the old ones stay in use");
     };
-    adopt_settings(server, &mut adopted, &new);
+    if server.config.current().cluster_wide_settings == Switch::Yes {
+        adopt_settings(server, &mut adopted, &new);
+    }
     if adopted.shared.users != new.users {
         adopt_users(server, &adopted.shared, &new);
         server.close_orphans(None);
