@@ -167,8 +167,12 @@ pub struct SnapshotChunk {
     pub number: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub effects: ::prost::bytes::Bytes,
+    /// Of the effects before their compression.
     #[prost(fixed32, tag = "3")]
     pub checksum: u32,
+    /// From cluster version 2 on: the effects are an LZ4 block, and this is their length without it.
+    #[prost(uint32, optional, tag = "4")]
+    pub uncompressed_length: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {

@@ -28,8 +28,10 @@ pub struct ClusterVersion(pub u16);
 
 impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
+    /// Chunks of snapshots are compressed with LZ4.
+    pub const COMPRESSED_SNAPSHOTS: ClusterVersion = ClusterVersion(2);
     /// The version of this release.
-    pub const NEWEST: ClusterVersion = ClusterVersion::FIRST;
+    pub const NEWEST: ClusterVersion = ClusterVersion(2);
 
     pub fn next(self) -> ClusterVersion {
         ClusterVersion(self.0.saturating_add(1))

@@ -48,6 +48,7 @@ impl Member {
         if let Err(error) = self.version_file.raise(version) {
             tracing::warn!(%error, "cluster version not written");
         }
+        self.node.roster().raise_version(version);
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use aryavarth::{Fullness, WriteBatch};
 use aryavarth_raft::{Answer, Ballot, Body, Payload};
+use aryavarth_topology::ClusterVersion;
 use bytes::Bytes;
 
 use crate::effects;
@@ -15,6 +16,9 @@ use crate::proto::{self, answer, request};
 use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
 use crate::security::identity::NodeId;
+
+/// Longer chunks are not compressed, as the receiver decompresses on a thread that serves others.
+const MAX_COMPRESSED: u32 = 1 << 20;
 
 /// A message that no correct peer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,6 +29,8 @@ pub(crate) enum Malformed {
     Order,
     #[error("wrong checksum of an entry or chunk")]
     Checksum,
+    #[error("a chunk cannot be decompressed")]
+    Compression,
     #[error(transparent)]
     Effects(#[from] effects::Malformed),
     #[error(transparent)]
@@ -191,17 +197,38 @@ pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
 }
 
 /// Part `number` of a snapshot.
-pub(crate) fn chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
+/// A chunk that all nodes of a cluster with this version can read.
+pub(crate) fn chunk(
+    number: u64,
+    records: &WriteBatch,
+    version: ClusterVersion,
+) -> proto::SnapshotChunk {
     let effects = effects::encode(records);
     let checksum = chunk_checksum(number, &effects);
-    proto::SnapshotChunk { number, effects, checksum }
+    let length = u32::try_from(effects.len()).ok().filter(|length| *length <= MAX_COMPRESSED);
+    if version >= ClusterVersion::COMPRESSED_SNAPSHOTS && length.is_some() {
+        let compressed = lz4_flex::compress(&effects);
+        if compressed.len() < effects.len() {
+            let effects = compressed.into();
+            return proto::SnapshotChunk { number, effects, checksum, uncompressed_length: length };
+        }
+    }
+    proto::SnapshotChunk { number, effects, checksum, uncompressed_length: None }
 }
 
 pub(crate) fn to_chunk(chunk: &proto::SnapshotChunk) -> Result<WriteBatch, Malformed> {
-    if chunk_checksum(chunk.number, &chunk.effects) != chunk.checksum {
+    let effects = match chunk.uncompressed_length {
+        None => chunk.effects.clone(),
+        Some(length @ ..=MAX_COMPRESSED) => {
+            let effects = lz4_flex::decompress(&chunk.effects, length as usize);
+            effects.map_err(|_| Malformed::Compression)?.into()
+        }
+        Some(_) => return Err(Malformed::Compression),
+    };
+    if chunk_checksum(chunk.number, &effects) != chunk.checksum {
         return Err(Malformed::Checksum);
     }
-    Ok(effects::decode(&chunk.effects)?)
+    Ok(effects::decode(&effects)?)
 }
 
 fn chunk_checksum(number: u64, effects: &[u8]) -> u32 {
@@ -293,9 +320,24 @@ mod tests {
     fn chunks_are_checked() {
         let mut batch = WriteBatch::new();
         batch.set("key", "value");
-        let good = chunk(1, &batch);
+        let good = chunk(1, &batch, ClusterVersion::NEWEST);
         assert_eq!(to_chunk(&good).unwrap().len(), 1);
         let moved = proto::SnapshotChunk { number: 2, ..good };
         assert_eq!(to_chunk(&moved).unwrap_err(), Malformed::Checksum);
+    }
+
+    #[test]
+    fn chunks_are_compressed_only_if_all_nodes_can_read_that() {
+        let mut batch = WriteBatch::new();
+        batch.set("key", "value".repeat(1000));
+        assert_eq!(chunk(1, &batch, ClusterVersion::FIRST).effects, effects::encode(&batch));
+        let compressed = chunk(1, &batch, ClusterVersion::COMPRESSED_SNAPSHOTS);
+        assert!(compressed.effects.len() < 200);
+        assert_eq!(effects::encode(&to_chunk(&compressed).unwrap()), effects::encode(&batch));
+        for wrong in [10, u32::MAX] {
+            let chunk =
+                proto::SnapshotChunk { uncompressed_length: Some(wrong), ..compressed.clone() };
+            assert_eq!(to_chunk(&chunk).unwrap_err(), Malformed::Compression);
+        }
     }
 }

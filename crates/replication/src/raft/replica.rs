@@ -92,7 +92,7 @@ pub(crate) struct Replica {
     state: Mutex<State>,
     /// Notified after each step.
     changed: Notify,
-    peers: Peers,
+    pub peers: Peers,
     ticker: Ticker,
 }
 

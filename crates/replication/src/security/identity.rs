@@ -22,12 +22,13 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
+use aryavarth_topology::ClusterVersion;
 pub use aryavarth_topology::{ClusterId, Incarnation, NodeId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with a newer one are refused, so raising it prevents
-/// rolling upgrades. New features use a [`ClusterVersion`](aryavarth_topology::ClusterVersion) instead.
+/// rolling upgrades. New features use a [`ClusterVersion`] instead.
 pub const PROTOCOL: u32 = 4;
 
 /// The cluster of a process that is not a node yet.
@@ -100,16 +101,27 @@ impl Refusal {
     }
 }
 
-/// The incarnations of known nodes, and the addresses of nodes that have moved. The first
-/// incarnation seen of a node is accepted.
+/// The incarnations of known nodes, the addresses of nodes that have moved, and the cluster
+/// version. The first incarnation seen of a node is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
+    version: Arc<RwLock<ClusterVersion>>,
 }
 
 impl Roster {
+    /// From now on uses the features of this cluster version.
+    pub fn raise_version(&self, version: ClusterVersion) {
+        let mut known = self.version.write();
+        *known = version.max(*known);
+    }
+
+    pub(crate) fn version(&self) -> ClusterVersion {
+        *self.version.read()
+    }
+
     /// From now on accepts only this incarnation of `node`.
     pub fn expect(&self, node: NodeId, incarnation: Incarnation) {
         let mut known = self.incarnations.write();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_raft::{Answer, Ticket};
+use aryavarth_topology::ClusterVersion;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -92,6 +93,7 @@ struct Snapshot {
     config: Vec<u8>,
     /// The shards that were split off by then.
     split_off: BTreeSet<ShardId>,
+    cluster_version: ClusterVersion,
 }
 
 impl Snapshot {
@@ -102,7 +104,8 @@ impl Snapshot {
         let applied = state.applied.zip(state.config);
         let (base, (_, config)) = applied.ok_or(aryavarth::Error::NoReplica { shard })?;
         let split_off = store.split_off(shard)?;
-        Ok(Snapshot { store, shard, base, config, split_off })
+        let cluster_version = replica.peers.cluster_version();
+        Ok(Snapshot { store, shard, base, config, split_off, cluster_version })
     }
 }
 
@@ -161,7 +164,7 @@ fn parts(
     snapshot: Snapshot,
     head: proto::SnapshotHead,
 ) -> aryavarth::Result<impl Iterator<Item = aryavarth::Result<OnePart>> + Send + use<>> {
-    let Snapshot { store, shard, split_off, .. } = snapshot;
+    let Snapshot { store, shard, split_off, cluster_version, .. } = snapshot;
     let small = |part| Some(Ok(OnePart { part, bytes: 0 }));
     let mut head = Some(head);
     let mut chunks = store.export(shard)?.fuse();
@@ -175,7 +178,8 @@ fn parts(
         match chunks.next() {
             Some(Ok(records)) => {
                 number += 1;
-                let part = snapshot_part::Part::Chunk(wire::chunk(number - 1, &records));
+                let part =
+                    snapshot_part::Part::Chunk(wire::chunk(number - 1, &records, cluster_version));
                 Some(Ok(OnePart { part, bytes: records.bytes() }))
             }
             Some(Err(error)) => {
