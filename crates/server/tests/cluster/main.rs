@@ -31,6 +31,7 @@ mod migration;
 mod network;
 mod nodes;
 mod object_storage;
+mod old_stores;
 mod one_template;
 mod partitions;
 #[path = "../support/ports.rs"]
@@ -45,6 +46,7 @@ mod rolling_restarts;
 mod sentinel;
 mod transactions;
 mod unreliable_connections;
+mod upgrades;
 mod wrong_directories;
 
 use std::io::Write;

@@ -50,6 +50,17 @@ fn send_signal(process: &str, signal: &str) {
     assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 
+fn command_of(program: &Path, addresses: &str, words: &[&str]) -> Command {
+    let mut command = Command::new(program);
+    command
+        .args(["--addr", addresses])
+        .args(words)
+        .env_remove("ARYAVARTH_ADDR")
+        .env_remove("ARYAVARTH_DIR")
+        .stdin(Stdio::null());
+    command
+}
+
 /// A cluster, whose nodes are numbered from 0.
 pub struct Cluster {
     sites: Vec<Site>,
@@ -59,6 +70,8 @@ pub struct Cluster {
     settings: &'static [&'static str],
     /// The setting `join` of all nodes. Without it, the first node founds the cluster.
     join: Option<String>,
+    /// The program with which nodes are started.
+    program: PathBuf,
     host: String,
     network: Option<Network>,
     /// Where the certificates of the nodes are, if they talk over TLS.
@@ -84,6 +97,7 @@ impl Cluster {
             lost_after: "0s",
             settings: &[],
             join: None,
+            program: crate::program(),
             host,
             network: None,
             certificates: None,
@@ -108,6 +122,11 @@ impl Cluster {
     /// Nodes that start from now on have this `join`, and none has `--init`.
     pub fn set_join(&mut self, join: Option<String>) {
         self.join = join;
+    }
+
+    /// Nodes and single servers that start from now on run this program.
+    pub fn set_program(&mut self, program: &Path) {
+        self.program = program.to_owned();
     }
 
     /// One node has these arguments, too.
@@ -171,8 +190,7 @@ impl Cluster {
 
     /// What starts a node in a directory, at these addresses of clients and of other nodes.
     pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
-        let program = crate::program();
-        let mut command = Command::new(program);
+        let mut command = Command::new(&self.program);
         command
             .args(["serve", "--cluster", "--admin-address", ""])
             .args(["--node-lost-after", self.lost_after])
@@ -246,7 +264,8 @@ impl Cluster {
 
     /// Starts a single server with the directory and the address of a node. Returns once it listens.
     pub fn start_single(&self, node: usize, settings: &[&str]) -> Single {
-        let mut command = self.command(node, &["serve", "--admin-address", "", "--dir"]);
+        let words = ["serve", "--admin-address", "", "--dir"];
+        let mut command = command_of(&self.program, self.address(node), &words);
         let child =
             command.arg(self.store(node)).args(settings).stderr(Stdio::null()).spawn().unwrap();
         let begun = Instant::now();
@@ -367,14 +386,7 @@ impl Cluster {
 
     /// `aryavarth …` with these addresses, separated by commas.
     pub fn command_at(addresses: &str, words: &[&str]) -> Command {
-        let mut command = Command::new(crate::program());
-        command
-            .args(["--addr", addresses])
-            .args(words)
-            .env_remove("ARYAVARTH_ADDR")
-            .env_remove("ARYAVARTH_DIR")
-            .stdin(Stdio::null());
-        command
+        command_of(&crate::program(), addresses, words)
     }
 
     /// Runs `aryavarth cluster …` as an operator, by way of a node: its exit code, and what it said.

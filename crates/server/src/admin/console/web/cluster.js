@@ -39,6 +39,7 @@ export function clusterDetails(status) {
   return [
     h("h2", null, status.mode === "replicated" ? "Replicated server" : "Cluster"),
     note([format.counted(status.nodes.length, "node"), `replication factor ${status.replication_factor}`,
+      `cluster version ${status.cluster_version}` + (status.upgrade ? ` (upgrade to ${status.upgrade.to} not finalized)` : ""),
       `${format.counted(status.moves, "move")} under way`].join(" · ")),
     table("Nodes", nodes, status.nodes.map(nodeRow)),
     h("details", null, h("summary", null, format.counted(status.shards.length - 1, "shard"), " and the meta group"),

@@ -1,0 +1,124 @@
+//! The directories of single servers of earlier releases, which each later release must open.
+//!
+//! ```text
+//!  tests/stores/N/segments/*       as a killed server of cluster version N left it
+//!  tests/stores/N/contents.txt     what that server has read from it
+//! ```
+//!
+//! These files never change. A test in `upgrades.rs` adds those of the previous release.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::client::{Client, Outcome};
+use crate::nodes::Cluster;
+use crate::replicated::shown;
+
+/// Above the number of elements from which on a collection is stored by elements.
+const LARGE: usize = 600;
+/// The year 2100, in milliseconds.
+const DEADLINE: &str = "4102444800000";
+
+pub fn stores() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stores")
+}
+
+fn ask(client: &mut Client, line: &str) -> String {
+    match client.ask(&line.split(' ').collect::<Vec<_>>()) {
+        Outcome::Answered(reply) => shown(&reply),
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+/// Writes small and large values of each type, to keys that begin with `prefix`.
+pub fn fill(client: &mut Client, prefix: &str) {
+    for (size, count) in [("small", 3), ("large", LARGE)] {
+        let key = format!("{prefix}:{size}");
+        let each = |words: &str| -> String {
+            (0..count).map(|number| words.replace('#', &number.to_string())).collect()
+        };
+        let mut lines = vec![
+            format!("SET {key}:string {}", each("string-#.")),
+            format!("PEXPIREAT {key}:string {DEADLINE}"),
+            format!("HSET {key}:hash{}", each(" field-# value-#")),
+            format!("HPEXPIREAT {key}:hash {DEADLINE} FIELDS 1 field-1"),
+            format!("RPUSH {key}:list{}", each(" item-of-list-#")),
+            format!("LPOP {key}:list"),
+            format!("SADD {key}:set{}", each(" member-of-set-#")),
+            format!("ZADD {key}:sorted{}", each(" #.5 member-#")),
+            format!("SET {key}:removed 1"),
+            format!("DEL {key}:removed"),
+        ];
+        lines.extend((1..=count).map(|id| format!("XADD {key}:stream {id}-1 field value")));
+        lines.push(format!("XGROUP CREATE {key}:stream group 0"));
+        lines.push(format!("XREADGROUP GROUP group reader COUNT 2 STREAMS {key}:stream >"));
+        lines.iter().for_each(|line| _ = ask(client, line));
+    }
+}
+
+/// What [`fill`] has written, a line for each read.
+pub fn contents(client: &mut Client, prefix: &str) -> String {
+    let reads = [
+        "GET KEY:string",
+        "EXPIRETIME KEY:string",
+        "HLEN KEY:hash",
+        "HMGET KEY:hash field-0 field-1 field-599",
+        "HEXPIRETIME KEY:hash FIELDS 2 field-0 field-1",
+        "LRANGE KEY:list 0 -1",
+        "SORT KEY:set ALPHA",
+        "ZRANGE KEY:sorted 0 -1 WITHSCORES",
+        "EXISTS KEY:removed",
+        "XRANGE KEY:stream - +",
+        "XPENDING KEY:stream group",
+    ];
+    let mut text = String::new();
+    for size in ["small", "large"] {
+        for read in reads.map(|read| read.replace("KEY", &format!("{prefix}:{size}"))) {
+            text += &format!("{read}: {}\n", without_deadlines(&ask(client, &read)));
+        }
+    }
+    text
+}
+
+/// Hides deadlines in seconds. They depend on the clock of the machine that has written the store.
+fn without_deadlines(reply: &str) -> String {
+    let hide = |word: &str| {
+        let digits = word.trim_matches(['[', ']']);
+        let is_deadline = digits.len() == 10 && digits.parse::<u64>().is_ok();
+        if is_deadline { word.replace(digits, "deadline") } else { word.to_owned() }
+    };
+    reply.split(' ').map(hide).collect::<Vec<_>>().join(" ")
+}
+
+pub fn copy_directory(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-R").args([from, to]).status().unwrap().success());
+}
+
+#[test]
+fn the_store_of_each_earlier_release_is_opened() {
+    let stores: Vec<_> =
+        std::fs::read_dir(stores()).unwrap().map(|it| it.unwrap().path()).collect();
+    assert!(!stores.is_empty());
+    for store in stores {
+        let site = Cluster::plan(1, None);
+        copy_directory(&store, &site.store(0));
+        let expected = std::fs::read_to_string(store.join("contents.txt")).unwrap();
+        // Also after a compaction has rewritten it.
+        for _ in 0..2 {
+            let server = site.start_single(0, &[]);
+            assert_eq!(contents(&mut Client::new(site.addresses()), "old"), expected, "{store:?}");
+            drop(server);
+            let mut compact = Command::new(crate::program());
+            assert!(
+                compact
+                    .arg("--dir")
+                    .arg(site.store(0))
+                    .arg("compact")
+                    .output()
+                    .unwrap()
+                    .status
+                    .success()
+            );
+        }
+    }
+}
