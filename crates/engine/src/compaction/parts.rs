@@ -115,7 +115,7 @@ impl Survivors {
             }
         }
         self.flush(compactor)?;
-        self.make_durable(compactor, victim)?;
+        self.make_durable(compactor)?;
         if is_held() || self.missed || !reclaim::wait_for_readers() {
             return full();
         }

@@ -60,7 +60,7 @@ impl Survivors {
             if victim.segment.holds() != holds || self.missed {
                 // A reference to such a value may have been missed. The next rewrite will have
                 // little to copy.
-                return self.make_durable(compactor, &victim.segment);
+                return self.make_durable(compactor);
             }
             // Nothing in the segment is needed any more, even if its removal fails.
             let stale = victim.segment.usage().stale;
@@ -92,7 +92,7 @@ impl Survivors {
 
     /// Makes all copies durable and removes the old segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
-        self.make_durable(compactor, victim)?;
+        self.make_durable(compactor)?;
         compactor.segments.retire(std::slice::from_ref(victim))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Compactor;
 use super::fate::{Fate, Origin, fate};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_full};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence, ValueTag};
 use crate::index::KeyHash;
 use crate::limits::MAX_SEGMENT_SIZE;
@@ -236,14 +236,10 @@ impl Survivors {
         output.write(&self.scratch, &compactor.segments.fence)
     }
 
-    /// Makes the copies from `victim` durable, and all newer records that replaced the others.
-    pub(super) fn make_durable(&mut self, compactor: &Compactor, victim: &Segment) -> Result<()> {
-        if compactor.replicas.in_use() && victim.is_referenced() {
-            // Recovery applies an entry only if it finds its commit. Without it, the index would get
-            // a `Deadline` record that the entry has replaced, and whose value is gone.
-            let Compactor { contents, log_end, replicas, .. } = compactor;
-            LockedLogs::new(contents, log_end.lock(), replicas).write_states()?;
-        }
+    /// Makes all copies durable, and all newer records that replaced the others.
+    pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
+        // On a full disk, the removal that follows is more important.
+        unless_full(store_commits(compactor))?;
         compactor.syncer.sync()?;
         self.sync(&compactor.segments)?;
         let filled = std::mem::take(&mut self.filled);
@@ -278,6 +274,19 @@ impl Survivors {
         let filled = std::mem::take(&mut self.filled);
         segments.seal(&filled)
     }
+}
+
+/// Writes which entries of replicated logs are committed, if the store has `Deadline` records. Recovery applies
+/// only those. Without the others, the index could get an older `Deadline` record whose value is gone.
+fn store_commits(
+    Compactor { contents, segments, log_end, replicas, .. }: &Compactor,
+) -> Result<()> {
+    let has_deadlines = || segments.all().iter().any(|segment| segment.has_deadlines());
+    let has_unstored_commits = replicas.lock().has_unstored_commits;
+    if has_unstored_commits && has_deadlines() {
+        LockedLogs::new(contents, log_end.lock(), replicas).write_states()?;
+    }
+    Ok(())
 }
 
 /// Updates the index to refer to the copies, which belong to the same keyspace. `written` has the

@@ -85,6 +85,7 @@ impl ReplicatedLog {
                 let due: Vec<Place> = due.cloned().collect();
                 // Before the index changes, so that compaction can store the commit that it relies on.
                 log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
+                tables.has_unstored_commits |= !due.is_empty();
                 due
             };
             if places.is_empty() {

@@ -115,6 +115,7 @@ impl LockedLogs<'_> {
         let written = write(&mut self.appender, &records)?;
         self.note_states(&written);
         self.tables.states_from = Some(written.segment.id);
+        self.tables.has_unstored_commits = false;
         Ok(())
     }
 

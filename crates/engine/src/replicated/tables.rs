@@ -103,6 +103,8 @@ pub struct Tables {
     pub states_from: Option<SegmentId>,
     /// The end of the newest state record, if it was written since the store was opened.
     pub newest_state: Option<(Arc<Segment>, u64)>,
+    /// Whether an entry was applied since the states of all shards were written.
+    pub has_unstored_commits: bool,
 }
 
 impl Tables {

@@ -18,8 +18,8 @@
 //! - If the newest record of a key refers to a removed segment, the key has expired. The segment
 //!   stays as long as the index has such a record. But recovery may find the record again, before
 //!   the clock is set.
-//! - If an entry has replaced such a record, the value is removed only after the commit of that entry
-//!   is durable.
+//! - A `Deadline` record may outlive its value, if a newer record of its key hides it. So compaction
+//!   removes a record that an entry has replaced only after the commit of that entry is durable.
 //! - A value is durable before a record that refers to it can be durable.
 //! - A `Deadline` record has the same sequence as the copy of the value that was merged with it.
 //!   The merged copy wins, whichever recovery reads first.

@@ -423,3 +423,26 @@ fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
     ]);
     run(&steps);
 }
+
+/// The value is gone already. The record that hides the reference to it is in another segment.
+#[test]
+fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
+    let entry = |effect| [Step::Append(0, vec![(0, effect)]), Step::Apply(0, 0)];
+    let set = |length| Effect::Set { length, lives: None };
+    let mut world = World::new();
+    for effect in
+        [set(600), Effect::Again { lives: Some(400) }, Effect::Again { lives: None }, set(10)]
+    {
+        entry(effect).iter().for_each(|step| world.take(step));
+        (0..8).for_each(|_| world.take(&Step::Write(vec![(1, set(800))])));
+    }
+    // As if these had too little stale data.
+    let segments = world.store.contents().segments.all();
+    segments.iter().filter(|it| it.has_deadlines()).for_each(|it| it.pause_compaction(None));
+    world.take(&Step::Purge(0, 0));
+    world.take(&Step::Compact);
+    entry(set(20)).iter().for_each(|step| world.take(step));
+    world.take(&Step::Compact);
+    world.take(&Step::Kill(BTreeSet::from([0])));
+    world.check();
+}
