@@ -69,10 +69,9 @@ pub enum Error {
     ImpossibleMove { shard: ShardId, reason: &'static str },
     #[error("node {node} has no vote in shard {shard}, so it can't lead it")]
     NotAVoter { shard: ShardId, node: NodeId },
-    /// A topology breaks an invariant. This is a bug.
     #[error(
-        "this release is too old: it has cluster version {release}, and the cluster was finalized at \
-         {cluster}. Run the release of the other nodes"
+        "this release is too old: it has cluster version {release}, and version {cluster} is required. Run the \
+         newer release"
     )]
     ReleaseTooOld { release: ClusterVersion, cluster: ClusterVersion },
     #[error(
@@ -81,6 +80,7 @@ pub enum Error {
         cluster.next()
     )]
     ReleaseTooNew { release: ClusterVersion, cluster: ClusterVersion },
+    /// A topology breaks an invariant. This is a bug.
     #[error("invalid topology: {rule}")]
     Invalid { rule: String },
     #[error("{what} has version {found}, written by a newer release; use that release")]

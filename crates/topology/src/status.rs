@@ -143,6 +143,8 @@ pub struct Upgrade {
     pub to: ClusterVersion,
     /// Nodes that run the new release.
     pub upgraded: Vec<u64>,
+    /// Those of them that refuse the old release already, because a finalization has begun.
+    pub cannot_go_back: Vec<u64>,
     /// Nodes that run the old release.
     pub not_upgraded: Vec<u64>,
     /// Nodes whose release is unknown.
@@ -158,14 +160,26 @@ impl Upgrade {
 
     /// Why it cannot be finalized, and what to do.
     pub fn obstacle(&self) -> Option<String> {
-        let named = |nodes: &[u64]| {
-            let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
-            (!names.is_empty()).then(|| names.join(", "))
-        };
         let old = named(&self.not_upgraded).map(|nodes| format!("first upgrade {nodes}"));
         old.or(named(&self.unreachable)
             .map(|nodes| format!("first start or replace the unreachable {nodes}")))
     }
+}
+
+impl fmt::Display for Upgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "upgrade to cluster version {} not finalized: ", self.to)?;
+        match named(&self.cannot_go_back) {
+            Some(nodes) => write!(f, "a finalization has begun, and {nodes} cannot go back"),
+            None => f.write_str("nodes can still go back"),
+        }
+    }
+}
+
+/// Such as `node 1, node 3`. `None` for no nodes.
+fn named(nodes: &[u64]) -> Option<String> {
+    let names: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -238,6 +238,9 @@ pub struct UpgradeOffer {
     pub version: ClusterVersion,
     /// When the node's `finalize-after` has passed; `None`: never.
     pub due_in_seconds: Option<u64>,
+    /// Whether its directory refuses older releases already.
+    #[serde(default)]
+    pub is_required: bool,
 }
 
 impl Heartbeat {

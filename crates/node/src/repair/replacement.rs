@@ -34,7 +34,7 @@ use crate::membership::identity_file::{FILE, IdentityFile, Phase};
 use crate::membership::{joining, saved_topology};
 use crate::peers::messages::ReplacedNode;
 use crate::repair::rollback;
-use crate::upgrade::version_file::VersionFile;
+use crate::upgrade::version_file;
 
 /// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
 /// data.
@@ -47,8 +47,7 @@ pub async fn open_or_replace(
     store: Options,
     start: &Start,
 ) -> Result<KvStore, NodeError> {
-    // First: an older release could take newer data for corruption.
-    VersionFile::open(options)?;
+    version_file::check_directory(options)?;
     // Nothing may expire by the clock of this host alone.
     let store = store.timekeeper(Timekeeper::Cluster);
     let home = &options.home;

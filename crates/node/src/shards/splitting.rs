@@ -177,7 +177,8 @@ pub(crate) async fn split_group(
     if let Some(mark) = member.clocks.mark(shard)? {
         batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
     }
-    if member.context.host.policy().records_changes {
+    let records_changes = member.context.host.policy().records_changes;
+    if records_changes || reserved::has_changes_head(&member.context.store, shard)? {
         // An empty head is the beginning of a change stream.
         batch.in_keyspace(CHANGES.number).set(changes_head(into), "");
     }

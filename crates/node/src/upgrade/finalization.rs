@@ -33,9 +33,7 @@ impl Finalizer {
 
     pub(crate) async fn run(self) {
         let member = &self.member;
-        let is_done =
-            |topology: Arc<Topology>| topology.version() >= member.context.options.newest_version;
-        while !member.is_stopping() && !member.topology().is_some_and(is_done) {
+        while !member.is_stopping() && !has_newest_version(member) {
             let is_due = upgrade(member).is_some_and(|upgrade| upgrade.due_in_seconds == Some(0));
             if is_due
                 && member.leads_meta()
@@ -54,7 +52,12 @@ impl Finalizer {
 /// # Errors
 /// If a node runs the older release, or does not answer.
 pub(crate) async fn finalize(member: &Arc<Member>) -> Result<(), NodeError> {
-    let Some(upgrade) = upgrade(member) else { return Ok(()) };
+    let Some(upgrade) = upgrade(member) else {
+        return match has_newest_version(member) {
+            true => Ok(()),
+            false => Err(NodeError::Later(format!("node {} starts or stops", member.id()))),
+        };
+    };
     match upgrade.obstacle() {
         Some(obstacle) if upgrade.not_upgraded.is_empty() => {
             return Err(NodeError::Later(obstacle));
@@ -79,6 +82,10 @@ pub(crate) async fn finalize(member: &Arc<Member>) -> Result<(), NodeError> {
     member.change(raise).await?;
     tracing::info!(cluster_version = %version, "upgrade finalized");
     Ok(())
+}
+
+fn has_newest_version(member: &Member) -> bool {
+    member.topology().is_some_and(|it| it.version() >= member.context.options.newest_version)
 }
 
 /// Answers [`PeerRequest::RequireVersion`].

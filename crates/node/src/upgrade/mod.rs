@@ -30,7 +30,12 @@ pub(crate) fn offer(member: &Member, cluster: ClusterVersion) -> Option<UpgradeO
     (version > cluster).then(|| {
         let after = member.context.host.policy().finalize_after;
         let due_in = after.map(|after| after.saturating_sub(member.started.elapsed()));
-        UpgradeOffer { version, due_in_seconds: due_in.map(|it| it.as_secs_f64().ceil() as u64) }
+        let due_in_seconds = due_in.map(|it| it.as_secs_f64().ceil() as u64);
+        UpgradeOffer {
+            version,
+            due_in_seconds,
+            is_required: member.version_file.version() >= version,
+        }
     })
 }
 
@@ -47,6 +52,7 @@ pub(crate) fn progress<'h>(
         match heartbeat(node).filter(|it| !it.leaving).map(|it| it.upgrade) {
             Some(Some(offer)) if offer.version == to => {
                 upgrade.upgraded.push(node.0);
+                upgrade.cannot_go_back.extend(offer.is_required.then_some(node.0));
                 due_in_seconds = due_in_seconds.zip(offer.due_in_seconds).map(|(a, b)| b.max(a));
             }
             Some(_) => upgrade.not_upgraded.push(node.0),

@@ -5,9 +5,26 @@ use parking_lot::Mutex;
 
 use crate::error::NodeError;
 use crate::home::Home;
+use crate::membership::identity_file::{IdentityFile, Phase};
+use crate::membership::saved_topology;
 use crate::options::ClusterOptions;
 
 const FILE: &str = "cluster.version";
+
+/// Checks that this release may open the store of a directory. An older one could take new data for corruption.
+///
+/// # Errors
+/// If the release is too old or too new for the cluster of the directory.
+pub(crate) fn check_directory(options: &ClusterOptions) -> Result<(), NodeError> {
+    let required = VersionFile::open(options)?.version();
+    let phase = IdentityFile::read(&options.home)?.map(|it| it.phase);
+    if let (Some(Phase::Member { .. } | Phase::Replacing { .. }), Some(topology)) =
+        (phase, saved_topology::read(&options.home))
+    {
+        options.newest_version.check_runs_in(required.max(topology.version()))?;
+    }
+    Ok(())
+}
 
 /// The file of a node that runs.
 pub(crate) struct VersionFile {
@@ -37,6 +54,10 @@ impl VersionFile {
             );
         }
         Ok(VersionFile { home, version: Mutex::new(version) })
+    }
+
+    pub fn version(&self) -> ClusterVersion {
+        *self.version.lock()
     }
 
     /// Makes the directory refuse releases before `version`, durably.

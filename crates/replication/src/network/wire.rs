@@ -196,8 +196,7 @@ pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
     }
 }
 
-/// Part `number` of a snapshot.
-/// A chunk that all nodes of a cluster with this version can read.
+/// Part `number` of a snapshot, in a form that all nodes of a cluster with this version can read.
 pub(crate) fn chunk(
     number: u64,
     records: &WriteBatch,

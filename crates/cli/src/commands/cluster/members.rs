@@ -172,7 +172,9 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
     let text = match version > before {
         true => format!("upgrade finalized: the cluster has version {version}"),
         false => {
-            format!("nothing to finalize: the cluster has version {version}, as does its release")
+            format!(
+                "nothing to finalize: the cluster has version {version}, and no running node has a newer one"
+            )
         }
     };
     output.result(&json!({"cluster_version": version, "changed": version > before}), &text)

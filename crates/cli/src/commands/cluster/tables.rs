@@ -105,12 +105,7 @@ fn summary(status: &ClusterStatus) -> String {
         }
     }
     if let Some(upgrade) = &status.upgrade {
-        let _ = writeln!(
-            text,
-            "  upgrade to cluster version {} not finalized: nodes can still go back\n    -> {}",
-            upgrade.to,
-            next_step(upgrade)
-        );
+        let _ = writeln!(text, "  {upgrade}\n    -> {}", next_step(upgrade));
     }
     if status.mode == Mode::Replicated {
         return text;
