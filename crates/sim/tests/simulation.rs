@@ -114,7 +114,7 @@ fn forgetting_truncations_at_a_restart_is_found() {
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    find(Planted::LeaseOnStoppingClock, 129);
+    find(Planted::LeaseOnStoppingClock, 165);
 }
 
 #[test]
