@@ -33,6 +33,13 @@ extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
+# Starts a new release with the keys of a backup (docs/backups.md). It has no effect once the release has data.
+restore:
+  # The URL, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
+  from: ""
+  # The moment in UTC, such as "2026-12-21T10:15:00Z". Empty: the newest one.
+  until: ""
+
 auth:
   enabled: true
   # The password of the user `default`. Empty: generated at the installation, and kept by upgrades.

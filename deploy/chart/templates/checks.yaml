@@ -17,6 +17,12 @@
 {{- if and .Values.cluster.shards (ne $architecture "cluster") -}}
   {{- fail "cluster.shards needs the architecture cluster" -}}
 {{- end -}}
+{{- if and .Values.restore.until (not .Values.restore.from) -}}
+  {{- fail "restore.until needs restore.from" -}}
+{{- end -}}
+{{- if and .Values.restore.from (eq .Values.restore.from (get .Values.config "backup-to")) -}}
+  {{- fail "config.backup-to needs another prefix than restore.from" -}}
+{{- end -}}
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) -}}
   {{- fail "tls.enabled needs tls.existingSecret" -}}
 {{- end -}}

@@ -53,8 +53,19 @@ spec:
           whenUnsatisfiable: DoNotSchedule
           labelSelector: {matchLabels: {{ toJson $selector }}}
       {{- end }}
-      {{- if include "aryavarth.hasLeaderService" . }}
+      {{- if or .Values.restore.from (include "aryavarth.hasLeaderService" .) }}
       initContainers:
+      {{- end }}
+      {{- with .Values.restore.from }}
+        - name: restore
+          {{- include "aryavarth.image" $ | nindent 10 }}
+          {{- include "aryavarth.containerSecurity" $ | nindent 10 }}
+          command: [/chart/restore, {{ quote . }}{{ with $.Values.restore.until }}, --until, {{ quote . }}{{ end }}]
+          env: {{- include "aryavarth.environment" $ | trim | nindent 12 }}
+          resources: {{ toJson $.Values.resources }}
+          volumeMounts: {{- include "aryavarth.mounts" $ | trim | nindent 12 }}
+      {{- end }}
+      {{- if include "aryavarth.hasLeaderService" . }}
         # The image of kubectl has no shell.
         - name: copy-shell
           {{- include "aryavarth.image" . | nindent 10 }}
@@ -72,27 +83,7 @@ spec:
           {{- with .Values.extraFlags }}
           args: {{ toStrings . | toJson }}
           {{- end }}
-          env:
-            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            {{- if and $isClustered (not (hasKey .Values.config "zone")) }}
-            # Kubernetes 1.35 and later copy this label from the machine. Without it, the variable is empty.
-            - {name: ARYAVARTH_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
-            {{- end }}
-            {{- if .Values.auth.enabled }}
-            {{- $variables := list "ARYAVARTH_REQUIREPASS" "ARYAVARTH_PASSWORD" "REDISCLI_AUTH" }}
-            {{- if and .Values.auth.sentinel (include "aryavarth.hasSentinel" .) }}
-            {{- $variables = append $variables "ARYAVARTH_SENTINEL_PASSWORD" }}
-            {{- end }}
-            {{- range $variables }}
-            - name: {{ . }}
-              valueFrom:
-                secretKeyRef: {{- include "aryavarth.passwordKey" $ | nindent 18 }}
-            {{- end }}
-            {{- end }}
-            {{- with .Values.extraEnvVars }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          env: {{- include "aryavarth.environment" . | trim | nindent 12 }}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: admin, containerPort: 9121}
@@ -116,22 +107,7 @@ spec:
               exec: {command: [/chart/pre-stop]}
           {{- end }}
           resources: {{ toJson .Values.resources }}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: tmp, mountPath: /tmp}
-            - {name: chart, mountPath: /chart}
-            {{- if $isClustered }}
-            - {name: cluster-secret, mountPath: /secrets/cluster}
-            {{- end }}
-            {{- if .Values.tls.enabled }}
-            - {name: tls, mountPath: /secrets/tls}
-            {{- end }}
-            {{- if .Values.auth.acl.enabled }}
-            - {name: users, mountPath: /secrets/users}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          volumeMounts: {{- include "aryavarth.mounts" . | trim | nindent 12 }}
         {{- if include "aryavarth.hasLeaderService" . }}
         - name: leader-label
           image: {{ .Values.leaderService.image | quote }}

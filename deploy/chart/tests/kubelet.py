@@ -1,5 +1,6 @@
 """A stand-in for the kubelets of all machines: volumes, variables, containers, probes, hooks and the status of pods."""
 import base64
+import contextlib
 import http.client
 import json
 import os
@@ -97,7 +98,9 @@ class Pod:
             threads = [spawn(container.live) for container in self.containers]
             while any(thread.is_alive() for thread in threads):
                 self.report("Running")
-                self.write_volumes()
+                # A running pod keeps the files of a secret or a config map that is deleted.
+                with contextlib.suppress(Missing):
+                    self.write_volumes()
                 time.sleep(0.1)
         self.kubelet.network.detach(self.address, self.holder)
         self.report("Succeeded" if all(container.exit_code == 0 for container in self.containers) else "Failed")

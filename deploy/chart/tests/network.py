@@ -32,7 +32,8 @@ class Network:
     def serve(self, api):
         self.policies = api.watch("/apis/networking.k8s.io/v1/networkpolicies")
         self.services = api.watch("/api/v1/services", self.listen)
-        api.watch("/apis/discovery.k8s.io/v1/endpointslices", lambda new: threading.Timer(LAG, self.note, [new]).start())
+        self.existing_slices = api.watch("/apis/discovery.k8s.io/v1/endpointslices",
+                                         lambda new: threading.Timer(LAG, self.note, [new]).start())
         spawn(self.answer_dns)
 
     def note(self, new):
@@ -44,7 +45,7 @@ class Network:
     def endpoints(self, namespace, service):
         """Each endpoint of a service, with its ports by name."""
         return [(endpoint, {port["name"]: port["port"] for port in piece["ports"]})
-                for (space, _), piece in self.slices.items()
+                for (space, name), piece in self.slices.items() if (space, name) in self.existing_slices
                 if (space, piece["metadata"]["labels"]["kubernetes.io/service-name"]) == (namespace, service)
                 for endpoint in piece["endpoints"] or []]
 

@@ -41,8 +41,16 @@ class Release:
     def helm(self, *words, waits=True):
         return run("helm", "--namespace", self.namespace, *words, *["--wait"] * waits, f"--timeout={PATIENCE}s")
 
-    def install(self, example):
-        return self.helm("install", "kv", CHART, "--values", CHART / "examples" / f"{example}.yaml", *QUICK)
+    def install(self, example, values=None):
+        others = [word for name, value in (values or {}).items() for word in ("--set-json", f"{name}={json.dumps(value)}")]
+        return self.helm("install", "kv", CHART, "--values", CHART / "examples" / f"{example}.yaml", *QUICK, *others)
+
+    def uninstall_with_volumes(self):
+        pods = list(self.pods().values())
+        self.helm("uninstall", "kv", waits=False)
+        until("all pods have ended", lambda: all(pod.has_ended for pod in pods))
+        for pod in pods:
+            pod.volumes["data"].rename(pod.volumes["data"].with_name(f"lost-{pod.uid}"))
 
     def upgrade(self, values, waits=True):
         return self.helm("upgrade", "kv", CHART, "--reuse-values", "--set", values, waits=waits)

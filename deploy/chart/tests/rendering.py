@@ -46,6 +46,8 @@ REFUSED = {
     "auth.enabled=false,auth.sentinel=true": "need auth.enabled",
     "auth.acl.enabled=true,auth.acl.users[0].username=app": "needs a password",
     "metrics.serviceMonitor.enabled=true": "needs metrics.enabled",
+    "restore.until=2026-12-21T10:15:00Z": "needs restore.from",
+    "restore.from=s3://a/b,config.backup-to=s3://a/b": "needs another prefix",
     "config.port=7000": "the chart manages this setting",
     "master.persistence.size=1Gi": "master",
 }

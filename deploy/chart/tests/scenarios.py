@@ -1,4 +1,5 @@
 """What an operator does with each architecture. The scenarios run at the same time."""
+import time
 import urllib.request
 
 from clients import Client, Connection, ErrorReply, through_sentinel
@@ -35,6 +36,43 @@ def scale(release, count):
 def leader(status):
     [shard] = [shard for shard in status["shards"] if shard["shard"] == 1]
     return next(pod_of(node) for node in status["nodes"] if node["id"] == shard["leader"])
+
+
+def restored(release):
+    """The backups of a replicated server are in a shared volume. A new cluster starts with one of their moments."""
+    shared = {"extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
+              "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}], "auth.password": "secret"}
+    release.put_secret("kv-s3", {"AWS_ACCESS_KEY_ID": "unused", "AWS_SECRET_ACCESS_KEY": "unused"})
+    release.install("restored", {**shared, "architecture": "replication", "restore.from": "", "restore.until": "",
+                                 "config.backup-to": "file:///backups", "config.backup-lag": "1s"})
+    client, first = release.client(["secret"]), release.pods()[f"{NAME}-0"].containers[0]
+
+    def restorable_moment():
+        moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
+        listed = lambda: first.execute("aryavarth", "backups", "file:///backups", "--list-only").stdout
+        until("the backup reaches the moment", lambda: listed().partition(" to ")[2][:19] > moment[:19])
+        return moment
+
+    restorable_moment()
+    until("the service answers", lambda: client.ask("SET", "key", "before"))
+    moment = restorable_moment()
+    until("the service answers", lambda: client.ask("SET", "key", "after"))
+    restorable_moment()
+    with release.down(f"{NAME}-1"):
+        until("the cluster misses the node", lambda: any(node["sight"] != "reachable" for node in release.status()["nodes"]))
+        assert "pre-upgrade hooks failed" in refusal(release.upgrade, "config.maxclients=777")
+    release.await_nodes(3)
+    release.uninstall_with_volumes()
+
+    release.install("restored", {**shared, "restore.from": "file:///backups", "restore.until": moment, "config.backup-to": ""})
+    release.await_nodes(3)
+    client = release.client(["secret"])
+    assert until("the service answers", lambda: client.ask("GET", "key")) == "before"
+    assert release.operate("finalize")["changed"] is False
+    until("the service answers", lambda: client.ask("SET", "key", "newest"))
+    release.lose(f"{NAME}-0", with_volume=True)
+    release.await_nodes(3)
+    assert until("the service answers", lambda: client.ask("GET", "key")) == "newest"
 
 
 def ephemeral(release):
@@ -185,4 +223,4 @@ def check_network_policy(release):
         assert pod.log.read_text().split() == expected, f"the {name} reaches: {pod.log.read_text()}"
 
 
-ALL = [cluster, replicated, replicated_with_tls, standalone, ephemeral]
+ALL = [cluster, replicated, replicated_with_tls, standalone, restored, ephemeral]
