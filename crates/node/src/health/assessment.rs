@@ -130,6 +130,7 @@ impl Evidence<'_> {
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
         let mut problems = self.outage_problems(&outages);
         problems.extend(self.node_problems(&copies, &outages));
+        problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
         problems.extend(self.clock_problems());
         problems.extend(self.slow_disks());
@@ -302,6 +303,21 @@ impl Evidence<'_> {
         })
     }
 
+    /// Nodes that have announced their end, and do not count as unreachable yet. A rolling restart
+    /// must not go on meanwhile.
+    fn stopping_nodes(&self) -> impl Iterator<Item = Problem> {
+        let is_stopping = |(node, heartbeat): &(&NodeId, &&Heartbeat)| {
+            heartbeat.leaving
+                && self.is_reachable(**node)
+                && self.topology.groups_of(**node).next().is_some()
+        };
+        let problem = |(node, _): (&NodeId, _)| Problem {
+            what: format!("{}: stopping", self.name(*node)),
+            action: None,
+        };
+        self.heartbeats.iter().filter(is_stopping).map(problem)
+    }
+
     /// Nodes with a slow disk.
     fn slow_disks(&self) -> impl Iterator<Item = Problem> {
         let slow = self.heartbeats.iter().filter(move |(node, heartbeat)| {
@@ -329,7 +345,8 @@ impl Evidence<'_> {
         let (held, wanted) = (held(least), least.wanted);
         let active = self.topology.nodes_in(NodeState::Active).len();
         let action = (active < wanted).then(|| WANT_OF_NODES.to_owned());
-        let what = format!("shards with {held} of {wanted} copies, on {active} active nodes");
+        let nodes = if active == 1 { "node" } else { "nodes" };
+        let what = format!("shards with {held} of {wanted} copies, on {active} active {nodes}");
         Some(Problem { what, action })
     }
 }

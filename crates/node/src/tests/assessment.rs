@@ -147,6 +147,15 @@ fn stopped_replicas_of_reachable_nodes_do_not_count() {
 }
 
 #[test]
+fn a_node_that_stops_is_reported_at_once() {
+    let mut heard = three();
+    heard.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
+    let summary = heard.summary();
+    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): stopping\n");
+}
+
+#[test]
 fn a_slow_disk_is_reported() {
     let mut heard = three();
     heard.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
