@@ -33,7 +33,7 @@ extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Starts a new release with the keys of a backup (docs/backups.md). It has no effect once the release has data.
+# Starts a new Helm release with the keys of a backup (docs/backups.md). It has no effect once the release has data.
 restore:
   # The URL, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
   from: ""

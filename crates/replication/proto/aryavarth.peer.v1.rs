@@ -170,7 +170,7 @@ pub struct SnapshotChunk {
     /// Of the effects before their compression.
     #[prost(fixed32, tag = "3")]
     pub checksum: u32,
-    /// From cluster version 2 on: the effects are an LZ4 block, and this is their length without it.
+    /// If present, the effects are an LZ4 block. Sent from cluster version 2 on.
     #[prost(uint32, optional, tag = "4")]
     pub uncompressed_length: ::core::option::Option<u32>,
 }

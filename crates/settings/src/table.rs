@@ -208,8 +208,8 @@ settings! {
         /// on other nodes; 0s for never
         "node-lost-after" node_lost_after: Span =
             Span(std::time::Duration::from_secs(600)), [0, 86_400_000] "", Live;
-        /// Time that all nodes must run a new release without a restart, after which the cluster
-        /// finalizes the upgrade and cannot go back; 0s for never
+        /// Time after which the cluster finalizes an upgrade and cannot go back, counted from the
+        /// last restart of any node; 0s for never
         "finalize-after" finalize_after: Span =
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// Number of entries that the Raft log of a shard keeps for slow followers

@@ -149,15 +149,11 @@ pub struct Upgrade {
     pub not_upgraded: Vec<u64>,
     /// Nodes whose release is unknown.
     pub unreachable: Vec<u64>,
-    /// When the cluster finalizes the upgrade by itself; `None` if it does not.
+    /// Time until the cluster finalizes the upgrade by itself; `None` if it will not.
     pub due_in_seconds: Option<u64>,
 }
 
 impl Upgrade {
-    pub fn can_be_finalized(&self) -> bool {
-        self.not_upgraded.is_empty() && self.unreachable.is_empty()
-    }
-
     /// Why it cannot be finalized, and what to do.
     pub fn obstacle(&self) -> Option<String> {
         let old = named(&self.not_upgraded).map(|nodes| format!("first upgrade {nodes}"));

@@ -238,7 +238,7 @@ impl Survivors {
 
     /// Makes all copies durable, and all newer records that replaced the others.
     pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
-        // On a full disk, the removal that follows is more important.
+        // Continues on a full disk: removing the compacted segment frees space.
         unless_full(store_commits(compactor))?;
         compactor.syncer.sync()?;
         self.sync(&compactor.segments)?;
@@ -276,8 +276,8 @@ impl Survivors {
     }
 }
 
-/// Writes which entries of replicated logs are committed, if the store has `Deadline` records. Recovery applies
-/// only those. Without the others, the index could get an older `Deadline` record whose value is gone.
+/// Writes the commit index of each replicated log, if the store has `Deadline` records. Recovery applies entries only
+/// up to that index. With a stale one, it could revive an older `Deadline` record whose value compaction has removed.
 fn store_commits(
     Compactor { contents, segments, log_end, replicas, .. }: &Compactor,
 ) -> Result<()> {

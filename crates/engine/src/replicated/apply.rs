@@ -83,7 +83,7 @@ impl ReplicatedLog {
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
                 let due = log.places(next, up_to.next()).take(APPLIED_AT_ONCE);
                 let due: Vec<Place> = due.cloned().collect();
-                // Before the index changes, so that compaction can store the commit that it relies on.
+                // Before the keys change: compaction must store the commit before it removes replaced records.
                 log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
                 tables.has_unstored_commits |= !due.is_empty();
                 due

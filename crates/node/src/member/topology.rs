@@ -39,7 +39,7 @@ impl Member {
 
     /// Replaces the known topology by a newer one.
     pub(crate) fn note_topology(&self, topology: Topology) {
-        // Any newer version is one that this node has confirmed, unless it is new or was lost.
+        // A node that was lost during the finalization has not confirmed the version, and may be too old.
         let (release, version) = (self.context.options.newest_version, topology.version());
         if release < version {
             let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };

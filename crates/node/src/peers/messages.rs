@@ -227,7 +227,7 @@ pub struct Heartbeat {
     /// The digest of its settings and users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<u64>,
-    /// `None` if the cluster has the version of its release.
+    /// `None` if the cluster already has the version of the sender's release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeOffer>,
 }
@@ -236,7 +236,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeOffer {
     pub version: ClusterVersion,
-    /// When the node's `finalize-after` has passed; `None`: never.
+    /// Time left of the node's `finalize-after`; `None` if that setting is off.
     pub due_in_seconds: Option<u64>,
     /// Whether its directory refuses older releases already.
     #[serde(default)]

@@ -47,7 +47,7 @@ impl Finalizer {
     }
 }
 
-/// Raises the cluster version, as the leader of the meta group. Does nothing if no node offers a newer one.
+/// Raises the cluster version, as the leader of the meta group. Does nothing if there is no upgrade.
 ///
 /// # Errors
 /// If a node runs the older release, or does not answer.
@@ -55,15 +55,14 @@ pub(crate) async fn finalize(member: &Arc<Member>) -> Result<(), NodeError> {
     let Some(upgrade) = upgrade(member) else {
         return match has_newest_version(member) {
             true => Ok(()),
-            false => Err(NodeError::Later(format!("node {} starts or stops", member.id()))),
+            false => Err(NodeError::Later(format!("node {} is starting or stopping", member.id()))),
         };
     };
-    match upgrade.obstacle() {
-        Some(obstacle) if upgrade.not_upgraded.is_empty() => {
-            return Err(NodeError::Later(obstacle));
-        }
-        Some(obstacle) => return Err(NodeError::Refused(obstacle)),
-        None => {}
+    if let Some(why) = upgrade.obstacle().map(|obstacle| format!("cannot finalize: {obstacle}")) {
+        // An unreachable node may be starting.
+        let error =
+            if upgrade.not_upgraded.is_empty() { NodeError::Later } else { NodeError::Refused };
+        return Err(error(why));
     }
     let version = upgrade.to;
     let nodes: BTreeSet<NodeId> = upgrade.upgraded.into_iter().map(NodeId).collect();

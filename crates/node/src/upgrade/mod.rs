@@ -12,8 +12,8 @@
 //! | `version_file.rs` | `cluster.version`: keeps older releases out of a directory |
 //!
 //! # Invariant
-//! - Before the cluster has a version, the directory of each node with a replica refuses older releases. So no
-//!   node ever receives a message or an entry that it does not understand.
+//! - The cluster version rises only after the directory of each node with a replica refuses older releases. So
+//!   no node ever receives a message or an entry that it does not understand.
 
 pub(crate) mod finalization;
 pub(crate) mod version_file;
@@ -39,7 +39,8 @@ pub(crate) fn offer(member: &Member, cluster: ClusterVersion) -> Option<UpgradeO
     })
 }
 
-/// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns that of a reachable node.
+/// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns a node's last heartbeat,
+/// if the node is reachable.
 pub(crate) fn progress<'h>(
     topology: &Topology,
     heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,
@@ -59,7 +60,7 @@ pub(crate) fn progress<'h>(
             None => upgrade.unreachable.push(node.0),
         }
     }
-    upgrade.due_in_seconds = due_in_seconds.filter(|_| upgrade.can_be_finalized());
+    upgrade.due_in_seconds = due_in_seconds.filter(|_| upgrade.obstacle().is_none());
     (!upgrade.upgraded.is_empty()).then_some(upgrade)
 }
 

@@ -1,4 +1,4 @@
-//! The file `cluster.version`: the oldest cluster version whose release may use the directory.
+//! The file `cluster.version`: a release needs at least this cluster version to use the directory.
 
 use aryavarth_topology::{ClusterVersion, Error};
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use crate::options::ClusterOptions;
 
 const FILE: &str = "cluster.version";
 
-/// Checks that this release may open the store of a directory. An older one could take new data for corruption.
+/// Checks that this release may open the store of a directory. An older one could mistake new data for corruption.
 ///
 /// # Errors
 /// If the release is too old or too new for the cluster of the directory.

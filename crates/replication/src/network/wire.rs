@@ -17,8 +17,8 @@ use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
 use crate::security::identity::NodeId;
 
-/// Longer chunks are not compressed, as the receiver decompresses on a thread that serves others.
-const MAX_COMPRESSED: u32 = 1 << 20;
+/// Longer chunks are not compressed, as the receiver decompresses on a thread that also serves other requests.
+const MAX_LENGTH_TO_COMPRESS: u32 = 1 << 20;
 
 /// A message that no correct peer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -204,7 +204,8 @@ pub(crate) fn chunk(
 ) -> proto::SnapshotChunk {
     let effects = effects::encode(records);
     let checksum = chunk_checksum(number, &effects);
-    let length = u32::try_from(effects.len()).ok().filter(|length| *length <= MAX_COMPRESSED);
+    let length =
+        u32::try_from(effects.len()).ok().filter(|length| *length <= MAX_LENGTH_TO_COMPRESS);
     if version >= ClusterVersion::COMPRESSED_SNAPSHOTS && length.is_some() {
         let compressed = lz4_flex::compress(&effects);
         if compressed.len() < effects.len() {
@@ -218,7 +219,7 @@ pub(crate) fn chunk(
 pub(crate) fn to_chunk(chunk: &proto::SnapshotChunk) -> Result<WriteBatch, Malformed> {
     let effects = match chunk.uncompressed_length {
         None => chunk.effects.clone(),
-        Some(length @ ..=MAX_COMPRESSED) => {
+        Some(length @ ..=MAX_LENGTH_TO_COMPRESS) => {
             let effects = lz4_flex::decompress(&chunk.effects, length as usize);
             effects.map_err(|_| Malformed::Compression)?.into()
         }

@@ -51,6 +51,11 @@ pub(super) fn run(
     output: &mut Output,
 ) -> Result<()> {
     let backup = &arguments.backup;
+    if backup.to_string_lossy().contains("://") {
+        let text = "`cluster restore` takes a directory. For a URL, run `aryavarth --dir NEW restore URL`, and \
+                    start the first node of a new cluster on NEW";
+        return Err(Failure::new(Exit::Usage, text));
+    }
     if let Location::Server(endpoint) = context.location() {
         refuse_store(backup, endpoint)?;
     }

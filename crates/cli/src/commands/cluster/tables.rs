@@ -156,7 +156,7 @@ fn nodes(status: &ClusterStatus, text: &mut String) {
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             node.index_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
-            node.version.clone().unwrap_or_else(unknown),
+            release(status, node),
         ]);
     }
     table.show(text);
@@ -186,10 +186,16 @@ fn roles(status: &ClusterStatus, text: &mut String) {
             data.lag.get(&node.id).map_or_else(unknown, ToString::to_string),
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
-            node.version.clone().unwrap_or_else(unknown),
+            release(status, node),
         ]);
     }
     table.show(text);
+}
+
+fn release(status: &ClusterStatus, node: &NodeStatus) -> String {
+    let is_upgraded = status.upgrade.as_ref().is_some_and(|it| it.upgraded.contains(&node.id));
+    let version = node.version.clone().unwrap_or_else(unknown);
+    if is_upgraded { format!("{version} (upgraded)") } else { version }
 }
 
 fn state(node: &NodeStatus) -> String {

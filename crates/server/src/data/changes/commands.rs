@@ -57,7 +57,7 @@ impl<'d> Description<'d> {
 
     // --- any type ---
 
-    /// The key gets a packed value, whatever was described before. `expires_at` is the deadline of the key.
+    /// The key gets a packed value. `expires_at` is the deadline of the key. Discards the commands so far.
     pub(super) fn replace(&mut self, packed: Effect<'_>) {
         let Effect::Set { value, tag, expires_at } = packed else { return self.give_up() };
         // The record of a hash whose fields all expire contains the deadline.
