@@ -227,7 +227,8 @@ impl Evictor {
         while excess > 0 && proposed.len() < BATCHES && !server.is_ending() {
             let Ok(removed) = remove_some(server, &mut self.walk, policy, excess) else { break };
             let Removed { batches, keys, bytes, collections } = removed;
-            if keys == 0 && !self.search(server, policy) {
+            // Victims may be outdated. A search before all are tried would count as a barren round.
+            if keys == 0 && !self.walk.has_victims() && !self.search(server, policy) {
                 break;
             }
             proposed.extend(batches);

@@ -148,3 +148,20 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
     service.end().unwrap();
     assert_eq!(keys(&Service::start_in(directory.path()).unwrap()), before);
 }
+
+#[test]
+fn outdated_victims_do_not_make_a_cache_refuse_writes() {
+    let service = Service::start(&[("maxmemory-policy", "allkeys-lru")]);
+    let server = service.server();
+    // The first round chooses all keys, and evicts one. The second one finds the others written again.
+    for _ in 0..2 {
+        fill(&service, "key", 320);
+        let limit = server.store.live_bytes() - 1;
+        service.set("maxmemory", &limit.to_string()).unwrap();
+        eventually("a key is evicted", || {
+            assert!(!server.data_limit.is_exceeded(), "writes are refused");
+            server.store.live_bytes() <= limit
+        });
+        service.set("maxmemory", "1gb").unwrap();
+    }
+}

@@ -121,6 +121,10 @@ impl Walk {
         self.victims.pop_front()
     }
 
+    pub fn has_victims(&self) -> bool {
+        !self.victims.is_empty()
+    }
+
     /// Puts victims back that are not evicted at the moment.
     pub fn put_back(&mut self, victims: impl DoubleEndedIterator<Item = Victim>) {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
