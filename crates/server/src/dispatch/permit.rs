@@ -10,7 +10,6 @@ use crate::data::turn::Turn;
 use crate::error::{CommandError, CommandResult};
 use crate::net::Output;
 use crate::resp::{Args, Reply};
-use crate::server::data_limit::Storing;
 use crate::session::{LoginState, ReplyMode, Sender, Session, Transaction};
 use crate::spec::CommandId;
 use crate::spec::flags::Flags;
@@ -79,16 +78,6 @@ impl Turn<'_> {
         let until = failed.wait(address, self.began, is_delayed)?;
         session.login_held = true;
         Some(until)
-    }
-
-    /// Whether a command that stores something waits for the eviction of keys.
-    #[cold]
-    pub(super) fn awaits_eviction(&self) -> bool {
-        match self.server.data_limit.storing() {
-            Storing::Allowed => false,
-            Storing::Waiting => true,
-            Storing::Refused => !self.server.refuses_data(self.read_at),
-        }
     }
 
     /// Checks the commands that the client has queued, before its transaction is forwarded.
