@@ -62,7 +62,7 @@ pub(crate) fn leaders<'n>(
 }
 
 impl Evidence<'_> {
-    fn is_reachable(&self, node: NodeId) -> bool {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }
 

@@ -96,11 +96,9 @@ impl<'n> Report<'n> {
     }
 
     fn status(&self) -> ClusterStatus {
-        let Evidence { topology, heartbeats, node_reachability, .. } = &self.evidence;
-        let recent_heartbeat = |node| {
-            let is_reachable = node_reachability.get(&node) == Some(&Reachability::Reachable);
-            heartbeats.get(&node).copied().filter(|_| is_reachable)
-        };
+        let Evidence { topology, heartbeats, .. } = &self.evidence;
+        let recent_heartbeat =
+            |node| heartbeats.get(&node).copied().filter(|_| self.evidence.is_reachable(node));
         ClusterStatus {
             cluster: topology.cluster().to_string(),
             epoch: topology.epoch().0,
