@@ -75,8 +75,12 @@ pub(crate) fn field_deadlines<'f>(
 
 /// Removes the [`field_deadlines`], which a replica would refuse.
 pub(super) fn remove_field_deadlines(commands: &mut Cow<'_, Commands>) {
+    let mut has_any = false;
     // They always follow the command that writes the fields.
-    if commands.count < 2 {
+    if commands.count > 1 {
+        Commands::each(&commands.packed, |words, _| has_any |= words.is(0, "HPEXPIREAT"));
+    }
+    if !has_any {
         return;
     }
     let mut others = Commands::default();
