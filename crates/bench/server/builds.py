@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Compares two builds of the server: what has a change of the code cost?
 
-    builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|long-read]
+    builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|long-commands]
 
 A difference of 3 % is lost in the noise of most machines. So `instructions` counts those of the workers for each request,
-with valgrind. `long-read` times HGETALL of a million fields beside a writer of the same hash; it needs a quiet machine.
+with valgrind. `long-commands` times HGETALL and COPY of a million fields, beside a writer of the same hash and one of
+another key; it needs a quiet machine.
 Needs Python 3.8, redis-benchmark, strace and valgrind.
 """
 
@@ -38,6 +39,8 @@ COMMANDS = [
     f"XADD stream * field {VALUE}",
 ]
 FIELDS = 1_000_000
+# With the number of lines of the reply after the first.
+LONG_COMMANDS = [("HGETALL hash", 4 * FIELDS), ("COPY hash copy REPLACE", 0)]
 # Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
 
@@ -82,50 +85,58 @@ def instructions(program):
                 yield max(counts) / REQUESTS
 
 
-def long_read(program):
-    """Medians of the seconds of HGETALL, and of the longest wait of the writer meanwhile."""
+def long_commands(program):
+    """For each long command: medians of its seconds, and of the longest wait of each writer meanwhile."""
     with tempfile.TemporaryDirectory() as directory, server([program], directory) as (port, _):
-        with Connection(port) as reader, Connection(port) as writer:
+        with Connection(port) as client:
             pairs = lambda first: (word for field in range(first, first + 100) for word in (b"f%d" % field, b"value"))
-            reader.send_all((b"HSET", b"hash", *pairs(first)) for first in range(0, FIELDS, 100))
-            return [statistics.median(column) for column in zip(*(read_once(reader, writer) for _ in range(3)))]
+            client.send_all((b"HSET", b"hash", *pairs(first)) for first in range(0, FIELDS, 100))
+            for command, lines in LONG_COMMANDS:
+                runs = [run_beside_writers(client, port, command, lines) for _ in range(3)]
+                yield [statistics.median(column) for column in zip(*runs)]
 
 
-def read_once(reader, writer):
-    waits, is_over = [], threading.Event()
+def run_beside_writers(client, port, command, lines):
+    waits, is_over = {"hash": [], "other": []}, threading.Event()
 
-    def write():
-        while not is_over.is_set():
-            begun = time.monotonic()
-            writer.call("HSET", "hash", "f0", len(waits))
-            waits.append(time.monotonic() - begun)
-            time.sleep(0.001)
+    def write(key):
+        with Connection(port) as writer:
+            while not is_over.is_set():
+                begun = time.monotonic()
+                writer.call("HSET", key, "f0", len(waits[key]))
+                waits[key].append(time.monotonic() - begun)
+                time.sleep(0.001)
 
-    thread = threading.Thread(target=write)
-    thread.start()
+    threads = [threading.Thread(target=write, args=[key]) for key in waits]
+    for thread in threads:
+        thread.start()
     begun = time.monotonic()
-    reader.socket.sendall(request(b"HGETALL", b"hash"))
-    reader.file.readline()
+    client.socket.sendall(request(*command.encode().split()))
+    if client.file.readline().startswith(b"-"):
+        fail(f"{command} has failed")
     seconds = time.monotonic() - begun
     is_over.set()
-    thread.join()
-    for _ in range(4 * FIELDS):
-        reader.file.readline()
-    return seconds, max(waits)
+    for thread in threads:
+        thread.join()
+    for _ in range(lines):
+        client.file.readline()
+    return seconds, *map(max, waits.values())
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs=2, metavar="PROGRAM")
-    parser.add_argument("--part", choices=["instructions", "long-read"])
+    parser.add_argument("--part", choices=["instructions", "long-commands"])
     options = parser.parse_args()
     print("| what | old | new | ratio |\n|---|---:|---:|---:|")
-    if options.part != "long-read":
+    if options.part != "long-commands":
         for command, old, new in zip(COMMANDS, *map(instructions, options.programs)):
             print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.2f} |", flush=True)
     if options.part != "instructions":
-        for name, old, new in zip(["`HGETALL`", "longest wait of the writer"], *map(long_read, options.programs)):
-            print(f"| {name} | {old * 1000:,.0f} ms | {new * 1000:,.0f} ms | {new / old:.2f} |")
+        for (command, _), *times in zip(LONG_COMMANDS, *(list(long_commands(it)) for it in options.programs)):
+            names = [f"`{command.split()[0]}`", "longest wait of a writer of the hash", "of a writer of another key"]
+            for name, old, new in zip(names, *times):
+                print(f"| {name} | {old * 1000:,.0f} ms | {new * 1000:,.0f} ms | {new / old:.2f} |")
 
 
 if __name__ == "__main__":

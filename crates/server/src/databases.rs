@@ -117,7 +117,7 @@ impl Databases {
         self.all().find(|database| self.keyspace(*database).number() == number)
     }
 
-    /// Exchanges the keys of two databases. The caller has exclusive access.
+    /// Exchanges the keys of two databases. The caller has locked all keys.
     ///
     /// # Errors
     /// If the store cannot save that.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `build` | creates the state |
 //! | `jobs` | threads for long work |
+//! | `write_lock` | keeps others from writing the keys of such work |
 //! | `pause` | `CLIENT PAUSE` |
 //! | `scope` | the keys that commands about all keys cover |
 //! | `functions` | where the libraries of functions are stored |
@@ -46,6 +47,7 @@ pub(crate) mod scope;
 pub(crate) mod shared;
 pub(crate) mod topology_settings;
 pub(crate) mod users;
+pub(crate) mod write_lock;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -68,6 +70,7 @@ use self::relay::Relay;
 use self::replica::Replica;
 use self::replicated::Replicated;
 use self::shared::SharedState;
+use self::write_lock::WriteLock;
 use crate::acl::AclStore;
 use crate::changes::ChangeStream;
 use crate::clients::memory::{Charge, ClientMemory};
@@ -91,15 +94,12 @@ use crate::stats::Stats;
 use crate::stats::latency::{Latency, SlowCommand, SlowLog, slow_words};
 use crate::tls::Tls;
 use crate::write_path::{
-    Access, BatchError, BatchId, Committer, DurabilityPolicy, QueueId, QueueIds, Readiness, State,
-    SyncQueue, WriteQueues,
+    BatchError, BatchId, Committer, DurabilityPolicy, Locked, Readiness, State, SyncQueue,
+    WriteQueues,
 };
 
-/// Maximum wait of an exclusive writer for earlier writes to complete, in a cluster.
+/// Maximum wait for writes to complete in a shard without a majority.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-const PENDING_WRITES: CommandError = CommandError::retry(
-    "TRYAGAIN A shard of this node has pending writes and no majority; nothing was done",
-);
 
 /// A running server.
 pub struct Server {
@@ -178,8 +178,8 @@ pub struct Server {
     pub last_save: AtomicU64,
     /// Identifies this run: 40 hexadecimal digits.
     pub run_id: String,
-    /// See [`exclusive_ends`](Server::exclusive_ends).
-    exclusive_ends: AtomicU64,
+    /// See [`released_locks`](Server::released_locks).
+    released_locks: AtomicU64,
     workers: OnceLock<Vec<Arc<WorkerHandle>>>,
     ports: OnceLock<Vec<String>>,
     ending: Mutex<bool>,
@@ -444,60 +444,21 @@ impl Server {
         lease.is_some_and(|lease| state.lead(lease.term) == Readiness::Ready)
     }
 
-    /// Number of exclusive writers that have finished, such as `FLUSHALL`. When it changes,
-    /// commands that wait for one are retried.
-    pub fn exclusive_ends(&self) -> u64 {
-        self.exclusive_ends.load(Ordering::Acquire)
+    /// Number of released write locks that commands have waited for. When it changes, these are retried.
+    pub fn released_locks(&self) -> u64 {
+        self.released_locks.load(Ordering::Acquire)
     }
 
-    /// Runs `work` while all other writes to these queues wait. All earlier writes to them have
-    /// completed by then.
+    /// Runs `work` while all keys are [locked](WriteLock).
     ///
     /// # Errors
-    /// The error of `work`. In a cluster also if earlier writes do not complete in time, as in a
-    /// shard without a majority. Then `work` has not run.
+    /// The error of `work`, or that of [`WriteLock::take`]. Then `work` has not run.
     pub fn exclusively<R>(
         &self,
-        queue_ids: QueueIds,
         work: impl FnOnce() -> std::result::Result<R, CommandError>,
     ) -> std::result::Result<R, CommandError> {
-        for queue_id in queue_ids.clone() {
-            self.take_exclusive_access(queue_id);
-        }
-        let answer = if self.are_quiet(queue_ids.clone()) { work() } else { Err(PENDING_WRITES) };
-        // The first queue is released last: the next exclusive writer then finds the others free.
-        for queue_id in queue_ids.rev() {
-            self.end_access(queue_id);
-        }
-        self.exclusive_ends.fetch_add(1, Ordering::Release);
-        self.wake_workers();
-        answer
-    }
-
-    /// Waits until no write to these queues is in flight; in a cluster at most for
-    /// [`COMMIT_TIMEOUT`]. Returns whether that is so.
-    pub(crate) fn are_quiet(&self, mut queue_ids: QueueIds) -> bool {
-        let begun = clock::monotonic();
-        let is_over =
-            || self.cluster.is_some() && clock::monotonic().saturating_sub(begun) >= COMMIT_TIMEOUT;
-        queue_ids.all(|queue_id| {
-            let queue = self.write_queues.of(queue_id);
-            queue.lock_when(|state| state.is_quiet() || is_over()).is_quiet()
-        })
-    }
-
-    /// Takes exclusive access to a queue. Exclusive writers take their queues in ascending order,
-    /// so there are no deadlocks.
-    fn take_exclusive_access(&self, queue_id: QueueId) {
-        let queue = self.write_queues.of(queue_id);
-        let mut state = queue.lock_when(|state| state.access() == Access::Everyone);
-        state.flush();
-        state.set_access(Access::Exclusive);
-    }
-
-    /// Gives everyone access to a queue again.
-    pub(crate) fn end_access(&self, queue_id: QueueId) {
-        self.unlock_written(self.write_queues.of(queue_id).end_access());
+        let _lock = WriteLock::take(self, self.write_queues.queue_ids(), Locked::All)?;
+        work()
     }
 
     /// Unlocks a queue to which a thread other than a worker has written. If commands wait for the
@@ -533,6 +494,21 @@ impl Server {
             return Err(BatchError::Undecided(why.to_owned()));
         }
         outcomes.failure(batch.number).map_or(Ok(()), Err)
+    }
+
+    /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.
+    ///
+    /// # Errors
+    /// If a batch does not complete, as in a shard without a majority.
+    pub(crate) fn await_all(&self, batches: &[BatchId]) -> std::result::Result<(), CommandError> {
+        for batch in batches {
+            let failed = self.await_commit(*batch).is_err();
+            if failed && self.write_queues.of(batch.queue_id).outcomes().completed() < batch.number
+            {
+                return Err(CommandError::retry("TRYAGAIN Earlier writes are not committed yet"));
+            }
+        }
+        Ok(())
     }
 
     /// Wakes all workers so that they retry waiting commands.

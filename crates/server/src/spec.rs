@@ -168,6 +168,11 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.runs_script()
     }
 
+    /// Whether it writes without naming keys, as `FLUSHALL` does.
+    pub const fn writes_all_keys(&self) -> bool {
+        self.flags.contains(Flags::WRITE) && self.key_specs.is_empty()
+    }
+
     /// Whether it may wait until one of its keys is written.
     pub const fn waits_for_keys(&self) -> bool {
         self.flags.contains(Flags::BLOCKING) && !self.key_specs.is_empty()

@@ -106,10 +106,10 @@ pub struct Worker {
     /// Connections with messages to send at the end of the round.
     receivers: Vec<usize>,
     subscription_check: SubscriptionCheck,
-    /// Connections that wait for a moment, or for the end of an exclusive write.
+    /// Connections that wait for a moment, or for the release of a write lock.
     blocked: Vec<usize>,
-    /// The last seen number of [`exclusive_ends`](Server::exclusive_ends).
-    exclusive_ends: u64,
+    /// The last seen number of [`released_locks`](Server::released_locks).
+    released_locks: u64,
     /// Connections whose commands wait for keys until a moment of the monotonic clock.
     key_deadlines: BTreeSet<(Duration, usize)>,
     scratch: Vec<u8>,
@@ -181,7 +181,7 @@ impl Worker {
             receivers: Vec::new(),
             subscription_check: SubscriptionCheck::default(),
             blocked: Vec::new(),
-            exclusive_ends: 0,
+            released_locks: 0,
             key_deadlines: BTreeSet::new(),
             scratch: vec![0; READ],
             ahead: Ahead::default(),
@@ -461,7 +461,7 @@ impl Worker {
         }
         match connection.blocked_on {
             _ if connection.is_orphaned() => connection.close_after_replies(),
-            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::ExclusiveWrite => {
+            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::WriteLock => {
                 self.blocked.push(token)
             }
             BlockedOn::Keys(Some(moment)) => _ = self.key_deadlines.insert((moment, token)),
@@ -481,9 +481,9 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let exclusive_ends = self.server.exclusive_ends();
-        let has_ended = exclusive_ends != self.exclusive_ends;
-        self.exclusive_ends = exclusive_ends;
+        let released_locks = self.server.released_locks();
+        let has_ended = released_locks != self.released_locks;
+        self.released_locks = released_locks;
         let paused = self.server.pause.is_on();
         let blocked = std::mem::take(&mut self.blocked);
         for token in blocked {
@@ -491,7 +491,7 @@ impl Worker {
             let over = match connection.blocked_on {
                 BlockedOn::Until(moment) => moment <= now,
                 BlockedOn::Pause(moment) => moment <= now || !paused,
-                BlockedOn::ExclusiveWrite => has_ended,
+                BlockedOn::WriteLock => has_ended,
                 _ => continue,
             };
             if over {

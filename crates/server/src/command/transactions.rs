@@ -10,6 +10,8 @@
 
 mod long;
 
+pub(crate) use self::long::is_long;
+
 use std::sync::atomic::Ordering;
 
 use aryavarth::UnixMillis;
@@ -20,6 +22,7 @@ use super::lookup::resolve;
 use super::server::databases;
 use crate::acl::Denial;
 use crate::data::context::{After, Context, Mode};
+use crate::data::turn::Source;
 use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -162,7 +165,7 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         forget_watched(cx);
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
-    if !transaction.has_errors && long::is_long(cx, &transaction) {
+    if !transaction.has_errors && cx.turn.source != Source::Follower && is_long(&transaction) {
         return long::start(cx, transaction, reply);
     }
     if !transaction.has_errors && commands(&transaction).any(|(spec, _)| spec.may_write()) {
@@ -210,7 +213,7 @@ pub(super) fn run_all(
 }
 
 /// The commands that are queued.
-pub(super) fn commands(
+pub(crate) fn commands(
     transaction: &Transaction,
 ) -> impl Iterator<Item = (&'static Command, Args<'_>)> + Clone {
     transaction.queue.iter().filter_map(|request| {

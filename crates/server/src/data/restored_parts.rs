@@ -13,6 +13,9 @@ use crate::value::elements::{CollectionId, ElementRef, MainParts, Part, read_own
 use crate::value::rdb::DumpError;
 use crate::value::types::ValueType;
 
+const IN_USE: CommandError =
+    CommandError::retry("TRYAGAIN Another command uses the collection; nothing was written");
+
 /// Writes the root of a large collection, for `aryavarth cluster restore`. Its elements follow. If
 /// another key has the same elements, as that of an interrupted restore before a `RENAME`, it is
 /// removed: two keys never share elements.
@@ -38,6 +41,9 @@ pub(crate) fn restore_root(cx: &mut Context<'_, '_>, key: &[u8], root: Value) ->
     if !is_shared {
         return cx.put(key, &root);
     }
+    if cx.queue().locks().cover(other) {
+        return Err(IN_USE);
+    }
     cx.in_database(database, |cx| cx.open(other, Opening::Write))?;
     cx.limits().check_move(other, key, root.bytes.len())?;
     cx.write_together(|cx| {
@@ -59,6 +65,9 @@ pub(crate) fn restore_element(
         key.len() <= MAX_KEY_LENGTH && id.has(key) && (value.is_none() || element.is_valid())
     });
     let id = id.ok_or(DumpError::Format).map_err(CommandError::because)?;
+    if cx.queue().locks().cover_collection(id) {
+        return Err(IN_USE);
+    }
     if key != id.key(Part::Owner, &[]) {
         cx.limits().check_elements(1, key.len() + value.map_or(0, <[u8]>::len))?;
         let (is_described, keyspace) = (changes::are_wanted(cx), cx.keyspace().number());

@@ -27,8 +27,8 @@ const TOO_LARGE: CommandError = CommandError::text(
      was changed",
 );
 
-/// Exchanges the keys of two databases. Replicas get `description`. The caller must have exclusive
-/// access.
+/// Exchanges the keys of two databases. Replicas get `description`. The caller must have locked
+/// all keys.
 ///
 /// # Errors
 /// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
@@ -69,7 +69,7 @@ pub(crate) fn swap_keys(
 }
 
 /// Runs `exchange`, which exchanges the keyspaces of two databases of a single server, and describes that. The
-/// caller must have exclusive access.
+/// caller must have locked all keys.
 ///
 /// # Errors
 /// That of `exchange`, or if the change stream cannot be written.

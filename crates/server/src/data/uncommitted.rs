@@ -13,7 +13,7 @@ use std::sync::Arc;
 use aryavarth::{Effect, UnixMillis, ValueTag};
 
 use super::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
 use crate::server::Server;
 use crate::write_path::BatchId;
 
@@ -43,21 +43,6 @@ impl Fate {
             _ => None,
         }
     }
-}
-
-/// Waits until batches have completed. Failed ones do not matter: their writers get the errors.
-///
-/// # Errors
-/// If a batch does not complete in time.
-pub(crate) fn await_all(server: &Server, batches: &[BatchId]) -> CommandResult {
-    for batch in batches {
-        let failed = server.await_commit(*batch).is_err();
-        if failed && server.write_queues.of(batch.queue_id).outcomes().completed() < batch.number {
-            let why = "TRYAGAIN Earlier writes are not committed yet";
-            return Err(CommandError::retry(why));
-        }
-    }
-    Ok(())
 }
 
 /// The keys as one command sees them. A job can take it to another thread.
@@ -101,7 +86,7 @@ impl View {
     /// # Errors
     /// If that takes too long.
     pub(crate) fn await_commit(&self, server: &Arc<Server>) -> CommandResult {
-        await_all(server, &self.after)
+        server.await_all(&self.after)
     }
 
     /// Whether `key` exists after uncommitted effects; `None` if there are none on it.

@@ -4,6 +4,7 @@ use super::context::{Context, LARGE, Mode};
 use super::turn::Source;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Args;
+use crate::spec::Spec;
 use crate::spec::flags::Flags;
 
 /// Maximum number of elements that a command reads on its worker.
@@ -50,6 +51,17 @@ impl ElementReads {
     pub fn count(&self) -> usize {
         self.count
     }
+}
+
+/// Whether a request outside of a transaction has so many arguments that it runs on another thread. Scripts
+/// have a thread of their own, and other commands that scripts cannot use change the state of the connection.
+#[inline]
+pub(crate) fn moves_at_once(spec: &Spec, args: Args<'_>) -> bool {
+    args.len() > MAX_ARGUMENTS_ON_WORKER
+        && !spec.waits_for_keys()
+        && (spec.is_about_server
+            || !spec.key_specs.is_empty()
+                && !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
 }
 
 /// Counts the work of a command, and decides whether it stays on its worker.
@@ -118,15 +130,10 @@ impl Work<'_, '_, '_> {
             && !self.cx.spec.waits_for_keys()
     }
 
-    /// Whether the command has too many arguments for its worker. Scripts have a thread of their own,
-    /// and other commands that scripts cannot use change the state of the connection.
+    /// Whether the command has too many arguments for its worker.
     #[inline]
     pub(crate) fn has_many_arguments(&self, args: Args<'_>) -> bool {
-        args.len() > MAX_ARGUMENTS_ON_WORKER
-            && self.is_movable()
-            && (self.cx.spec.is_about_server
-                || !self.cx.spec.key_specs.is_empty()
-                    && !self.cx.spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
+        moves_at_once(self.cx.spec, args) && self.is_movable()
     }
 
     /// Called for each element that a command reads.
@@ -159,8 +166,8 @@ impl Work<'_, '_, '_> {
         self.cx.turn.has_written = true;
     }
 
-    /// Called by a command that reads keys besides those of its specification. On another thread,
-    /// it cannot watch them, so it blocks all other writers.
+    /// Called by a command that reads keys besides those of its specification. If it writes on
+    /// another thread, it locks all keys.
     pub(crate) fn read_other_keys(&mut self) {
         self.cx.turn.element_reads.has_other_keys = true;
     }

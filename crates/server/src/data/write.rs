@@ -166,6 +166,7 @@ impl Context<'_, '_> {
             self.queue_id,
             "it is in one queue"
         );
+        debug_assert!(!self.queue().locks().cover(key), "a command waits for locked keys");
         self.work().stay_on_thread();
         if self.server().eviction.uses.kept() == Kept::Counts && !self.turn.has_looked_up {
             // `SET` also uses the key that it replaces. For other policies, it is young anyway.

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::confirm::Confirmed;
+use super::locked_keys::is_locked_out;
 use super::permit::takes_memory;
 use super::route::Route;
 use crate::clock;
@@ -30,7 +31,7 @@ use crate::session::{ReplyMode, Sender, Session};
 use crate::spec::CommandId;
 use crate::spec::flags::{Categories, Flags};
 use crate::stats::Kind;
-use crate::write_path::{Access, BatchId, QueueId, QueueIds, State};
+use crate::write_path::{BatchId, QueueId, QueueIds, State};
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +51,8 @@ pub enum Wait {
     Job,
     /// This moment of the monotonic clock.
     Until(Duration),
-    /// The end of an exclusive write.
-    ExclusiveWrite,
+    /// The release of a write lock.
+    WriteLock,
     /// The end of `CLIENT PAUSE`: this moment, or earlier.
     Pause(Duration),
     /// A write to one of its keys, until this moment of the monotonic clock.
@@ -76,10 +77,10 @@ struct Prepared {
 /// Whether a write may be evaluated.
 enum WriteAccess {
     Granted,
-    /// An exclusive writer is active.
-    HeldByOthers,
-    /// A script is running.
-    HeldByScript,
+    /// Another thread has locked its keys.
+    Locked,
+    /// A script has locked all keys.
+    LockedByScript,
     /// Too many bytes are in flight.
     Full,
 }
@@ -281,10 +282,10 @@ impl Turn<'_> {
         let queue_id = self.queue_of(needed, session, spec, args);
         let writes = self.needs_lock(spec);
         if writes {
-            match self.lock_for_write(queue_id, spec) {
+            match self.lock_for_write(queue_id, session, spec, args) {
                 Ok(WriteAccess::Granted) => {}
-                Ok(WriteAccess::HeldByOthers) => return Err(Flow::Retry(Wait::ExclusiveWrite)),
-                Ok(WriteAccess::Full | WriteAccess::HeldByScript) => {
+                Ok(WriteAccess::Locked) => return Err(Flow::Retry(Wait::WriteLock)),
+                Ok(WriteAccess::Full | WriteAccess::LockedByScript) => {
                     return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
                 }
                 Err(error) => {
@@ -453,11 +454,11 @@ impl Turn<'_> {
     fn lock_for_write(
         &mut self,
         queue_id: QueueId,
+        session: &Session,
         spec: &'static Command,
+        args: Args<'_>,
     ) -> Result<WriteAccess, CommandError> {
-        // A write without keys concerns all of them.
-        let concerns_all = spec.flags.contains(Flags::WRITE) && spec.key_specs.is_empty();
-        let queue_ids = if concerns_all {
+        let queue_ids = if spec.writes_all_keys() {
             self.server.write_queues.queue_ids()
         } else {
             QueueIds::only(queue_id)
@@ -465,16 +466,11 @@ impl Turn<'_> {
         let is_congested = self.server.notifier.is_congested();
         for queue_id in queue_ids {
             let state = self.queue(queue_id);
-            match state.access() {
-                Access::Everyone => {}
-                Access::Exclusive => {
-                    self.guard.release();
-                    return Ok(WriteAccess::HeldByOthers);
-                }
-                Access::Script { since } => {
-                    self.guard.release();
-                    return self.wait_for_script(since);
-                }
+            let locks = state.locks();
+            if locks.are_held() && is_locked_out(locks, session, spec, args) {
+                let script_since = locks.script_since();
+                self.guard.release();
+                return script_since.map_or(Ok(WriteAccess::Locked), |it| self.wait_for_script(it));
             }
             if state.is_full() || is_congested {
                 // Batches can complete only while the queue is not locked.
@@ -498,7 +494,7 @@ impl Turn<'_> {
         let longest = self.server.config.current().busy_reply_threshold.0;
         let took = clock::monotonic().saturating_sub(since).as_millis();
         if longest == 0 || took < u128::from(longest.unsigned_abs()) {
-            return Ok(WriteAccess::HeldByScript);
+            return Ok(WriteAccess::LockedByScript);
         }
         let running = self.server.scripting.running.oldest();
         Err(busy(running.map_or(ScriptKind::Script, |running| running.kind)))

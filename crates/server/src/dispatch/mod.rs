@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `evaluate` | checks and runs the requests of a connection |
 //! | `permit` | checks whether a request may run, and answers refused ones |
+//! | `locked_keys` | checks whether a request waits for a write lock |
 //! | `route` | decides on which node a command runs |
 //! | `follower_reads` | reads from a replica that does not lead |
 //! | `confirm` | checks after the evaluation whether this node still leads |
@@ -21,6 +22,7 @@ mod confirm;
 mod evaluate;
 mod follower_reads;
 mod forward;
+mod locked_keys;
 pub(crate) mod node_host;
 mod permit;
 mod replicated;

@@ -25,7 +25,7 @@ use crate::resp::{Args, OwnedRequest, Reply};
 use crate::session::key_wait::KeyWait;
 use crate::session::waiting::NeededLeadership;
 use crate::session::{Sender, Session};
-use crate::write_path::{Access, QueueId, Waiter, WrittenKey, planted};
+use crate::write_path::{QueueId, State, Waiter, WrittenKey, planted};
 
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);
@@ -122,8 +122,8 @@ impl Turn<'_> {
 
     #[cold]
     fn serve_written(&mut self, queue_id: QueueId) {
-        // Another writer has exclusive access. It notifies a worker when it has finished.
-        if self.queue(queue_id).access() != Access::Everyone {
+        // The release of the lock notifies a worker.
+        if self.queue(queue_id).locks().cover_all() {
             return;
         }
         // The current command may read a follower of another shard. The waiting ones write here, so
@@ -166,7 +166,9 @@ impl Turn<'_> {
             let may_answer = waiter.client.blocked.is_on()
                 && !waiter.client.killed.load(Ordering::Relaxed)
                 && !has_peer_left(waiter.client.fd);
-            if may_answer
+            if may_answer && is_locked_out(self.queue(queue_id), &waiter) {
+                self.queue(queue_id).waiters().postpone(written);
+            } else if may_answer
                 && self.serve(queue_id, &waiter, found) == Served::No
                 && waiter.awaited.is_of_group()
             {
@@ -290,6 +292,13 @@ impl Turn<'_> {
         };
         Some(self.server.deny(session, spec, args, denial))
     }
+}
+
+/// Whether a waiting command may write a locked key, such as the destination of `BLMOVE`.
+fn is_locked_out(state: &mut State, waiter: &Waiter) -> bool {
+    let (args, locks) = (waiter.request.args(), state.locks());
+    locks.are_held()
+        && registry::resolve(&args).is_some_and(|it| locks.delay(it.keys_to_write(args)))
 }
 
 /// A session that runs the command for that of the client, which another worker has.

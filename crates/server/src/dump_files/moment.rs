@@ -13,11 +13,12 @@ use crate::data::context::Value;
 use crate::error::{CommandError, NO_MEMORY};
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
+use crate::server::write_lock::WriteLock;
 use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Element};
 use crate::value::rdb::{self, Object};
 use crate::value::types::{self, ValueType};
-use crate::write_path::QueueIds;
+use crate::write_path::{Locked, QueueIds};
 
 /// The data of a single or replicated server.
 pub(crate) struct Moment<'s> {
@@ -54,7 +55,7 @@ impl<'s> Moment<'s> {
             Ok((server.store.snapshot()?, databases.collect(), observe()))
         };
         let libraries = server.functions.libraries(server).map_err(refused)?;
-        let taken = server.exclusively(queue_ids, take);
+        let taken = WriteLock::take(server, queue_ids, Locked::All).and_then(|_lock| take());
         let (snapshot, databases, observed) = taken.map_err(refused)?;
         Ok((Moment { server, snapshot, now: server.store.now(), databases, libraries }, observed))
     }

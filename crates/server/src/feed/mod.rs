@@ -223,7 +223,7 @@ impl Feed {
         }
     }
 
-    /// Runs `work`, for whose batches these commands stand. The caller must have exclusive access.
+    /// Runs `work`, for whose batches these commands stand. The caller must have locked all keys.
     ///
     /// # Errors
     /// That of `work`. A part of it may be done then, so replicas need a snapshot.
@@ -309,7 +309,7 @@ impl Feed {
     }
 
     /// Switches the feed on, and keeps all that follows for a replica. Returns the id and the offset of
-    /// its snapshot. The caller must have exclusive access.
+    /// its snapshot. The caller must have locked all keys.
     pub fn begin(&self, client: ClientId) -> (String, u64) {
         let mut history = self.history.lock();
         self.observed.switch_feed(true);

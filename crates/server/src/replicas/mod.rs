@@ -122,7 +122,7 @@ fn led_term(server: &Server) -> Option<Term> {
 
 /// Takes a snapshot, with the id and the offset of the feed at that moment.
 fn begin(server: &Server, client: &Client) -> io::Result<(Moment, (String, u64))> {
-    let begun = server.exclusively(server.write_queues.queue_ids(), || {
+    let begun = server.exclusively(|| {
         let position = server.feed.begin(client.id);
         server.notifier.switch();
         Ok((Moment::take(server)?, position))

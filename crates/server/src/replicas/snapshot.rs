@@ -33,7 +33,7 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    /// The caller must have exclusive access.
+    /// The caller must have locked all keys.
     pub fn take(server: &Server) -> Result<Moment, CommandError> {
         let keyspace = |database| (database, server.databases.keyspace(database).clone());
         Ok(Moment {

@@ -1,7 +1,7 @@
 //! Runs a command: counts what it copies, moves it to another thread if it takes long, and checks its
 //! reply.
 
-use super::{audit, long_reads, observers};
+use super::{audit, long_commands, observers};
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use crate::resp::{Args, Reply, is_one_reply};
@@ -31,13 +31,13 @@ impl Context<'_, '_> {
         }
         let start = reply.buffer().len();
         let mut result = match self.work().has_many_arguments(args) {
-            true => long_reads::start(self, args, reply),
+            true => long_commands::start(self, args, reply),
             false => self.call(args, reply),
         };
         if result.is_err() && self.work().needs_other_thread() {
             reply.buffer().truncate(start);
             self.turn.copies.end();
-            result = long_reads::start(self, args, reply);
+            result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
             let (client, command) = (self.session.client.id.0, self.spec.full_name);

@@ -25,7 +25,7 @@ use crate::session::{ReadFrom, Sender, Session};
 use crate::spec::Spec;
 use crate::write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
-    Readiness, State, TouchedQueues, WriteQueue,
+    Readiness, TouchedQueues, WriteQueue,
 };
 
 /// Number of attempts to lock the records of a shard, and the delay between them.
@@ -108,6 +108,8 @@ impl Detached {
         turn.source = self.source;
         turn.snapshot = self.snapshot.clone();
         turn.select(self.database);
+        // Fixes the time for expiry now, together with that of the snapshot.
+        turn.reader.now();
         let entry = (self.spec, self.handler);
         let cx = Context::new(&mut turn, &mut session, entry, self.queue_id);
         let mut cx = Context { mode, first_own: 0, ..cx };
@@ -121,24 +123,28 @@ impl Detached {
         (outcome, Effects { ahead: log.take(), batch, notes, messages })
     }
 
-    /// Proposes effects, if there are any. `state` is the queue of the shard.
+    /// Proposes effects, if there are any. `keys` are those that the caller has locked.
     ///
     /// # Errors
-    /// If this node no longer leads the shard, or some of the keys now belong to another shard.
-    /// Nothing is written then.
+    /// If this node no longer leads the shard, or some of the keys now belong to another shard, where
+    /// they are not locked. Nothing is written then.
     pub fn propose(
         &self,
         server: &Server,
-        state: &mut State,
+        keys: &[&[u8]],
         Effects { ahead, batch, notes, messages: _ }: Effects,
     ) -> Result<Option<BatchId>, CommandError> {
+        let is_here = |key: &[u8]| server.write_queues.queue_of(key) == self.queue_id;
+        let mut state = server.write_queues.of(self.queue_id).lock();
+        if server.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
+            return Err(LOST);
+        }
         if batch.is_empty() {
             return Ok(None);
         }
         if let Some(cluster) = &server.cluster {
             let local = cluster.shards.of(self.queue_id.shard());
             let leads = local.lease().is_some_and(|lease| lease.term == self.term);
-            let is_here = |key| server.write_queues.queue_of(key) == self.queue_id;
             if !leads
                 || local.is_closed()
                 || state.lead(self.term) == Readiness::Pending

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  call ─┬─ on the worker ─▶ reply ─▶ checked
-//!        ├─ many elements, bytes or arguments ─▶ long_reads: on another thread, with `detached` effects
+//!        ├─ many elements, bytes or arguments ─▶ long_commands: on another thread, with `detached` effects
 //!        └─ nothing to take yet ─▶ waiting: until one of its keys is written
 //! ```
 //!
@@ -12,6 +12,6 @@
 mod audit;
 mod call;
 pub(crate) mod detached;
-mod long_reads;
+mod long_commands;
 mod observers;
 pub(crate) mod waiting;

@@ -129,7 +129,7 @@ pub(crate) fn build(
         users_at_start,
         last_save: AtomicU64::new(clock::wall().as_secs()),
         run_id,
-        exclusive_ends: AtomicU64::new(0),
+        released_locks: AtomicU64::new(0),
         workers: OnceLock::new(),
         ports: OnceLock::new(),
         ending: Mutex::new(false),

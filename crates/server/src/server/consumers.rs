@@ -13,7 +13,7 @@ use crate::changes::{ChangeStream, Page, Query, ReadError, Start};
 use crate::clock;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
-use crate::write_path::{Access, QueueId};
+use crate::write_path::QueueId;
 
 /// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
 const TICK: Duration = Duration::from_millis(100);
@@ -135,11 +135,11 @@ fn read(
     })
 }
 
-/// Gives a stream a valid head, so that consumers have a position. Does nothing while another writer has the
-/// queue, such as `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
+/// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
+/// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
 pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = server.write_queues.of(QueueId::of(shard)).lock();
-    if state.access() != Access::Everyone {
+    if state.locks().cover_all() {
         return Ok(false);
     }
     if !server.leads(&mut state) {

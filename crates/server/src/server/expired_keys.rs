@@ -11,7 +11,7 @@ use super::Server;
 use crate::feed::records;
 use crate::value::rdb::Object;
 use crate::value::types::{self, ValueType};
-use crate::write_path::{Access, Commands, QueueGuard, TouchedQueues};
+use crate::write_path::{Commands, QueueGuard, TouchedQueues};
 
 /// Maximum number of keys that are checked while the queue is locked.
 const AT_ONCE: usize = 256;
@@ -27,8 +27,8 @@ pub(crate) fn describe_some(server: &Server) -> bool {
     let (mut guard, touched) = (QueueGuard::new(queues), TouchedQueues::default());
     for (number, key) in &keys {
         let state = guard.lock(queues.queue_of(key));
-        // A script may still change a key that it has seen before its deadline.
-        if state.access() != Access::Everyone {
+        // The holder of a lock may still change a key that it has seen before its deadline.
+        if state.locks().cover(key) {
             server.notifier.note_expired(*number, key);
             has_more = false;
             continue;

@@ -22,7 +22,7 @@ use crate::cluster::{Clustered, reserved};
 use crate::error::{CommandError, CommandResult};
 use crate::feed::records;
 use crate::scripting::functions::Libraries;
-use crate::write_path::{Access, QueueId};
+use crate::write_path::QueueId;
 
 #[derive(Default)]
 pub struct FunctionStore {
@@ -159,6 +159,6 @@ fn store_alone(server: &Server, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
     let queue = server.write_queues.of(QueueId::FIRST);
-    let proposed = queue.lock_when(|state| state.access() == Access::Everyone).propose(batch);
+    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
     Ok(server.await_commit(proposed)?)
 }

@@ -27,7 +27,7 @@ use super::{Server, expired_fields, removed_groups};
 use crate::clock;
 use crate::error::CommandError;
 use crate::value::elements::{CollectionId, Part, read_owner};
-use crate::write_path::{Access, BatchId, State, planted};
+use crate::write_path::{BatchId, State, planted};
 
 /// Minimum time between two sweeps.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -163,12 +163,12 @@ fn clear_summaries_of_followed_shards(server: &Server) {
     }
 }
 
-/// Locks the queue of a collection for a removal. `None` if another writer uses the queue, or another
+/// Locks the queue of a collection for a removal. `None` if another writer may use it, or another
 /// node leads the shard. A later sweep then continues.
 pub(super) fn lock(server: &Server, id: CollectionId) -> Option<MutexGuard<'_, State>> {
     let queue_id = server.write_queues.queue_of(&id.key(Part::Owner, &[]));
     let mut state = server.write_queues.of(queue_id).lock();
-    let is_free = state.access() == Access::Everyone && server.leads(&mut state);
+    let is_free = !state.locks().cover_collection(id) && server.leads(&mut state);
     is_free.then_some(state)
 }
 
@@ -179,7 +179,7 @@ pub(super) fn remove_some(
     id: CollectionId,
 ) -> Result<Option<BatchId>, CommandError> {
     let Some(mut state) = lock(server, id) else { return Ok(None) };
-    if planted::elements_are_not_removed() || state.is_begun(id) {
+    if planted::elements_are_not_removed() {
         return Ok(None);
     }
     let is_gone = is_deleted(server, &mut state, id)?;
@@ -237,7 +237,9 @@ fn is_deleted(server: &Server, state: &mut State, id: CollectionId) -> Result<bo
 mod tests {
     use super::*;
     #[cfg(feature = "simulation")]
-    use crate::write_path::{QueueId, WatchFlag};
+    use crate::server::write_lock::WriteLock;
+    #[cfg(feature = "simulation")]
+    use crate::write_path::{Locked, QueueId, QueueIds};
 
     #[test]
     fn a_sweep_that_removes_elements_is_soon_followed_by_another() {
@@ -269,16 +271,23 @@ mod tests {
     #[cfg(feature = "simulation")]
     fn elements_remain_while_a_command_writes_the_collection() {
         let server = removed_groups::tests::server();
-        let (id, flag) =
-            (CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1), WatchFlag::default());
-        let queue = server.write_queues.of(QueueId::FIRST);
-        let begun = queue.lock().begin_collection(id, &flag);
-        server.databases.elements().set(id.key(Part::Names, b"member"), "").unwrap();
-        assert!(Sweep::begin(&server).remove_next(&server).is_none());
-        assert!(!flag.is_raised());
-        queue.lock().clear_elements();
-        assert!(flag.is_raised(), "the command starts again after FLUSHALL");
-        queue.lock().unwatch(&begun, &flag);
-        assert!(Sweep::begin(&server).remove_next(&server).is_some());
+        let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::of(b"key"), it));
+        let keys = ids.map(|id| id.key(Part::Names, b"member"));
+        let (elements, queue) =
+            (server.databases.elements(), server.write_queues.of(QueueId::FIRST));
+        keys.iter().for_each(|key| _ = elements.set(key, "").unwrap());
+        let remaining = || {
+            let mut sweep = Sweep::begin(&server);
+            while sweep.remove_next(&server).is_some() {}
+            keys.each_ref().map(|key| elements.contains(key).unwrap())
+        };
+        let locked = Locked::keys([&b"key"[..]]);
+        let lock = WriteLock::take(&server, QueueIds::only(QueueId::FIRST), locked).unwrap();
+        assert_eq!(remaining(), [true, true], "the command may use any collection");
+        lock.set_collections(&mut queue.lock(), Vec::new());
+        lock.add_collection(&mut queue.lock(), ids[0]);
+        assert_eq!(remaining(), [true, false]);
+        drop(lock);
+        assert_eq!(remaining(), [false, false]);
     }
 }

@@ -10,7 +10,7 @@ use std::fmt;
 
 use super::Spec;
 use super::flags::{Flags, KeyFlags};
-use crate::resp::Arguments;
+use crate::resp::{Args, Arguments};
 use crate::value::integer;
 
 /// Where some keys of a command are: a key specification of Redis.
@@ -185,6 +185,18 @@ impl Spec {
             index,
             flags: actual.unwrap_or(flags),
         })
+    }
+
+    /// All keys of a request that may write, and none of other requests.
+    pub fn keys_to_write<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
+        let keys = self.keys(&args).filter(|_| self.may_write());
+        keys.filter_map(|key| args.get(key)).collect()
+    }
+
+    /// Whether it may use keys that are not among its arguments, as `SORT` does with `BY`.
+    pub fn may_use_undeclared_keys(&self) -> bool {
+        let is_unknown = |spec: &KeySpec| matches!(spec.begin, Begin::Unknown(_));
+        self.writes_all_keys() || self.key_specs.as_slice().iter().any(is_unknown)
     }
 
     fn declared_keys<'a, A: Arguments + ?Sized>(&'a self, arguments: &'a A) -> Keys<'a, A> {

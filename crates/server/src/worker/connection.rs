@@ -37,8 +37,8 @@ pub(super) enum BlockedOn {
     Until(Duration),
     /// The end of `CLIENT PAUSE`: this moment of the monotonic clock, or earlier.
     Pause(Duration),
-    /// The end of an exclusive write.
-    ExclusiveWrite,
+    /// The release of a write lock.
+    WriteLock,
     /// A write to one of the keys of its command, until this moment of the monotonic clock.
     Keys(Option<Duration>),
     /// The reply of another node, where its command may wait for a write.

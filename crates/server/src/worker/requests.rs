@@ -106,7 +106,7 @@ impl From<Wait> for BlockedOn {
         match wait {
             Wait::Job => BlockedOn::Job,
             Wait::Until(moment) => BlockedOn::Until(moment),
-            Wait::ExclusiveWrite => BlockedOn::ExclusiveWrite,
+            Wait::WriteLock => BlockedOn::WriteLock,
             Wait::Pause(moment) => BlockedOn::Pause(moment),
             Wait::Keys(until) => BlockedOn::Keys(until),
             Wait::Leader => BlockedOn::Leader,

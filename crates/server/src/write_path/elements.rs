@@ -23,8 +23,8 @@ use aryavarth::{Effect, KeyspaceNumber, Operation, ValueTag, WriteBatch};
 use aryavarth_topology::ELEMENTS;
 
 pub use self::order::ElementOrder;
-use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted, WatchFlag};
-use crate::value::elements::{CollectionId, Part, is_inserted_item};
+use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted};
+use crate::value::elements::{CollectionId, is_inserted_item};
 use crate::value::list::End;
 use crate::value::stream::BlockSummary;
 
@@ -304,25 +304,6 @@ impl State {
     /// Called when another node may have changed collections.
     pub fn clear_summaries(&mut self) {
         self.elements.clear_summaries();
-    }
-
-    /// Protects the elements of a collection that has no root yet from removal, until `flag` no
-    /// longer watches the returned key. If they are removed nevertheless, this raises the flag.
-    pub fn begin_collection(&mut self, id: CollectionId, flag: &WatchFlag) -> Vec<u8> {
-        let owner = id.key(Part::Owner, &[]);
-        self.watch(KEYSPACE, &owner, flag);
-        owner
-    }
-
-    /// Whether a command writes the elements of a collection, and later its root.
-    pub fn is_begun(&self, id: CollectionId) -> bool {
-        self.watches.is_watched(KEYSPACE, &id.key(Part::Owner, &[]))
-    }
-
-    /// Called before the elements of all collections are removed.
-    pub fn clear_elements(&mut self) {
-        self.watches.touched_keyspace(KEYSPACE);
-        self.clear_summaries();
     }
 
     /// Whether the observer must be notified of all changed keys, also if only elements change.

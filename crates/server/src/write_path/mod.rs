@@ -32,6 +32,7 @@ mod elements;
 pub(crate) mod fake;
 mod free_space;
 mod local_log;
+mod locks;
 mod log;
 mod observer;
 mod open_batch;
@@ -59,6 +60,7 @@ pub use self::committer::{Committer, SyncQueue};
 use self::elements::UncommittedElements;
 pub use self::elements::{ElementChange, ElementOrder, Summary};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
+pub use self::locks::{Locked, Locks};
 pub use self::log::{Accepted, Log, Order, Proposed};
 pub use self::observer::{Commands, Note, Observed, Observer, Recorder};
 pub use self::open_batch::{Savepoint, Staged};
@@ -91,7 +93,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 #[repr(align(128))]
 pub struct WriteQueue {
     state: Mutex<State>,
-    /// Notified when batches complete, and when others may write again.
+    /// Notified when batches complete, and when a write lock is removed.
     changed: Condvar,
     outcomes: Arc<Outcomes>,
 }
@@ -111,7 +113,7 @@ pub struct State {
     log: Arc<dyn Log>,
     outcomes: Arc<Outcomes>,
     trouble: Trouble,
-    access: Access,
+    locks: Locks,
     observed: Arc<Observed>,
     /// Failed batches that a planted bug treats as batches in flight.
     stale: Vec<InFlight>,
@@ -156,18 +158,6 @@ pub enum Readiness {
     Ready,
     /// Batches of an earlier term are still in flight.
     Pending,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    Everyone,
-    /// Only an exclusive writer, such as `FLUSHALL`. Commands wait until it has finished.
-    Exclusive,
-    /// Only a script that runs on a thread of its own, since this moment of the monotonic clock.
-    /// Commands wait, and are refused if it takes too long.
-    Script {
-        since: Duration,
-    },
 }
 
 struct Open {
@@ -228,7 +218,7 @@ impl WriteQueue {
             log,
             outcomes: Arc::clone(&outcomes),
             trouble: Trouble::None,
-            access: Access::Everyone,
+            locks: Locks::default(),
             observed,
             stale: Vec::new(),
             chain: Chain { term: Term(0), number: 0 },
@@ -257,12 +247,10 @@ impl WriteQueue {
         state
     }
 
-    /// Gives all threads access to the queue again.
-    pub fn end_access(&self) -> MutexGuard<'_, State> {
-        let mut state = self.lock();
-        state.set_access(Access::Everyone);
+    /// Removes a write lock, and wakes the threads that wait for it.
+    pub fn remove_lock(&self, locked: &Arc<Locked>) {
+        self.lock().locks.remove(locked);
         self.changed.notify_all();
-        state
     }
 
     #[cfg(test)]
@@ -374,12 +362,9 @@ impl State {
         self.chain_state = ChainState::Broken;
     }
 
-    pub fn access(&self) -> Access {
-        self.access
-    }
-
-    pub fn set_access(&mut self, access: Access) {
-        self.access = access;
+    #[inline]
+    pub fn locks(&mut self) -> &mut Locks {
+        &mut self.locks
     }
 
     /// The newest uncommitted effect on `key`.

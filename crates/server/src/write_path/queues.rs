@@ -18,8 +18,8 @@
 //!   belong to the same queue, so that their writes are in one batch.
 //! - Batch numbers of different queues are unrelated.
 //! - A thread locks one queue at a time, so there are no deadlocks. [`QueueGuard`] ensures this.
-//! - A command on all keys locks one queue after the other, in ascending order. Only an [exclusive
-//!   writer](crate::server::Server::exclusively) sees all of them at the same moment.
+//! - A command on all keys locks one queue after the other, in ascending order. Only the holder
+//!   of a [write lock](crate::server::write_lock) sees all of them at the same moment.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -155,6 +155,8 @@ pub struct Waiters {
     by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, Line>>,
     /// Keys whose lines were not served since, in the order of the writes.
     written: VecDeque<WrittenKey>,
+    /// Keys in whose lines a command was skipped because of a write lock.
+    postponed: BTreeSet<(KeyspaceNumber, Box<[u8]>)>,
     /// The lines whose stream expires.
     deadlines: BTreeSet<(UnixMillis, KeyspaceNumber, Box<[u8]>)>,
     /// Whether serving was interrupted, and a worker will continue.
@@ -231,6 +233,18 @@ impl Waiters {
                     self.written.push_back(WrittenKey::new(*keyspace, key));
                 }
             }
+        }
+    }
+
+    /// Called when a command in the line of a key is skipped, because it needs a locked key.
+    pub fn postpone(&mut self, written: &WrittenKey) {
+        self.postponed.insert((written.keyspace, written.key.clone()));
+    }
+
+    /// Called when a write lock is released: the skipped commands may run now.
+    pub fn touch_postponed(&mut self) {
+        for (keyspace, key) in std::mem::take(&mut self.postponed) {
+            self.touched(keyspace, &key, Change::Any);
         }
     }
 

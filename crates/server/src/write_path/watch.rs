@@ -73,16 +73,6 @@ impl Watches {
         all.flat_map(HashMap::into_values).flatten().for_each(|flag| flag.raise());
     }
 
-    pub fn is_watched(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
-        self.by_keyspace.get(&keyspace).is_some_and(|by_key| by_key.contains_key(key))
-    }
-
-    /// Raises the flags of all keys of a keyspace.
-    pub fn touched_keyspace(&self, keyspace: KeyspaceNumber) {
-        let by_key = self.by_keyspace.get(&keyspace);
-        by_key.into_iter().flat_map(HashMap::values).flatten().for_each(WatchFlag::raise);
-    }
-
     #[inline]
     pub fn touched(&self, keyspace: KeyspaceNumber, key: &[u8]) {
         if self.by_keyspace.is_empty() {

@@ -15,7 +15,7 @@ mod field_expiry;
 mod import;
 mod keys;
 mod lists;
-mod long_reads;
+mod long_commands;
 mod names;
 mod sorted_sets;
 mod step;

@@ -22,7 +22,6 @@ use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::clients::{Client, ClientId, UnblockReply};
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::data::uncommitted::await_all;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::pause::Paused;
@@ -421,7 +420,7 @@ fn pause(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         return Ok(());
     }
     cx.offload(reply, move |server, reply| {
-        await_all(server, &written)?;
+        server.await_all(&written)?;
         writers.await_end();
         reply.ok();
         Ok(())

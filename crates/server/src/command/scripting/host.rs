@@ -80,6 +80,8 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     rights: Rights,
     place: Place,
     has_written: bool,
+    /// Whether it has tried to write a locked key. Then it starts again on a thread that can wait.
+    is_locked_out: bool,
     /// Number of notes in the open batch that are charged, or are not those of the script.
     charged_notes: Option<usize>,
     /// The error of the last command. It is counted unless the script fails with it, as that is
@@ -94,8 +96,20 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         rights: Rights,
         place: Place,
     ) -> ScriptHost<'h, 'c, 's> {
-        let (charged_notes, uncounted) = (None, None);
-        ScriptHost { cx, first, rights, place, has_written: false, charged_notes, uncounted }
+        ScriptHost {
+            cx,
+            first,
+            rights,
+            place,
+            has_written: false,
+            is_locked_out: false,
+            charged_notes: None,
+            uncounted: None,
+        }
+    }
+
+    pub fn is_locked_out(&self) -> bool {
+        self.is_locked_out
     }
 
     /// Called after the script. Returns whether it can start again elsewhere.
@@ -186,6 +200,14 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         Err(CommandError::because(format!("ACL failure in script: {why}")))
     }
 
+    /// Whether a command may write a locked key.
+    fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+        let locks = self.cx.queue().locks();
+        let is_locked = |key: &&[u8]| locks.cover(key);
+        locks.are_held()
+            && (spec.writes_all_keys() || spec.keys_to_write(args).iter().any(is_locked))
+    }
+
     /// All effects of a script must be in one batch, so its keys must be in one shard.
     fn check_key(&self, key: &[u8]) -> CommandResult {
         let server = self.cx.turn.server;
@@ -256,7 +278,12 @@ impl Host for ScriptHost<'_, '_, '_> {
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
         self.count_error();
         let (args, start) = (words.args(), reply.buffer().len());
-        let result = self.admit(args).and_then(|spec| self.perform(spec, args, reply));
+        let admitted = self.admit(args);
+        self.is_locked_out |= admitted.as_ref().is_ok_and(|spec| self.meets_lock(spec, args));
+        if self.is_locked_out {
+            return reply.error("ERR The key is locked");
+        }
+        let result = admitted.and_then(|spec| self.perform(spec, args, reply));
         if let Err(error) = result {
             let text = error.to_string();
             reply.buffer().truncate(start);
@@ -297,7 +324,7 @@ impl Host for ScriptHost<'_, '_, '_> {
                 running.is_killed() || self.cx.turn.server.is_closing()
             }
         };
-        if is_over { Verdict::Stop } else { Verdict::Continue }
+        if is_over || self.is_locked_out { Verdict::Stop } else { Verdict::Continue }
     }
 
     fn check_time(&mut self) -> Verdict {

@@ -1,7 +1,7 @@
 //! Runs a script on a thread of its own. Its effects stay in a private queue until it ends.
 //!
 //! ```text
-//!  queue of the shard: earlier writes are committed ─▶ closed for others ─────────────▶ one batch
+//!  queue of the shard: all keys are locked ─▶ earlier writes are committed ───────────▶ one batch
 //!  private queue:                                      script: effect, effect, … ── end ──┘
 //! ```
 //!
@@ -14,14 +14,14 @@ use aryavarth_scripting::RunError;
 
 use super::host::{Place, Rights, ScriptHost};
 use super::run::{BEFORE_KEYS, Program};
-use crate::clock;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::detached::{Detached, Effects};
 use crate::scripting::running::Running;
 use crate::server::Server;
-use crate::write_path::{Access, QueueId, QueueIds};
+use crate::server::write_lock::WriteLock;
+use crate::write_path::{Locked, QueueIds};
 
 const ENDING: CommandError =
     CommandError::retry("TRYAGAIN The server stops; the script has written nothing");
@@ -50,7 +50,8 @@ impl Long {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         self.program.prepare(server)?;
         let queue_id = self.detached.queue_id;
-        let hold = Hold::take(server, queue_id)?;
+        let lock = WriteLock::take(server, QueueIds::only(queue_id), Locked::AllForScript)
+            .map_err(|_| SCRIPT_NOT_RUN)?;
         let (kind, name) = (self.program.kind(), self.program.name());
         let running = Arc::new(Running::new(kind, name, self.request.clone()));
         let listed = server.scripting.running.add(&running);
@@ -62,11 +63,8 @@ impl Long {
         }
         // An error does not undo the effects before it.
         let messages = std::mem::take(&mut effects.messages);
-        let mut state = server.write_queues.of(queue_id).lock();
-        let proposed = self.detached.propose(server, &mut state, effects);
-        drop(state);
-        let proposed = proposed?;
-        drop(hold);
+        let proposed = self.detached.propose(server, &[], effects)?;
+        drop(lock);
         if let Some(batch) = proposed {
             server.await_commit(batch)?;
         }
@@ -101,33 +99,4 @@ impl Long {
 
 fn killed(name: &str) -> CommandError {
     CommandError::new(format!("ERR Script killed by user with SCRIPT KILL... script: {name}"))
-}
-
-/// Keeps others from writing to a queue.
-struct Hold<'s> {
-    server: &'s Server,
-    queue_id: QueueId,
-}
-
-impl Hold<'_> {
-    /// Closes a queue for others, and waits until all earlier writes are committed.
-    fn take(server: &Server, queue_id: QueueId) -> Result<Hold<'_>, CommandError> {
-        let queue = server.write_queues.of(queue_id);
-        let mut state = queue.lock_when(|state| state.access() == Access::Everyone);
-        // The script has not read anything yet, so it does not depend on refused writes.
-        let _ = state.make_room();
-        state.set_access(Access::Script { since: clock::monotonic() });
-        drop(state);
-        let hold = Hold { server, queue_id };
-        if !server.are_quiet(QueueIds::only(queue_id)) {
-            return Err(SCRIPT_NOT_RUN);
-        }
-        Ok(hold)
-    }
-}
-
-impl Drop for Hold<'_> {
-    fn drop(&mut self) {
-        self.server.end_access(self.queue_id);
-    }
 }

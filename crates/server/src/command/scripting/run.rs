@@ -130,7 +130,10 @@ pub(crate) fn run(
     let place = Place::worker(cx.mode == Mode::Single, longest);
     let database = cx.session.database;
     let mut host = ScriptHost::new(cx, savepoint.operations, rights, place);
-    let outcome = program.run(server, (args, keys), &mut host, reply);
+    let mut outcome = program.run(server, (args, keys), &mut host, reply);
+    if host.is_locked_out() {
+        outcome = Ok(Err(RunError::Stopped));
+    }
     let can_move = outcome.as_ref().is_ok_and(|outcome| host.finish(outcome));
     // `SELECT` changes the database of the script only.
     cx.session.select(database);

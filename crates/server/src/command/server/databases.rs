@@ -57,7 +57,7 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     cx.offload(reply, move |server, reply| {
         if one != other {
             // Clients that cache keys forget them.
-            server.exclusively(server.write_queues.queue_ids(), || {
+            server.exclusively(|| {
                 let command = cmd("SWAPDB").number(one.0.into()).number(other.0.into());
                 server.notifier.flush(|| match server.replicated {
                     Some(_) => swap_keys(server, [one, other], &command),
@@ -70,7 +70,7 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     })
 }
 
-/// The caller must have exclusive access.
+/// The caller must have locked all keys.
 fn exchange(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
     let before = [one, other].map(|database| server.databases.keyspace(database));
     server.databases.swap(&server.store, one, other)?;

@@ -1,7 +1,7 @@
 //! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database.
 //!
 //! ```text
-//!  exclusive access ─▶ scan ─▶ each queue: batches of removals, as few as possible ─▶ committed
+//!  lock all keys ─▶ scan ─▶ each queue: batches of removals, as few as possible ─▶ committed
 //!                                                                 ─▶ sweep expired keys
 //! ```
 //!
@@ -128,7 +128,7 @@ fn flush(
                 [only] => vec![cmd("SELECT").number(only.0.into()), cmd("FLUSHDB")],
                 _ => vec![cmd("FLUSHALL")],
             };
-            server.exclusively(server.write_queues.queue_ids(), || {
+            server.exclusively(|| {
                 let remove = || server.notifier.flush(|| remove_all(server, &databases));
                 server.feed.described_as(&commands, remove)
             })?;
@@ -161,7 +161,7 @@ fn flush_shards(
                 |shard| local.led().find(|led| led == shard).and_then(|it| local.of(it).lease());
             shards.iter().map(|shard| Some(term(shard)?.term)).collect::<Option<Vec<_>>>()
         };
-        server.exclusively(server.write_queues.queue_ids(), || {
+        server.exclusively(|| {
             let before = terms().ok_or(LOST)?;
             server.notifier.flush(|| remove_all(server, &databases))?;
             if terms() == Some(before) { Ok(()) } else { Err(LOST) }
@@ -171,7 +171,7 @@ fn flush_shards(
     })
 }
 
-/// Removes all keys of these databases. The caller must have exclusive access.
+/// Removes all keys of these databases. The caller must have locked all keys.
 fn remove_all(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
     let scope = Scope::led(server);
     if Scope::is_hindered(server) || Scope::led(server) != scope {
@@ -204,7 +204,7 @@ fn remove_all(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
     if server.cluster.is_none() && damage.is_none() && have_all_keys(server, databases) {
         // Otherwise the elements of large collections are removed one by one in the background.
         for queue_id in write_queues.queue_ids() {
-            write_queues.of(queue_id).lock().clear_elements();
+            write_queues.of(queue_id).lock().clear_summaries();
         }
         server.databases.elements().clear()?;
     }

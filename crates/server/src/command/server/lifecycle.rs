@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use crate::cluster::NotWhole;
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::data::uncommitted::await_all;
 use crate::dump_files;
 use crate::error::{CommandError, CommandResult};
 use crate::metrics::Outcome;
@@ -161,7 +160,7 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
     let directory = PathBuf::from(directory);
     let written = cx.propose_gathered();
     cx.offload(reply, move |server, reply| {
-        await_all(server, &written)?;
+        server.await_all(&written)?;
         let back_up = || server.store.backup(&directory);
         let report = match &server.cluster {
             Some(cluster) => cluster

@@ -1,11 +1,11 @@
 //! Runs transactions with many arguments on another thread, so that other clients need not wait.
 //!
 //! ```text
-//!  EXEC ─▶ other thread: earlier writes are committed, others wait ─▶ watched keys unchanged?
+//!  EXEC ─▶ other thread: lock the keys, wait for earlier writes ───▶ watched keys unchanged?
 //!                                                           null ◀─ no ─┴─ yes ─▶ run ─▶ one batch
 //! ```
 //!
-//! Other clients read committed data meanwhile.
+//! Other clients read committed data meanwhile, and write other keys.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use crate::clients::Publication;
 use crate::command::definition::Command;
 use crate::command::transactions::are_unchanged;
 use crate::data::context::{Context, Mode};
-use crate::data::turn::Source;
 use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::run::detached::Detached;
 use crate::server::Server;
+use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
 use crate::session::watched_keys::WatchedKeys;
 use crate::spec::flags::Flags;
-use crate::write_path::{BatchId, QueueGuard, QueueIds, WatchFlag};
+use crate::write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
 
 struct LongTransaction {
     detached: Detached,
@@ -32,13 +32,12 @@ struct LongTransaction {
 
 /// Whether a transaction runs on another thread. Commands that change the state of the connection need
 /// its worker.
-pub(crate) fn is_long(cx: &Context<'_, '_>, transaction: &Transaction) -> bool {
+pub(crate) fn is_long(transaction: &Transaction) -> bool {
     let is_movable = |spec: &Command| {
         !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) && !spec.is_about_all_keys
     };
     let arguments: usize = transaction.queue.iter().map(|request| request.args().len()).sum();
     arguments > MAX_ARGUMENTS_ON_WORKER
-        && cx.turn.source != Source::Follower
         && super::commands(transaction)
             .all(|(spec, args)| is_movable(spec) && !super::is_of_session(spec, args))
 }
@@ -59,7 +58,8 @@ pub(crate) fn start(
 impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         let queue_ids = QueueIds::only(self.detached.queue_id);
-        let done = server.exclusively(queue_ids, || self.perform(server, reply));
+        let lock = WriteLock::take(server, queue_ids, self.keys_to_lock());
+        let done = lock.and_then(|_lock| self.perform(server, reply));
         server.unwatch(&mut QueueGuard::new(&server.write_queues), self.watched);
         let (batch, messages) = done?;
         if let Some(batch) = batch {
@@ -67,6 +67,22 @@ impl LongTransaction {
         }
         messages.into_iter().for_each(|message| server.publish(message));
         Ok(())
+    }
+
+    /// The keys of the commands, and the watched ones.
+    fn keys(&self) -> Vec<&[u8]> {
+        let mut keys: Vec<&[u8]> = self.watched.0.iter().map(|(_, key, _)| key).collect();
+        for (spec, args) in super::commands(&self.transaction) {
+            keys.extend(spec.keys(&args).filter_map(|key| args.get(key)));
+        }
+        keys
+    }
+
+    fn keys_to_lock(&self) -> Locked {
+        match super::commands(&self.transaction).any(|(spec, _)| spec.may_use_undeclared_keys()) {
+            true => Locked::All,
+            false => Locked::keys(self.keys()),
+        }
     }
 
     /// Runs the commands, and proposes their effects. Returns the batch, and the messages to publish
@@ -81,14 +97,16 @@ impl LongTransaction {
             reply.null_array();
             return Ok((None, Vec::new()));
         }
-        let queue = server.write_queues.of(self.detached.queue_id);
-        super::check_log(&queue.lock(), &self.transaction)?;
+        super::check_log(
+            &server.write_queues.of(self.detached.queue_id).lock(),
+            &self.transaction,
+        )?;
         let (outcome, mut effects) = self
             .detached
             .run(server, Mode::Transaction, |cx| super::run_all(cx, &self.transaction, reply));
         outcome?;
         let messages = std::mem::take(&mut effects.messages);
-        let batch = self.detached.propose(server, &mut queue.lock(), effects)?;
+        let batch = self.detached.propose(server, &self.keys(), effects)?;
         Ok((batch, messages))
     }
 }

@@ -10,7 +10,7 @@ use super::uses::IS_USED;
 use crate::config::{EvictionPolicy, KeyEvents};
 use crate::server::Server;
 use crate::value::elements::{CollectionId, Part};
-use crate::write_path::{Access, BatchId, QueueId, State, planted};
+use crate::write_path::{BatchId, QueueId, State, planted};
 
 /// Maximum number of keys that a step removes. They are checked while their queue is locked.
 const AT_ONCE: usize = 256;
@@ -37,7 +37,7 @@ pub struct Busy;
 /// Removes victims of `walk` until they have at least `wanted` bytes, but only some at once.
 ///
 /// # Errors
-/// If a command has exclusive access.
+/// If a command has locked all keys.
 pub fn remove_some(
     server: &Server,
     walk: &mut Walk,
@@ -57,7 +57,7 @@ pub fn remove_some(
     let (mut removed, mut is_busy) = (Removed::default(), false);
     for (queue_id, victims) in by_queue {
         let mut state = server.write_queues.of(queue_id).lock();
-        if state.access() != Access::Everyone {
+        if state.locks().cover_all() {
             is_busy = true;
             walk.put_back(victims.into_iter());
             continue;
@@ -111,11 +111,12 @@ fn takes_back_use(server: &Server, victim: &Victim) -> bool {
     is_used
 }
 
-/// Adds the removal of a victim to the open batch, unless the key was written since it was chosen.
+/// Adds the removal of a victim to the open batch, unless the key is locked, or was written since it was
+/// chosen.
 fn remove(server: &Server, state: &mut State, victim: &Victim, removed: &mut Removed) {
     let Victim { keyspace, key, version, .. } = victim;
     let Some(database) = server.databases.of_keyspace(*keyspace) else { return };
-    if state.find(*keyspace, key).is_some() {
+    if state.find(*keyspace, key).is_some() || state.locks().cover(key) {
         return;
     }
     let collection = server.databases.keyspace(database).reader().read(key, |entry| {

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_topology::Database;
 
-use super::{QueueId, Routing, WriteQueues};
+use super::{QueueId, QueueIds, Routing, WriteQueues};
 use crate::cluster::Start;
 use crate::config::{Config, Sources};
 use crate::server::Server;
+use crate::server::write_lock::WriteLock;
 use crate::startup::assemble;
 use crate::stats::Kind;
 use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
-use crate::write_path::{Accepted, Access, BatchError, BatchNumber, Change, Log, Proposed};
+use crate::write_path::{Accepted, BatchError, BatchNumber, Locked, Log, Proposed};
 
 /// How long a batch stays in flight.
 const FLIGHT: Duration = Duration::from_millis(2);
@@ -154,39 +154,40 @@ fn a_transaction_stays_with_its_queue() {
     assert!(refused[5].starts_with("-ERR a transaction removes keys of one shard"), "{refused:?}");
 }
 
-/// Raises the watches on key `1` all the time, as if others wrote it. Returns which queues were
-/// closed for others meanwhile.
-fn disturb(server: &Server, is_over: &AtomicBool) -> [bool; 2] {
-    let (mut closed, key) = ([false; 2], b"1");
-    let keyspace = server.databases.keyspace(Database::FIRST).number();
-    while !is_over.load(Ordering::Acquire) {
-        for (queue_id, closed) in server.write_queues.queue_ids().zip(&mut closed) {
-            let mut state = server.write_queues.of(queue_id).lock();
-            state.touched(keyspace, key, Change::Any);
-            *closed |= state.access() == Access::Exclusive;
-        }
-        std::thread::yield_now();
-    }
-    closed
-}
-
 #[test]
-fn a_long_read_that_is_always_disturbed_closes_no_queue() {
-    let (sky, is_over) = (Sky::default(), Arc::new(AtomicBool::new(false)));
+fn only_commands_that_write_a_locked_key_wait() {
+    let sky = Sky::default();
     let server = server(&sky);
     let ground = Ground::start(sky, server.store.clone(), server.write_queues.clone());
     let mut connection = ManualWorker::new(&server).unwrap();
     let push = format!("RPUSH 1{}\r\n", " item".repeat(1_000));
     (0..20).for_each(|_| _ = connection.send(push.as_bytes()));
-    let disturbing = std::thread::spawn({
-        let (server, is_over) = (Arc::clone(&server), Arc::clone(&is_over));
-        move || disturb(&server, &is_over)
-    });
-    (0..20).for_each(|_| _ = connection.send(b"LRANGE 1 0 -1\r\n"));
-    is_over.store(true, Ordering::Release);
-    assert_eq!(disturbing.join().unwrap(), [false, false]);
-    let (output, _) = connection.finish();
+    let lock = || {
+        let queue_ids = QueueIds::only(server.write_queues.queue_of(b"1"));
+        WriteLock::take(&server, queue_ids, Locked::keys([&b"1"[..]])).unwrap()
+    };
+    let held = lock();
+    let free = ["SET 3 a", "LRANGE 1 0 -1", "WATCH 1", "MULTI", "LLEN 1", "INCR 5", "EXEC"];
+    for line in free.into_iter().chain(["EVAL return(redis.call([[LLEN]],1)) 1 3"]) {
+        assert_eq!(connection.send(format!("{line}\r\n").as_bytes()), IdleState::Listening);
+    }
+    assert!(connection.take_output().ends_with(b"*2\r\n:20000\r\n:1\r\n:20000\r\n"));
+    drop(held);
+    for (lines, queued) in [
+        ("LPOP 1", ""),
+        ("LMOVE 7 1 LEFT LEFT", ""),
+        ("EVAL return(1) 1 1", ""),
+        ("MULTI\r\nLPOP 1\r\nEXEC", "+OK\r\n+QUEUED\r\n"),
+        ("MULTI\r\nEVAL return(1) 1 3\r\nEXEC", "+OK\r\n+QUEUED\r\n"),
+    ] {
+        let held = lock();
+        connection.ask(format!("{lines}\r\n").as_bytes());
+        std::thread::sleep(FLIGHT * 5);
+        assert_eq!(connection.take_output(), queued.as_bytes(), "{lines}");
+        drop(held);
+        assert_eq!(connection.send(b""), IdleState::Listening);
+        let reply = connection.take_output();
+        assert!(reply.first().is_some_and(|first| *first != b'-'), "{lines}");
+    }
     ground.end();
-    let replies = String::from_utf8(output).unwrap();
-    assert_eq!(replies.matches("*20000\r\n").count(), 20);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use aryavarth_script::{Reply, request, take};
@@ -240,6 +241,56 @@ fn a_transaction_with_many_commands_is_one_step() {
     let Reply::Array(replies) = transaction(&mut writer, &commands) else { panic!("no replies") };
     assert_eq!(replies[1], Reply::Integer(1));
     assert_eq!(writer.call("GET n"), Reply::Bulk((COUNT - 1).to_string().into_bytes()));
+    test.stop();
+}
+
+/// `SORT … STORE` replaces the list, so it would lose each item that is pushed while it runs.
+#[test]
+fn a_long_write_delays_only_the_writers_of_its_keys() {
+    const LENGTH: usize = 200_000;
+    const PUSH: &str = "EVAL return(redis.call('RPUSH','list',1)) 0";
+    let mut test = Test::new("os");
+    let mut sorter = Client::new(&test);
+    sorter.push(LENGTH);
+    let pushes: [fn(&mut Client, &mut Client); 5] = [
+        |client, _| _ = client.call("RPUSH list 1"),
+        |client, _| _ = client.call(PUSH),
+        |client, _| _ = transaction(client, &["RPUSH list 1"]),
+        |client, _| _ = transaction(client, &[PUSH]),
+        |client, waiting| {
+            waiting.send("BLMOVE source list LEFT RIGHT 0");
+            std::thread::sleep(HEAD_START * 4);
+            client.call("RPUSH source 1");
+            waiting.reply();
+        },
+    ];
+    let is_over = AtomicBool::new(false);
+    let repeat = |run: fn(&mut Client, &mut Client)| {
+        let ([mut one, mut other], is_over) = ([(); 2].map(|()| Client::new(&test)), &is_over);
+        move || {
+            let (mut count, mut longest) = (0, Duration::ZERO);
+            while !is_over.load(Ordering::Relaxed) {
+                let asked = Instant::now();
+                run(&mut one, &mut other);
+                (count, longest) = (count + 1, longest.max(asked.elapsed()));
+                std::thread::sleep(HEAD_START);
+            }
+            (count, longest)
+        }
+    };
+    let (pushed, took, waited) = std::thread::scope(|scope| {
+        let pushing = pushes.map(|push| scope.spawn(repeat(push)));
+        let setting = scope.spawn(repeat(|client, _| _ = client.call("SET other value")));
+        std::thread::sleep(HEAD_START * 10);
+        let began = Instant::now();
+        let replies = [(); 2].map(|()| sorter.call("SORT list STORE list"));
+        is_over.store(true, Ordering::Relaxed);
+        assert!(replies.iter().all(|reply| matches!(reply, Reply::Integer(_))), "{replies:?}");
+        let pushed: usize = pushing.map(|thread| thread.join().unwrap().0).iter().sum();
+        (pushed, began.elapsed() / 2, setting.join().unwrap().1)
+    });
+    assert_eq!(sorter.call("LLEN list"), Reply::Integer((LENGTH + pushed) as i64));
+    assert!(waited < took / 2, "SORT took {took:?}, and a write of another key {waited:?}");
     test.stop();
 }
 

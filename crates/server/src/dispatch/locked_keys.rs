@@ -1,0 +1,34 @@
+//! Decides whether a request waits for a [write lock](Locks) before its worker evaluates it.
+
+use crate::command::{Command, transactions};
+use crate::data::work::moves_at_once;
+use crate::resp::Args;
+use crate::session::Session;
+use crate::spec::CommandId;
+use crate::write_path::Locks;
+
+/// Whether a request has to wait for one of the locks that are held.
+#[cold]
+pub(super) fn is_locked_out(
+    locks: &mut Locks,
+    session: &Session,
+    spec: &'static Command,
+    args: Args<'_>,
+) -> bool {
+    // Requests with many arguments take a lock themselves on another thread, and so does `FLUSHALL`. They
+    // wait here only for a lock of all keys.
+    let transaction = session.transaction.as_ref().filter(|_| spec.id == CommandId::EXEC);
+    let Some(transaction) = transaction else {
+        let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };
+        return locks.delay(keys);
+    };
+    if transactions::is_long(transaction) {
+        return locks.delay([]);
+    }
+    let queued = transactions::commands(transaction);
+    // In a transaction, a script cannot stop to wait for a key that it has not declared.
+    if queued.clone().any(|(spec, _)| spec.runs_script() || spec.writes_all_keys()) {
+        return locks.delay_for_any_key();
+    }
+    locks.delay(queued.flat_map(|(spec, args)| spec.keys_to_write(args)))
+}
