@@ -44,11 +44,13 @@ fn writes_synced_at_once() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn writes_left_to_the_system() {
     EveryCall::new(&history(workloads::writes()), Durability::Os, new_disk).run();
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn writes_synced_at_intervals() {
     EveryCall::new(&history(workloads::writes()), INTERVAL, new_disk).run();
 }

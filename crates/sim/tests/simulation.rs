@@ -17,7 +17,8 @@ fn clean(seed: u64) -> Outcome {
 }
 
 fn repeat(seed: u64) -> u64 {
-    let (first, second) = (clean(seed), clean(seed));
+    let other = std::thread::spawn(move || clean(seed));
+    let (first, second) = (clean(seed), other.join().expect("the seed is clean"));
     assert_eq!((first.trace, first.events), (second.trace, second.events), "seed {seed}");
     assert!(first.committed > 10 && first.leaders > 0 && first.calls.1 > 10);
     first.trace
@@ -25,22 +26,28 @@ fn repeat(seed: u64) -> u64 {
 
 #[test]
 fn a_seed_gives_the_same_events_each_time() {
-    // Keys are evicted in both. In seed 4, clients use collections.
-    assert_ne!(repeat(0), repeat(4));
+    // Keys are evicted.
+    repeat(0);
 }
 
 #[test]
 #[ignore = "long; `.ci/run` runs it"]
 fn further_seeds_give_the_same_events_each_time() {
-    for seed in 1..4 {
-        repeat(seed);
-    }
+    // In seed 4, clients use collections.
+    let traces: Vec<u64> = (1..5).map(repeat).collect();
+    assert_ne!(traces[0], traces[3]);
 }
 
 #[test]
 fn a_replicated_server_is_linearizable_through_every_node() {
     let first = clean(FIRST_REPLICATED_SEED);
     assert_eq!(first.trace, clean(FIRST_REPLICATED_SEED).trace);
+    assert!(first.calls.1 > 10);
+}
+
+#[test]
+#[ignore = "long; `.ci/run` runs it"]
+fn a_replicated_server_is_linearizable_under_further_seeds() {
     for seed in FIRST_REPLICATED_SEED + 1..FIRST_REPLICATED_SEED + 5 {
         assert!(clean(seed).calls.1 > 10, "seed {seed}");
     }
@@ -215,6 +222,7 @@ fn an_evicted_key_that_returns_is_found() {
 
 /// A panic on the simulation's own thread is a seed that failed, like any other.
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {
     let seeds = format!("0..{}", bound(Planted::CheckpointPanics));
     let arguments = ["--seeds", &seeds, "--bug", "CheckpointPanics", "--threads", "1"];

@@ -181,12 +181,13 @@ fn a_store_in_use_names_the_process() {
     let holder = Holder::of(&place);
     let pid = format!("process {}", holder.0.id());
     let import = ["import", "/dev/null", "--format", "tsv"];
-    for arguments in [&["get", "k"][..], &["set", "k", "w"], &["verify"], &import] {
-        place.run(arguments).code(4).stdout("").stderr(contains(&pid));
-    }
-    assert_eq!(error(&place.run(&["--json", "list"]).code(4))["kind"], "locked");
     let run =
         |arguments: &[&str]| place.run(&[&["--lock-timeout", "1ms"], arguments].concat()).code(4);
+    for arguments in [&["get", "k"][..], &["set", "k", "w"], &["verify"], &import] {
+        run(arguments).stdout("").stderr(contains(&pid));
+    }
+    // This one waits for the default time.
+    assert_eq!(error(&place.run(&["--json", "list"]).code(4))["kind"], "locked");
     run(&["get", "k"]).stderr(contains("connect to it: --addr HOST:PORT"));
     let backup = "`aryavarth --addr HOST:PORT cli BGSAVE TO /DIR`";
     run(&["backup", "copy"]).stderr(contains(backup));

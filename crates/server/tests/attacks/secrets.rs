@@ -39,6 +39,7 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn many_connections_and_addresses_do_not_allow_many_guesses() {
     let server = Server::start(&["--requirepass", "secret"]);
     // Three are free for each address. Then there are ten a second.
@@ -76,6 +77,7 @@ fn no_client_can_add_a_line_to_the_log() {
 
 /// Only root can give a directory away, so other users have nothing to test.
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn no_backup_goes_into_a_directory_of_another_user() {
     let server = Server::start(&[]);
     let scratch = tempfile::tempdir().unwrap();

@@ -148,6 +148,7 @@ fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     let mut cluster =
         Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
@@ -165,6 +166,7 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
     let mut cluster = Cluster::plan(3, None).with(KEEP).begun();
     let mut live = Consumer::start(&cluster, &[]);

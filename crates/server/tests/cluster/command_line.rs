@@ -32,6 +32,7 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
     let cluster = Cluster::start(3, 3);
     cluster.await_spread();
@@ -68,6 +69,7 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn of_several_nodes_the_first_that_is_there_is_asked() {
     let mut cluster = Cluster::start(3, 3);
     cluster.await_spread();

@@ -409,6 +409,7 @@ fn a_write_to_a_hidden_key_is_refused_if_no_other_node_has_the_key() {
 
 /// Values that no client reads any more, and that a node which was away needs all the same.
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn entries_that_are_corrupt_on_the_sender_are_sent_from_another_replica() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);

@@ -313,6 +313,7 @@ fn a_client_receives_a_snapshot() {
 
 /// The receiver reads nothing while the data changes, so the server has sent only the first database by then.
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_is_of_one_moment() {
     let service = Service::start(&[]);
     let mut connection = client(&service);
@@ -358,6 +359,7 @@ fn a_snapshot_is_of_one_moment() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_client_that_leaves_ends_its_snapshot() {
     let service = Service::start(&[]);
     let () = client(&service).set("long", "x".repeat(8 << 20)).unwrap();

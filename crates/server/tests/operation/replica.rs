@@ -144,6 +144,7 @@ fn a_redis_is_followed_until_its_clients_move_here() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_snapshot_that_was_interrupted_is_never_served() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();
@@ -182,6 +183,7 @@ fn a_snapshot_that_was_interrupted_is_never_served() {
 }
 
 #[test]
+#[ignore = "long; `.ci/run` runs it"]
 fn a_refused_command_leads_to_a_new_snapshot() {
     let service = Service::start(&[("databases", "16")]);
     let (listener, port) = source();
