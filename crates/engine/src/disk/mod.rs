@@ -29,10 +29,13 @@ mod os;
 pub mod sim;
 
 pub(crate) use atomic_file::{Failed, try_to_replace};
+#[doc(hidden)]
 pub use atomic_file::{read_file, replace_file};
 pub use memory::MemoryDisk;
+#[doc(hidden)]
+pub use os::CpuThrottle;
+pub use os::OsDisk;
 pub(crate) use os::return_free_memory;
-pub use os::{CpuThrottle, OsDisk};
 
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

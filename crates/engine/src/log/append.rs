@@ -52,6 +52,7 @@ pub enum Effect<'a> {
 
 /// An operation of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct Operation<'a> {
     /// The keyspace of the key.
     pub keyspace: KeyspaceNumber,

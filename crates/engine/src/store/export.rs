@@ -1,28 +1,27 @@
 //! Exports all keys in the order in which their values were written. So importing a file and
 //! exporting it returns the same file.
 //!
-//! The places of all records are collected. Their headers are read in the order of the log, and the
+//! The places of all records are taken from a snapshot. Their headers are read in the order of the log, and the
 //! places are sorted by version. This takes 24 bytes for each key, and 8 after sorting. Compaction
-//! waits until the export ends, so all places remain readable. A key that is overwritten meanwhile
-//! is returned in its old position with its new value.
+//! waits until the export ends, so all places remain readable. So the snapshot can end at
+//! once, and its limits do not apply.
 
 use crate::error::{Error, Result};
-use crate::ids::Location;
-use crate::keyspaces::KeyspaceState;
-use crate::keyspaces::key_index::KeyIndex;
+use crate::ids::{Location, UnixMillis};
 use crate::log::read_ahead::ReadAhead;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::Contents;
 use crate::store::maintenance_lock::MaintenanceGuard;
-use crate::store::{Entry, Keyspace};
+use crate::store::{Entry, Keyspace, Snapshot};
 
-/// Iterates over all keys in the order of their writes. Created by [`Keyspace::export`]. Compaction
+/// Iterates over all keys of one moment in the order of their writes. Created by [`Keyspace::export`]. Compaction
 /// waits while this exists.
 #[derive(Debug)]
 pub struct Export<'a> {
     contents: &'a Contents,
-    keyspace: &'a KeyspaceState,
+    /// The moment by which keys expire.
+    now: UnixMillis,
     /// Sorted by version.
     places: Vec<Location>,
     next: usize,
@@ -31,11 +30,12 @@ pub struct Export<'a> {
     _keep: MaintenanceGuard<'a>,
 }
 
-/// The places of all records in an index, sorted by version, and the errors of those whose header
-/// cannot be read. The caller holds the maintenance lock.
-fn places_by_version(contents: &Contents, index: &KeyIndex) -> (Vec<Location>, Vec<Error>) {
-    let mut places: Vec<Location> = Vec::with_capacity(index.len() as usize);
-    index.parts().for_each(|part| places.extend(index.locations(part)));
+/// Sorts places by version. Also returns the errors of those whose header cannot be
+/// read. The caller holds the maintenance lock.
+fn places_by_version(
+    contents: &Contents,
+    mut places: Vec<Location>,
+) -> (Vec<Location>, Vec<Error>) {
     places.sort_unstable();
     let (mut versions, mut failed) = (Vec::with_capacity(places.len()), Vec::new());
     let mut read_ahead = ReadAhead::default();
@@ -54,12 +54,14 @@ fn places_by_version(contents: &Contents, index: &KeyIndex) -> (Vec<Location>, V
 impl Export<'_> {
     pub(super) fn new(keyspace: &Keyspace) -> Result<Export<'_>> {
         let (contents, maintenance) = (keyspace.contents(), &keyspace.core().maintenance);
-        let keyspace = &*keyspace.state;
         maintenance.check_may_lock()?;
         let keep = maintenance.lock();
-        let (places, failed) = places_by_version(contents, &keyspace.index);
+        let snapshot = Snapshot::begin(&keyspace.open)?;
+        let (places, now) = (snapshot.locations(keyspace)?, snapshot.now());
+        drop(snapshot);
+        let (places, failed) = places_by_version(contents, places);
         let read_ahead = ReadAhead::default();
-        Ok(Export { contents, keyspace, places, next: 0, read_ahead, failed, _keep: keep })
+        Ok(Export { contents, now, places, next: 0, read_ahead, failed, _keep: keep })
     }
 
     /// Number of keys to export.
@@ -67,7 +69,7 @@ impl Export<'_> {
         self.places.len() as u64
     }
 
-    /// The current entry of the key at `place`.
+    /// The entry at `place`, unless it had expired.
     fn read(&self, place: Location) -> Result<Option<Entry>> {
         let guard = pin();
         let segment = self.contents.segment(place, &guard);
@@ -76,12 +78,8 @@ impl Export<'_> {
             self.contents.with_value(&guard, record, &mut copy)
         })??;
         let Some((entry, expires_at)) = read else { return Ok(None) };
-        let hash = self.contents.hash(&entry.key);
-        if self.keyspace.index.contains(&guard, hash, &entry.key, place) {
-            return Ok((!self.contents.is_expired(expires_at)).then_some(entry));
-        }
-        drop(guard);
-        self.contents.read(self.keyspace, &entry.key, |record| self.contents.entry(record))
+        let clock = &self.contents.segments.clock;
+        Ok((!expires_at.is_some_and(|at| clock.has_passed(at, self.now))).then_some(entry))
     }
 }
 

@@ -307,12 +307,12 @@ impl Keyspace {
         Iter::new(self, prefix.as_ref())
     }
 
-    /// Iterates over all keys in the order of their versions. Keys that are written meanwhile may
-    /// be missing.
+    /// Iterates over all keys as they are now, in the order of their versions. Later writes are not
+    /// seen. Compaction waits until the iterator is dropped.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Busy`]. The iterator returns an error for each record that
-    /// cannot be read.
+    /// [`Error::Closed`], [`Error::Busy`], [`Error::SnapshotEnded`]. The iterator returns an error for
+    /// each record that cannot be read.
     pub fn export(&self) -> Result<Export<'_>> {
         Export::new(self)
     }

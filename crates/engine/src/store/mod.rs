@@ -269,7 +269,7 @@ impl KvStore {
     /// # Errors
     /// [`Error::Closed`].
     pub fn snapshot(&self) -> Result<Snapshot> {
-        Snapshot::begin(self)
+        Snapshot::begin(&self.open)
     }
 
     /// Runs `run` as a transaction over all keyspaces. It is serializable: the result is as if no

@@ -33,6 +33,49 @@ fn has_ended(snapshot: &Snapshot, keyspace: &Keyspace) -> bool {
     }
 }
 
+#[test]
+fn an_export_has_the_keys_and_values_of_its_beginning() {
+    let store = open(&SimDisk::new(), Options::default());
+    for kind in [Keyspace::hashed(), Keyspace::ordered()] {
+        let keyspace = store.keyspace("exported", kind).unwrap();
+        for key in ["kept", "changed", "removed"] {
+            keyspace.set(key, "old").unwrap();
+        }
+        let export = keyspace.export().unwrap();
+        keyspace.set("changed", "new").unwrap();
+        keyspace.set("added", "new").unwrap();
+        keyspace.remove("removed").unwrap();
+        let entries: Vec<_> = export.map(Result::unwrap).collect();
+        assert!(entries.iter().all(|entry| entry.value == b"old"));
+        let keys: Vec<&[u8]> = entries.iter().map(|entry| &entry.key[..]).collect();
+        assert_eq!(keys, [&b"kept"[..], b"changed", b"removed"]);
+        store.drop_keyspace("exported").unwrap();
+    }
+}
+
+/// A writer replaces keys by others, also while the export collects their places.
+#[test]
+fn an_export_beside_a_writer_has_whole_batches() {
+    const KEYS: u64 = 2000;
+    let store = open(&SimDisk::new(), Options::default().durability(Durability::Os));
+    (0..KEYS).for_each(|number| store.set(number.to_be_bytes(), "").unwrap());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for number in 0..10 * KEYS {
+                let mut batch = WriteBatch::new();
+                batch.remove(number.to_be_bytes()).set((number + KEYS).to_be_bytes(), "");
+                store.write(&batch).unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            let number = |key: Vec<u8>| u64::from_be_bytes(key.try_into().unwrap());
+            let keys: Vec<u64> =
+                store.export().unwrap().map(|it| number(it.unwrap().key)).collect();
+            assert!(keys.iter().copied().eq(keys[0]..keys[0] + KEYS));
+        }
+    });
+}
+
 /// One thread moves amounts between keys of a hashed and an ordered keyspace. Their sum is the same
 /// at every moment.
 #[test]

@@ -12,7 +12,9 @@
 
 mod entries;
 
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
+use std::iter::successors;
 use std::sync::Arc;
 
 pub use self::entries::FormerEntries;
@@ -21,10 +23,10 @@ use super::ordered::OrderedView;
 use super::ordered::{KeyRange, Owned, Range};
 #[cfg(feature = "server")]
 use super::reader::EntryRef;
-use super::{Entry, Keyspace, KvStore, Open};
+use super::{Entry, Keyspace, Open};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
-use crate::index::{Former, Index};
+use crate::index::{Former, Index, TableNumber};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_order};
@@ -47,7 +49,7 @@ use crate::store::iterate::Iter;
 /// [`snapshot_space`](crate::Options::snapshot_space) or
 /// [`snapshot_memory`](crate::Options::snapshot_memory), or if the disk is full, the snapshot ends, and
 /// its reads fail with [`Error::SnapshotEnded`]. The store is not closed before the snapshot is
-/// dropped, unless [`close`](KvStore::close) is called.
+/// dropped, unless [`close`](crate::KvStore::close) is called.
 ///
 /// ```
 /// # use aryavarth::{Keyspace, KvStore};
@@ -104,8 +106,8 @@ impl Snapshot {
     ///
     /// # Errors
     /// [`Error::Closed`].
-    pub(super) fn begin(store: &KvStore) -> Result<Snapshot> {
-        let contents = store.contents();
+    pub(super) fn begin(open: &Arc<Open>) -> Result<Snapshot> {
+        let contents = &open.core.contents;
         contents.check_open()?;
         // Begins before the indexes are read, so that no segment that they refer to is deleted.
         let snapshots = &contents.segments.snapshots;
@@ -126,7 +128,7 @@ impl Snapshot {
         let keyspaces = locked.iter().map(former).collect();
         let now = contents.segments.clock.now();
         drop(locked);
-        let open = Arc::clone(&store.open);
+        let open = Arc::clone(open);
         Ok(Snapshot(Arc::new(Begun { open, number, now, keyspaces })))
     }
 }
@@ -150,7 +152,7 @@ impl Drop for Begun {
     }
 }
 
-/// Reads. Each takes a keyspace of the same store; a [`KvStore`] stands for its default keyspace. A
+/// Reads. Each takes a keyspace of the same store; a [`KvStore`](crate::KvStore) stands for its default keyspace. A
 /// keyspace that was created later is empty.
 impl Snapshot {
     /// The value of `key`, or `None`.
@@ -359,6 +361,48 @@ impl Snapshot {
             self.check()?;
             read
         })
+    }
+
+    /// The records of all keys of a keyspace, in any order. They include expired keys.
+    pub(super) fn locations(&self, keyspace: &Keyspace) -> Result<Vec<Location>> {
+        let Some(former) = self.find(keyspace)? else { return Ok(Vec::new()) };
+        let mut locations = Vec::with_capacity(former.len as usize);
+        match (&former.version, &former.state.index) {
+            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                locations.extend(tree.view_of(kept, &pin()).cursor(0));
+            }
+            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+                let tables = successors(Some(TableNumber::FIRST), |it| index.table_after(*it));
+                for table in tables {
+                    let (entries, changes) = index.former_entries(*start, table);
+                    let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
+                    let (newer, unchanged): (Vec<_>, Vec<_>) =
+                        entries.into_iter().partition(|entry| tags.contains(&entry.tag()));
+                    locations.extend(unchanged.into_iter().map(|entry| entry.location()));
+                    let newer = newer.into_iter().map(|entry| entry.location());
+                    let records = newer.chain(changes.into_iter().map(|(_, record)| record));
+                    let former = records.filter_map(|record| self.former_record(former, record));
+                    locations.extend(former.collect::<BTreeSet<Location>>());
+                }
+            }
+            _ => {}
+        }
+        self.check()?;
+        Ok(locations)
+    }
+
+    /// The record that the key of `record` had at the moment of the snapshot. `record` itself if it
+    /// cannot be read, so that its reader gets the error.
+    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Option<Location> {
+        let guard = pin();
+        let segment = self.contents().segment(record, &guard);
+        let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
+        key.and_then(|key| self.locate(former, &key, &guard)).unwrap_or(Some(record))
+    }
+
+    /// The moment by which keys expire.
+    pub(super) fn now(&self) -> UnixMillis {
+        self.0.now
     }
 
     /// The record of `key` at the moment of the snapshot.
