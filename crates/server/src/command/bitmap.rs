@@ -1,11 +1,9 @@
 //! Bits of strings: `SETBIT GETBIT BITCOUNT BITPOS BITOP`, and `BITFIELD` for integers in them.
 
-use aryavarth::ValueTag;
-
 use super::definition::Command;
 use super::distinct_keys::DistinctKeys;
 use super::string::substrings::longest;
-use crate::data::context::{Context, Value};
+use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Arguments, Reply};
 use crate::spec::arg;
@@ -201,7 +199,7 @@ fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let old = bits::set(&mut byte, offset % 8, bit);
     if old != bit || is_behind {
         string.write(place, &byte);
-        string.save(cx, &args[1])?;
+        string.save(cx, &args[1], "setbit")?;
     }
     reply.integer(old.to_i64());
     Ok(())
@@ -284,8 +282,7 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             cx.remove(target);
         }
     } else {
-        cx.collections()
-            .put_whole(target, &Value { bytes: result, tag: ValueTag::PLAIN, expires_at: None })?;
+        cx.string(target).replace(result)?;
     }
     reply.count(length);
     Ok(())
@@ -326,7 +323,7 @@ fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         replies.extend(outcome.replies);
     }
     if change == Change::Changed {
-        string.save(cx, &args[1])?;
+        string.save(cx, &args[1], "setbit")?;
     }
     answer_steps(&replies, reply);
     Ok(())

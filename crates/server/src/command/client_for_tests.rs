@@ -11,7 +11,7 @@ use super::registry;
 use crate::clients::Origin;
 use crate::cluster::Start;
 use crate::config::{Config, Sources};
-use crate::data::context::Context;
+use crate::data::context::{Context, Mode, Visibility};
 use crate::data::turn::Turn;
 use crate::net::ColdReads;
 use crate::resp::{Args, OwnedRequest, Protocol, Reply};
@@ -57,7 +57,8 @@ impl Client<'_> {
         let request = OwnedRequest::of(words.iter().map(|word| word.as_bytes()));
         let args = request.args();
         let entry = registry::resolve(&args).unwrap().entry();
-        let mut cx = Context::new(&mut self.turn, &mut self.session, entry, QueueId::FIRST);
+        let how = (Mode::Single, Visibility::Uncommitted);
+        let mut cx = Context::new(&mut self.turn, &mut self.session, entry, QueueId::FIRST, how);
         cx.turn.may_make_room = true;
         run(&mut cx, args)
     }

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::generic::scan::{Found, Matches};
+use crate::data::all_keys::{Found, Matches};
 use crate::error::{CommandError, whole};
 use crate::resp::{Args, Reply};
 use crate::value::integer::Text;

@@ -5,13 +5,11 @@
 
 use super::definition::Command;
 use super::distinct_keys::DistinctKeys;
-use crate::config::KeyEvents;
 use crate::data::context::{Context, Value};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 use crate::value::hyperloglog::{HyperLogLog, HyperLogLogError, Registers};
-use crate::value::types::ValueType;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd)
@@ -93,9 +91,7 @@ fn store(
     old: Option<Value>,
 ) -> CommandResult {
     let expires_at = old.and_then(|old| old.expires_at);
-    let value =
-        Value { bytes: value.as_bytes().to_vec(), tag: ValueType::String.tag(), expires_at };
-    cx.put_noting(key, &value, (KeyEvents::STRING, "pfadd"))
+    cx.string(key).set(value.as_bytes(), expires_at, "pfadd")
 }
 
 /// `PFADD key [element [element …]]`

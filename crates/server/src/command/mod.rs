@@ -5,7 +5,8 @@
 //!  generic/                                                               any key, all keys
 //!  transactions scripting pubsub connection cluster/ server/              everything else
 //!
-//!  definition   the properties of a command        registry   all commands, by name
+//!  definition   the properties of a command        registry, lookup   all commands, by name
+//!  timing, denial   statistics and refusals, also of the commands that `EXEC` and scripts run
 //! ```
 //!
 //! To add a command, add an entry to the `COMMANDS` of its file and a function below. The function gets
@@ -23,7 +24,6 @@ mod definition;
 mod denial;
 mod distinct_keys;
 mod element_scan;
-mod encoding_limits;
 mod generic;
 mod geo;
 mod hash;

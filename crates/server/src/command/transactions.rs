@@ -21,7 +21,7 @@ use super::definition::Command;
 use super::lookup::resolve;
 use super::server::databases;
 use crate::acl::Denial;
-use crate::data::context::{After, Context, Mode};
+use crate::data::context::{After, Context};
 use crate::data::turn::Source;
 use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
@@ -344,22 +344,8 @@ fn run_queued(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) {
     // An earlier command may have been `SELECT`.
     cx.turn.select(cx.session.database);
     let began = cx.turn.begin();
-    let result = permit(cx, spec, args).and_then(|()| {
-        let (first_own, queue_id) = (cx.first_own, cx.queue_id);
-        let inner = Context::new(&mut *cx.turn, &mut *cx.session, spec.entry(), queue_id);
-        let mut inner = Context { mode: Mode::Transaction, first_own, ..inner };
-        let result = inner.run(args, reply);
-        let depends = inner.depends;
-        if spec.is_about_all_keys {
-            // A command on all keys uses the current time. Keys that have expired for it must stay
-            // expired for the next ones.
-            cx.turn.reader.refresh_time();
-        }
-        if let Some(batch) = depends {
-            cx.depend_on(batch);
-        }
-        result
-    });
+    let result =
+        permit(cx, spec, args).and_then(|()| cx.run_part(spec.entry(), cx.first_own, args, reply));
     cx.turn.note(cx.session, spec, args, (&result).into());
     cx.turn.resume(began);
     if let Err(error) = result {

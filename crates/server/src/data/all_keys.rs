@@ -1,11 +1,20 @@
-//! Scans all keys of a database, in many short steps.
+//! All keys of a database: counts, lists, draws and removes them. Scans take many short steps.
+
+mod count;
+mod random;
+mod remove;
+mod scan;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth::{EntryRef, Keyspace, ScanPosition};
+use aryavarth::{EntryRef, Error, Keyspace, ScanPosition};
 
+pub(crate) use self::count::show_count;
+pub(crate) use self::random::show_random;
+pub(crate) use self::remove::{remove, remove_in_transaction, remove_of_shards};
+pub(crate) use self::scan::{Found, Matches, Scan, Types, show_matching, show_page};
 use crate::clients::Client;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
@@ -22,7 +31,7 @@ const LEFT: CommandError = CommandError::text("ERR client disconnected");
 /// The command that scans all keys of its database, and its client.
 #[derive(Clone)]
 pub(crate) struct Asker {
-    pub mode: Mode,
+    mode: Mode,
     keyspace: Keyspace,
     client: Arc<Client>,
 }
@@ -73,4 +82,28 @@ pub(crate) fn each_entry(
         step = (step * 2).min(LONGEST_STEP);
     }
     damage.map_or(Ok(()), |damage| Err(damage.into()))
+}
+
+/// Calls `show` for every key of a snapshot of the asker's database. Returns `false` if the snapshot has
+/// ended before, as on a full disk.
+///
+/// # Errors
+/// As [`each_entry`].
+fn each_key_of_snapshot(
+    server: &Server,
+    asker: &Asker,
+    mut show: impl FnMut(&[u8]),
+) -> Result<bool, CommandError> {
+    let mut corruption = None;
+    for (number, key) in server.store.snapshot()?.iter(&asker.keyspace).keys().enumerate() {
+        if number.is_multiple_of(FIRST_STEP) {
+            asker.check(server)?;
+        }
+        match key {
+            Ok(key) => show(&key),
+            Err(Error::SnapshotEnded) => return Ok(false),
+            Err(error) => corruption = corruption.or(Some(error)),
+        }
+    }
+    corruption.map_or(Ok(true), |error| Err(error.into()))
 }

@@ -239,7 +239,7 @@ impl Collections<'_, '_, '_> {
     /// publishes `del`, too.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub(in crate::data) fn store<C: Collection>(
         &mut self,
         key: &[u8],
@@ -258,7 +258,7 @@ impl Collections<'_, '_, '_> {
     /// empty one removes the key, which publishes only `del`.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub(in crate::data) fn replace<C: Collection>(
         &mut self,
         key: &[u8],
@@ -278,7 +278,7 @@ impl Collections<'_, '_, '_> {
     /// usual one of the command.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub(in crate::data) fn store_even_empty<C: Collection>(
         &mut self,
         key: &[u8],

@@ -22,6 +22,7 @@ use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
 use super::hash::HashAt;
+use super::key::KeyAt;
 use super::list::ListAt;
 use super::selection::Selections;
 use super::set::SetAt;
@@ -131,29 +132,6 @@ pub struct Context<'c, 's> {
     pub(crate) after: After,
 }
 
-impl<'c, 's> Context<'c, 's> {
-    /// A call outside of a transaction. It sees uncommitted writes.
-    pub(crate) fn new(
-        turn: &'c mut Turn<'s>,
-        session: &'c mut Session,
-        (spec, handler): (&'static Spec, Handler),
-        queue_id: QueueId,
-    ) -> Context<'c, 's> {
-        Context {
-            turn,
-            session,
-            spec,
-            handler,
-            mode: Mode::Single,
-            visibility: Visibility::Uncommitted,
-            queue_id,
-            first_own: usize::MAX,
-            depends: None,
-            after: After::Nothing,
-        }
-    }
-}
-
 /// The doors to the data: one for each type. Streams have [`OpenStream`](super::open_stream).
 impl<'c, 's> Context<'c, 's> {
     pub(crate) fn string<'h>(&'h mut self, key: &'h [u8]) -> StringAt<'h, 'c, 's> {
@@ -168,12 +146,17 @@ impl<'c, 's> Context<'c, 's> {
         HashAt { cx: self, key }
     }
 
+    /// The set at a key. To write a string, see [`StringAt::set`].
     pub(crate) fn set<'h>(&'h mut self, key: &'h [u8]) -> SetAt<'h, 'c, 's> {
         SetAt { cx: self, key }
     }
 
     pub(crate) fn sorted_set<'h>(&'h mut self, key: &'h [u8]) -> SortedSetAt<'h, 'c, 's> {
         SortedSetAt { cx: self, key }
+    }
+
+    pub(crate) fn key<'h>(&'h mut self, key: &'h [u8]) -> KeyAt<'h, 'c, 's> {
+        KeyAt { cx: self, key }
     }
 
     #[inline]

@@ -146,7 +146,7 @@ impl Selections<'_, '_, '_> {
     /// Writes the changed elements of the large collection at `key`.
     ///
     /// # Errors
-    /// As [`set_string`](crate::data::context::Context::set_string); nothing is written then.
+    /// As [`put`](crate::data::context::Context::put); nothing is written then.
     pub(in crate::data) fn write_difference<C: Collection>(
         &mut self,
         key: &[u8],

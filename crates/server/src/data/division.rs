@@ -43,7 +43,7 @@ impl Collections<'_, '_, '_> {
     /// stored by elements.
     ///
     /// # Errors
-    /// As [`set_string`](crate::data::context::Context::set_string).
+    /// As [`put`](crate::data::context::Context::put).
     pub(crate) fn put_whole(&mut self, key: &[u8], value: &Value) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
         let Some(value_type) = ValueType::of(*tag).filter(|_| !is_root(*tag)) else {
@@ -72,7 +72,7 @@ impl Collections<'_, '_, '_> {
     /// next, or `None` if the value must remain one record.
     ///
     /// # Errors
-    /// As [`set_string`](crate::data::context::Context::set_string).
+    /// As [`put`](crate::data::context::Context::put).
     pub(in crate::data) fn divide(
         &mut self,
         key: &[u8],
@@ -147,7 +147,7 @@ impl Collections<'_, '_, '_> {
     /// next. `None` if there is no value any more.
     ///
     /// # Errors
-    /// As [`set_string`](crate::data::context::Context::set_string).
+    /// As [`put`](crate::data::context::Context::put).
     pub(crate) fn copy_of(
         &mut self,
         from: &[u8],

@@ -94,8 +94,8 @@ impl HashAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` for one call of `HSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the
-    /// hash does not exist.
+    /// Calls `take` for one call of `HSCAN`: with the whole hash, or with its length and the part whose
+    /// hashes are in the range that `hashes` returns for that length. `None` if the hash does not exist.
     pub fn page(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,
@@ -117,7 +117,7 @@ impl HashAt<'_, '_, '_> {
         Ok((hash, draws))
     }
 
-    /// Changes the fields with these names. `change` returns its result, and the event that is published,
+    /// Sets and removes the fields with these names. `change` returns its result, and the event that is published,
     /// or `None` if it has changed nothing.
     pub fn change<'n, R>(
         &mut self,
@@ -154,7 +154,8 @@ impl HashAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// The fields with these names, and their deadlines. Write changes with [`save`](HashAt::save).
+    /// The fields with these names, for a command that changes their deadlines. Write the changes with
+    /// [`save`](HashAt::save). Other commands use [`change`](HashAt::change), which is faster.
     pub fn load(&mut self, names: &[&[u8]]) -> Result<Selection<Hash>, CommandError> {
         let mut fields: Selection<Hash> =
             self.cx.selections().select(self.key, Needed::Named(names))?;

@@ -12,15 +12,16 @@
 //! | module | contents |
 //! |---|---|
 //! | `string`, `list`, `hash`, `set`, `sorted_set` | the handles; `open_stream` for streams, `open_string` for parts of strings |
-//! | `context` | `Context`: one call of a command; keys of any type |
+//! | `key` | the handle of a key of any type: renames, moves and copies it |
+//! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
 //! | `changes` | describes each change as commands of Redis, for replicas |
 //! | `opening` | the second check of keys |
 //! | `turn`, `prefetch` | what requests share that were read together; loads their elements ahead |
-//! | `all_keys`, `uncommitted` | scans all keys in short steps; uncommitted writes of many keys |
+//! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
-//! | `swap` | `SWAPDB` on a replicated server |
+//! | `swap` | `SWAPDB` |
 //! | `awaited_keys` | what a command waits for |
 //!
 //! Behind the handles:
@@ -41,7 +42,9 @@ mod difference;
 mod division;
 pub(crate) mod draws;
 mod elements;
+mod encoding_limits;
 pub(crate) mod hash;
+pub(crate) mod key;
 mod known_ranks;
 pub(crate) mod list;
 pub(crate) mod open_stream;

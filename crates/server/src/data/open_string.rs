@@ -15,10 +15,11 @@ use aryavarth::UnixMillis;
 use aryavarth_topology::Slot;
 
 use super::changes::{self, Change};
-use super::collections::{Event, Found, MALFORMED};
+use super::collections::{Found, MALFORMED};
 use super::context::{Context, Value};
 use super::elements::{Elements, Root};
 use super::random::random;
+use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::{self, Chunks};
 use crate::value::elements::{CollectionId, MainParts, Part};
@@ -213,11 +214,11 @@ impl OpenString {
         }
     }
 
-    /// Writes the changes to the store. The deadline of the key remains.
+    /// Writes the changes, and publishes `event`. The deadline of the key remains.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string); nothing is written then.
-    pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8]) -> CommandResult {
+    /// As [`put`](Context::put); nothing is written then.
+    pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         let change = Change::partial(cx, key, |it| match &self.written {
             // `SETRANGE` creates no empty string.
             Some(written) if self.length() > 0 => {
@@ -227,19 +228,19 @@ impl OpenString {
             }
             _ => it.give_up(),
         });
-        change.write(cx, |cx| self.store(cx, key))
+        change.write(cx, |cx| self.store(cx, key, event))
     }
 
-    fn store(mut self, cx: &mut Context<'_, '_>, key: &[u8]) -> CommandResult {
+    fn store(mut self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         let (chunks, id) = match &self.content {
-            Content::Whole(value) => return cx.set_string(key, value, self.expires_at),
+            Content::Whole(value) => return cx.string(key).set(value, self.expires_at, event),
             Content::Divided { chunks, id } => (chunks, *id),
         };
         if let Some(id) = id
             && chunks.changed().next().is_none()
         {
             // After `APPEND key ""`. This needs no room in the batch.
-            cx.note_change(key, id, None::<Event>);
+            cx.note_change(key, id, (KeyEvents::STRING, event));
             return Ok(());
         }
         let (length, longest) = (chunks.length(), cx.server().config.hot().max_value_length());
@@ -255,19 +256,20 @@ impl OpenString {
         if !cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())? {
             // As one record the string may fit: the last record of a batch has a higher limit.
             self.load(cx, &(0..length))?;
-            return cx.set_string(key, &self.read(0..length), self.expires_at);
+            return cx.string(key).set(&self.read(0..length), self.expires_at, event);
         }
         match id {
             Some(id) => {
                 stage(cx, id, chunks);
-                cx.note_change(key, id, None::<Event>);
+                cx.note_change(key, id, (KeyEvents::STRING, event));
                 Ok(())
             }
             None => {
                 let id = CollectionId::new(Slot::of(key), random());
                 stage(cx, id, chunks);
                 let (bytes, tag) = (id.root().to_vec(), ValueType::String.root_tag());
-                cx.put(key, &Value { bytes, tag, expires_at: self.expires_at })
+                let root = Value { bytes, tag, expires_at: self.expires_at };
+                cx.put_noting(key, &root, (KeyEvents::STRING, event))
             }
         }
     }

@@ -273,7 +273,7 @@ impl Selections<'_, '_, '_> {
     /// the key, which also publishes `del`.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub(in crate::data) fn save<C: Named>(
         &mut self,
         key: &[u8],

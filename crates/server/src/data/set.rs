@@ -76,8 +76,8 @@ impl SetAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` for one call of `SSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the set
-    /// does not exist.
+    /// Calls `take` for one call of `SSCAN`: with the whole set, or with its length and the part whose
+    /// hashes are in the range that `hashes` returns for that length. `None` if the set does not exist.
     pub fn page(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,

@@ -191,8 +191,8 @@ impl SortedSetAt<'_, '_, '_> {
         Draws::of(self.cx, self.key, count)
     }
 
-    /// Calls `take` for one call of `ZSCAN`, see [`packed_page`](crate::data::selection::Selections::packed_page). `None` if the set
-    /// does not exist.
+    /// Calls `take` for one call of `ZSCAN`: with the whole set, or with its length and the part whose
+    /// hashes are in the range that `hashes` returns for that length. `None` if the set does not exist.
     pub fn page(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,

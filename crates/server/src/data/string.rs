@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
-use aryavarth::{EntryRef, UnixMillis, ValueTag};
+use aryavarth::{Effect, EntryRef, UnixMillis, ValueTag};
 use aryavarth_topology::is_root;
 
 use super::collections::Found;
 use super::context::{Context, LARGE, Value};
 use super::open_string::{self, LongString, OpenString};
-use crate::error::CommandError;
+use crate::config::KeyEvents;
+use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::value::bits::{self, Bit, Search, Span};
 use crate::value::types::ValueType;
@@ -169,7 +170,31 @@ impl StringAt<'_, '_, '_> {
         Ok(found.or_else(|| search.behind_parts()))
     }
 
-    /// Loads the string, to change a part of it.
+    /// Replaces the value of the key, which may have any type, and publishes `event`. A deadline that has
+    /// passed removes the key.
+    ///
+    /// # Errors
+    /// If the key or the value is too long; nothing is written then. A command that writes several keys
+    /// must [check](super::batch_limits::BatchLimits::check_all) all of them first.
+    #[inline]
+    pub fn set(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+        event: &'static str,
+    ) -> CommandResult {
+        let remains = expires_at.is_none_or(|at| at > self.cx.now());
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        self.cx.write(self.key, effect, remains.then_some((KeyEvents::STRING, event)))
+    }
+
+    /// As [`set`](StringAt::set), without a deadline, for a string that may be too long for one batch.
+    pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
+        let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
+        self.cx.collections().put_whole(self.key, &value)
+    }
+
+    /// Loads the string, to change a part of it and [save](OpenString::save) it.
     pub fn open(&mut self) -> Result<OpenString, CommandError> {
         OpenString::find(self.cx, self.key)
     }

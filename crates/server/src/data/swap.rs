@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
-use aryavarth_resp::Command;
+use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::{Database, ELEMENTS, is_root};
 
 use crate::config::MAX_CLUSTERED_VALUE;
@@ -27,13 +27,28 @@ const TOO_LARGE: CommandError = CommandError::text(
      was changed",
 );
 
-/// Exchanges the keys of two databases. Replicas get `description`. The caller must have locked
+/// Exchanges the keys of two databases. Not for workers.
+///
+/// # Errors
+/// As [`swap_keys`] or [`swap_keyspaces`].
+pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
+    let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
+    // Clients that cache keys forget them.
+    server.exclusively(|| {
+        server.notifier.flush(|| match server.replicated {
+            Some(_) => swap_keys(server, databases, &command),
+            None => swap_keyspaces(server, databases, &command),
+        })
+    })
+}
+
+/// Exchanges the keys of two databases in one batch. Replicas get `description`. The caller must have locked
 /// all keys.
 ///
 /// # Errors
 /// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
 /// written then.
-pub(crate) fn swap_keys(
+fn swap_keys(
     server: &Arc<Server>,
     databases: [Database; 2],
     description: &Command,
@@ -68,16 +83,24 @@ pub(crate) fn swap_keys(
     })
 }
 
-/// Runs `exchange`, which exchanges the keyspaces of two databases of a single server, and describes that. The
-/// caller must have locked all keys.
+/// Exchanges the keyspaces of two databases of a single server, and describes that. The caller must have
+/// locked all keys.
 ///
 /// # Errors
-/// That of `exchange`, or if the change stream cannot be written.
-pub(crate) fn swap_keyspaces(
+/// If the manifest or the change stream cannot be written.
+fn swap_keyspaces(
     server: &Server,
+    [one, other]: [Database; 2],
     description: &Command,
-    exchange: impl FnOnce() -> CommandResult,
 ) -> CommandResult {
+    let exchange = || {
+        let before = [one, other].map(|database| server.databases.keyspace(database));
+        server.databases.swap(&server.store, one, other)?;
+        for queue_id in server.write_queues.queue_ids() {
+            server.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
+        }
+        Ok(())
+    };
     let commit = |batch, notes| {
         let proposed = server.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
         server.await_commit(proposed)

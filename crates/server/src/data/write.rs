@@ -21,25 +21,10 @@ use crate::value::types::{self, ValueType};
 use crate::write_path::{Change, Note, Staged, State};
 
 impl Context<'_, '_> {
-    /// Writes a string. A deadline that has passed removes the key.
-    ///
-    /// # Errors
-    /// As [`check`](crate::data::batch_limits::BatchLimits::check); nothing is written then. A command that writes several keys
-    /// must check all of them first, so that it writes all or none.
-    #[inline]
-    pub fn set_string(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        expires_at: Option<UnixMillis>,
-    ) -> CommandResult {
-        self.write(key, Effect::Set { value, tag: ValueTag::PLAIN, expires_at }, None)
-    }
-
     /// Writes a value of any type. A deadline that has passed removes the key.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`check`](super::batch_limits::BatchLimits::check); nothing is written then.
     pub fn put(&mut self, key: &[u8], value: &Value) -> CommandResult {
         self.write(key, value.effect(), None)
     }
@@ -48,7 +33,7 @@ impl Context<'_, '_> {
     /// exists.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub fn set_deadline(
         &mut self,
         key: &[u8],
@@ -65,7 +50,7 @@ impl Context<'_, '_> {
     /// one.
     ///
     /// # Errors
-    /// As [`set_string`](Context::set_string).
+    /// As [`put`](Context::put).
     pub(crate) fn put_noting(
         &mut self,
         key: &[u8],
@@ -101,7 +86,12 @@ impl Context<'_, '_> {
     }
 
     #[inline]
-    fn write(&mut self, key: &[u8], effect: Effect<'_>, event: Option<Event>) -> CommandResult {
+    pub(super) fn write(
+        &mut self,
+        key: &[u8],
+        effect: Effect<'_>,
+        event: Option<Event>,
+    ) -> CommandResult {
         if let Effect::Set { value, tag, expires_at } = effect
             && let Some((value, end)) = types::expiring_hash(tag, value, expires_at)
         {

@@ -17,7 +17,7 @@ use super::route::Route;
 use crate::clock;
 use crate::command::lookup::resolve;
 use crate::command::{Command, pubsub, timing, transactions};
-use crate::data::context::{After, Context, Visibility};
+use crate::data::context::{After, Context, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA};
 use crate::metrics::Outcome;
@@ -331,8 +331,8 @@ impl Turn<'_> {
         self.reader.refresh_time();
         self.select(session.database);
         session.client.last_command.store(spec.id.index() + 1, Ordering::Relaxed);
-        let context = Context::new(self, session, spec.entry(), queue_id);
-        let mut context = Context { visibility, ..context };
+        let mut context =
+            Context::new(self, session, spec.entry(), queue_id, (Mode::Single, visibility));
         let server = context.server();
         let most = start.saturating_add(server.longest_reply(context.session.sender));
         let mut reply = server.reply(output.buffer(), protocol).up_to(most);

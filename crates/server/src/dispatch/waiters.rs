@@ -17,7 +17,7 @@ use crate::clients::Receiver;
 use crate::clock;
 use crate::command::{Command, registry};
 use crate::data::awaited_keys::AwaitedKeys;
-use crate::data::context::{After, Context, Mode};
+use crate::data::context::{After, Context, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LONG_REPLY};
 use crate::net::{JobDone, Message, has_peer_left};
@@ -228,9 +228,9 @@ impl Turn<'_> {
         let refusal = self.refusal(&mut session, spec, args);
         let is_of_group = waiter.awaited.is_of_group();
         let mut bytes = Vec::new();
-        let cx = Context::new(&mut *self, &mut session, spec.entry(), queue_id);
         // In a transaction, no command waits for anything.
-        let mut cx = Context { mode: Mode::Transaction, ..cx };
+        let how = (Mode::Transaction, Visibility::Uncommitted);
+        let mut cx = Context::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
         let mut reply = server.reply(&mut bytes, waiter.protocol);
         let mut result = match refusal {

@@ -15,7 +15,7 @@ use crate::clients::{Kind, Publication};
 use crate::config::KeyEvents;
 use crate::write_path::Note;
 
-/// The event of an effect, with its class. `None` for commands without an event.
+/// The event of an effect on a key of any type, with its class. `None` for commands without an event.
 fn event_of(command: &str, effect: Effect<'_>) -> Option<(KeyEvents, &'static str)> {
     let (is_removed, expires) = match effect {
         Effect::Remove => (true, false),
@@ -37,20 +37,10 @@ fn event_of(command: &str, effect: Effect<'_>) -> Option<(KeyEvents, &'static st
         "persist" => "persist",
         "getex" if !expires => "persist",
         "getex" | "expire" | "pexpire" | "expireat" | "pexpireat" => "expire",
-        command => return Some((KeyEvents::STRING, string_event(command))),
+        // `BITOP`. The handles of all types name their events themselves.
+        _ => return Some((KeyEvents::STRING, "set")),
     };
     Some((KeyEvents::GENERIC, generic))
-}
-
-fn string_event(command: &str) -> &'static str {
-    match command {
-        "incr" | "decr" | "incrby" | "decrby" => "incrby",
-        "incrbyfloat" => "incrbyfloat",
-        "append" => "append",
-        "setrange" => "setrange",
-        "setbit" | "bitfield" => "setbit",
-        _ => "set",
-    }
 }
 
 impl Notifier {

@@ -1,20 +1,70 @@
-//! Runs a command: counts what it copies, moves it to another thread if it takes long, and checks its
+//! Begins and runs a call: counts what it copies, moves it to another thread if it takes long, and checks its
 //! reply.
 
 use super::{audit, long_commands, observers};
-use crate::data::context::{Context, Mode};
+use crate::data::context::{After, Context, Handler, Mode, Visibility};
+use crate::data::turn::Turn;
 use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use crate::resp::{Args, Reply, is_one_reply};
-use crate::session::ReplyMode;
-use crate::spec::CommandId;
+use crate::session::{ReplyMode, Session};
 use crate::spec::flags::Flags;
+use crate::spec::{CommandId, Spec};
+use crate::write_path::QueueId;
 
 /// Length of a request from which its copies in the write path count as memory of clients.
 const LONG_WRITE: usize = 1 << 20;
 /// Number of such copies that count. The others exist for one batch at a time.
 const COPIES: usize = 2;
 
-impl Context<'_, '_> {
+impl<'c, 's> Context<'c, 's> {
+    /// Begins a call whose keys belong to this queue.
+    #[inline]
+    pub(crate) fn new(
+        turn: &'c mut Turn<'s>,
+        session: &'c mut Session,
+        (spec, handler): (&'static Spec, Handler),
+        queue_id: QueueId,
+        (mode, visibility): (Mode, Visibility),
+    ) -> Context<'c, 's> {
+        let (first_own, depends, after) = (usize::MAX, None, After::Nothing);
+        Context {
+            turn,
+            session,
+            spec,
+            handler,
+            mode,
+            visibility,
+            queue_id,
+            first_own,
+            depends,
+            after,
+        }
+    }
+
+    /// Runs a command as a part of this one, which is `EXEC` or a script. `first_own` is the number of
+    /// operations in the open batch before those of the whole.
+    pub(crate) fn run_part(
+        &mut self,
+        entry: (&'static Spec, Handler),
+        first_own: usize,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let how = (Mode::Transaction, Visibility::Uncommitted);
+        let mut part = Context::new(&mut *self.turn, &mut *self.session, entry, self.queue_id, how);
+        part.first_own = first_own;
+        let result = part.run(args, reply);
+        if let Some(batch) = part.depends {
+            self.depend_on(batch);
+        }
+        if entry.0.is_about_all_keys {
+            // A command on all keys uses the current time. Keys that have expired for it must stay
+            // expired for the next ones.
+            self.turn.reader.refresh_time();
+        }
+        result
+    }
+
     /// Runs the command.
     #[inline]
     pub(crate) fn run(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

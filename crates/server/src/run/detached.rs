@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::acl::Login;
 use crate::clients::{Client, Publication, Receiver, TrackingMode};
-use crate::data::context::{Context, Handler, Mode};
+use crate::data::context::{Context, Handler, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LOST};
 use crate::net::ColdReads;
@@ -111,8 +111,9 @@ impl Detached {
         // Fixes the time for expiry now, together with that of the snapshot.
         turn.reader.now();
         let entry = (self.spec, self.handler);
-        let cx = Context::new(&mut turn, &mut session, entry, self.queue_id);
-        let mut cx = Context { mode, first_own: 0, ..cx };
+        let how = (mode, Visibility::Uncommitted);
+        let mut cx = Context::new(&mut turn, &mut session, entry, self.queue_id, how);
+        cx.first_own = 0;
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
         let messages = std::mem::take(&mut cx.turn.published);

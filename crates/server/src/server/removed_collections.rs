@@ -275,7 +275,7 @@ mod tests {
         let keys = ids.map(|id| id.key(Part::Names, b"member"));
         let (elements, queue) =
             (server.databases.elements(), server.write_queues.of(QueueId::FIRST));
-        keys.iter().for_each(|key| _ = elements.set(key, "").unwrap());
+        keys.iter().for_each(|key| elements.set(key, "").unwrap());
         let remaining = || {
             let mut sweep = Sweep::begin(&server);
             while sweep.remove_next(&server).is_some() {}

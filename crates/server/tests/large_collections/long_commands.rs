@@ -99,6 +99,25 @@ fn a_long_read_sees_one_moment() {
 }
 
 #[test]
+fn keys_lists_those_of_one_moment() {
+    const COUNT: usize = 4000;
+    let mut test = Test::new("os");
+    let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
+    writer.call(&with_many("MSET", "key:# value", COUNT));
+    let writing = std::thread::spawn(move || {
+        for number in 0..COUNT {
+            writer.call(&format!("RENAME key:{number} renamed:{number}"));
+        }
+    });
+    while !writing.is_finished() {
+        let Reply::Array(keys) = reader.call("KEYS *") else { panic!("no keys") };
+        assert_eq!(keys.len(), COUNT);
+    }
+    writing.join().unwrap();
+    test.stop();
+}
+
+#[test]
 fn a_command_waits_if_another_one_has_popped_many_items_before() {
     const LENGTH: usize = 20_000;
     let mut test = Test::new("os");

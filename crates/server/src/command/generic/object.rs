@@ -1,17 +1,12 @@
 //! `TOUCH` and `OBJECT`. The last use and the frequency of uses are known while keys are evicted by them.
 
-use std::time::Duration;
-
 use super::keyspace::exists;
 use crate::command::definition::Command;
-use crate::command::encoding_limits;
-use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
-use crate::server::eviction::{Kept, frequency};
+use crate::server::eviction::Kept;
 use crate::spec::arg;
-use crate::value::types;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("touch", exists)
@@ -77,17 +72,7 @@ const SUBCOMMANDS: &[Command] = &[
 /// `OBJECT ENCODING key`: the encoding that Redis would choose for a new value, for clients and
 /// tools that ask. All values are stored alike here.
 fn encoding(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let config = cx.server().config.current();
-    let has_default_limits = encoding_limits::are_default(&config);
-    let name = cx.read(&args[2], |entry| {
-        let stored = types::encoding(entry.tag, entry.value)?;
-        let object = if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
-        Some(object.map_or(stored, |object| encoding_limits::encoding(&config, stored, &object)))
-    })?;
-    if name == Some(None) {
-        return Err(MALFORMED);
-    }
-    reply.bulk_or_null(name.flatten().map(str::as_bytes));
+    reply.bulk_or_null(cx.key(&args[2]).encoding()?.map(str::as_bytes));
     Ok(())
 }
 
@@ -104,29 +89,24 @@ fn freq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
              time to adjust.",
         ));
     }
-    reply.integer(i64::from(frequency(cx.keyspace().mark(&args[2]))));
+    reply.integer(i64::from(cx.key(&args[2]).frequency()));
     Ok(())
 }
 
 /// `OBJECT IDLETIME key`: the seconds since the last use. Without eviction always 0, as no times are
 /// recorded. A tool that deletes idle keys therefore deletes none.
 fn idle_time(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Some(version) = cx.read(&args[2], |entry| entry.version)? else {
+    let Some(idle) = cx.key(&args[2]).idle_time()? else {
         reply.null();
         return Ok(());
     };
-    let uses = &cx.server().eviction.uses;
-    let idle = match uses.kept() {
-        Kept::Nothing => Duration::ZERO,
-        Kept::Times => uses.idle_time(cx.keyspace().mark(&args[2]), version),
-        Kept::Counts => {
-            return Err(CommandError::text(
-                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
-                 when switching between policies at runtime LRU and LFU data will take some time to \
-                 adjust.",
-            ));
-        }
-    };
+    if cx.server().eviction.uses.kept() == Kept::Counts {
+        return Err(CommandError::text(
+            "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
+             when switching between policies at runtime LRU and LFU data will take some time to \
+             adjust.",
+        ));
+    }
     reply.integer(i64::try_from(idle.as_secs()).unwrap_or(i64::MAX));
     Ok(())
 }

@@ -1,21 +1,10 @@
 //! `RANDOMKEY`. All keys have the same chance.
 
-use std::collections::HashSet;
-use std::ops::ControlFlow;
-use std::sync::Arc;
-
-use aryavarth::Keyspace;
-
 use crate::command::definition::Command;
-use crate::command::server::size::uncommitted_keys;
-use crate::data::all_keys::{Asker, each_entry};
+use crate::data::all_keys;
 use crate::data::context::Context;
-use crate::data::random::random;
-use crate::data::uncommitted::View;
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
 use crate::resp::{Args, Reply};
-use crate::server::Server;
-use crate::server::scope::Scope;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
     .arity(1)
@@ -24,81 +13,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
     .tips(&["request_policy:all_shards", "nondeterministic_output"])
     .docs("Return a random key from the keyspace", "1.0.0", "O(1)")];
 
-/// Random picks that may turn out to be expired or removed, before all keys are scanned for one.
-const TRIES: usize = 100;
-
-/// `RANDOMKEY`. Replies null only if there is no key. Uncommitted keys are returned only if there
-/// are no others.
+/// `RANDOMKEY`
 fn random_key(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = Scope::of(cx.server(), cx.session.reads);
-    if cx.is_spread() {
-        let (view, asker, keyspace) = (View::of(cx), Asker::of(cx), cx.keyspace().clone());
-        return cx.offload(reply, move |server, reply| {
-            view.await_commit(server)?;
-            reply.bulk_or_null(committed_key(server, &keyspace, &asker, &scope)?.as_deref());
-            Ok(())
-        });
-    }
-    let keyspace = cx.keyspace();
-    for _ in 0..TRIES {
-        let Some(key) = keyspace.random_key(random)? else { break };
-        if scope.has(&key) && cx.exists(&key)? {
-            reply.bulk(&key);
-            return Ok(());
-        }
-    }
-    let mut removed = HashSet::new();
-    if cx.sees_uncommitted() {
-        for key in uncommitted_keys(cx) {
-            if scope.has(&key) && cx.exists(&key)? {
-                reply.bulk(&key);
-                return Ok(());
-            }
-            removed.insert(key);
-        }
-    }
-    if keyspace.is_empty() {
-        reply.null();
-        return Ok(());
-    }
-    // Nearly all keys of the keyspace are expired, removed, or outside the scope.
-    let asker = Asker::of(cx);
-    cx.offload(reply, move |server, reply| {
-        reply.bulk_or_null(first_key(server, &asker, &scope, &removed)?.as_deref());
-        Ok(())
-    })
-}
-
-/// A random committed key.
-fn committed_key(
-    server: &Arc<Server>,
-    keyspace: &Keyspace,
-    asker: &Asker,
-    scope: &Scope,
-) -> Result<Option<Vec<u8>>, CommandError> {
-    for _ in 0..TRIES {
-        let Some(key) = keyspace.random_key(random)? else { break };
-        if scope.has(&key) && keyspace.contains(&key)? {
-            return Ok(Some(key));
-        }
-    }
-    first_key(server, asker, scope, &HashSet::new())
-}
-
-/// The first key of a scan that is not in `removed`.
-fn first_key(
-    server: &Arc<Server>,
-    asker: &Asker,
-    scope: &Scope,
-    removed: &HashSet<Vec<u8>>,
-) -> Result<Option<Vec<u8>>, CommandError> {
-    let mut found = None;
-    each_entry(server, asker, |entry| {
-        if !scope.has(entry.key) || removed.contains(entry.key) {
-            return ControlFlow::Continue(());
-        }
-        found = Some(entry.key.to_vec());
-        ControlFlow::Break(())
-    })?;
-    Ok(found)
+    all_keys::show_random(cx, reply)
 }

@@ -1,12 +1,10 @@
 //! Values that move to another key or database, or are copied: `RENAME RENAMENX MOVE COPY`. The
 //! deadline goes with them.
 
-use aryavarth_topology::Slot;
-
 use crate::command::definition::Command;
 use crate::command::server::databases;
-use crate::data::changes::Change;
-use crate::data::context::{Context, Value};
+use crate::data::context::Context;
+use crate::data::key::IfTaken;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -61,8 +59,7 @@ const SAME: CommandError = CommandError::text("ERR source and destination object
 fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (from, to) = (&args[1], &args[2]);
     if from != to {
-        let value = movable(cx, from, to)?;
-        relocate(cx, from, to, &value)?;
+        cx.key(from).rename(to)?;
     } else if !cx.exists(from)? {
         return Err(CommandError::NoSuchKey);
     }
@@ -80,33 +77,9 @@ fn rename_nx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         reply.integer(0);
         return Ok(());
     }
-    let value = movable(cx, from, to)?;
-    relocate(cx, from, to, &value)?;
+    cx.key(from).rename(to)?;
     reply.integer(1);
     Ok(())
-}
-
-/// The value of `from`, as it is written to `to`. The elements of a large collection have the slot of
-/// its key. In a cluster, a key with another slot may get another shard by a split, so it gets copies of
-/// the elements.
-fn movable(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8]) -> Result<Value, CommandError> {
-    let has_other_slot = cx.server().cluster.is_some() && Slot::of(from) != Slot::of(to);
-    let value = match cx.value(from)? {
-        Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
-        value => value,
-    };
-    value.ok_or(CommandError::NoSuchKey)
-}
-
-fn relocate(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> CommandResult {
-    // Checked first, as this may fail. Only the last record of a batch may be very large.
-    cx.limits().check_move(from, to, value.bytes.len())?;
-    Change::rename(cx, from, to, value).write(cx, |cx| {
-        cx.write_together(|cx| {
-            cx.remove(from);
-            cx.put(to, value)
-        })
-    })
 }
 
 /// `MOVE key db`
@@ -115,20 +88,7 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if database == cx.turn.database {
         return Err(SAME);
     }
-    let moved = match cx.value(key)? {
-        Some(value) if !cx.in_database(database, |cx| cx.exists(key))? => {
-            // Checked first, as in `relocate`.
-            cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
-            Change::move_to(cx, key, database, &value).write(cx, |cx| {
-                cx.write_together(|cx| {
-                    cx.remove(key);
-                    cx.in_database(database, |cx| cx.put(key, &value))
-                })
-            })?;
-            true
-        }
-        _ => false,
-    };
+    let moved = cx.key(key).move_to(database)?;
     reply.integer(i64::from(moved));
     Ok(())
 }
@@ -136,10 +96,10 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 /// `COPY source destination [DB destination-db] [REPLACE]`
 fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (from, to) = (&args[1], &args[2]);
-    let (mut replace, mut database, mut number) = (false, cx.turn.database, 3);
+    let (mut if_taken, mut database, mut number) = (IfTaken::Keep, cx.turn.database, 3);
     while number < args.len() {
         if args.is(number, "REPLACE") {
-            replace = true;
+            if_taken = IfTaken::Replace;
         } else if args.is(number, "DB") && number + 1 < args.len() {
             number += 1;
             database = databases::parse(cx.server(), &args[number])?;
@@ -151,16 +111,7 @@ fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if from == to && database == cx.turn.database {
         return Err(SAME);
     }
-    let value = match cx.value(from)? {
-        Some(value) if replace || !cx.in_database(database, |cx| cx.exists(to))? => {
-            cx.collections().copy_of(from, value, to)?
-        }
-        _ => None,
-    };
-    if let Some(value) = &value {
-        Change::copy(cx, from, (database, to), value)
-            .write(cx, |cx| cx.in_database(database, |cx| cx.collections().put_whole(to, value)))?;
-    }
-    reply.integer(i64::from(value.is_some()));
+    let copied = cx.key(from).copy_to(database, to, if_taken)?;
+    reply.integer(i64::from(copied));
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::resp::{Args, Reply};
 use crate::run::waiting::BlockTimeout;
 use crate::server::Server;
 use crate::spec::arg;
-use crate::write_path::BatchId;
+use crate::write_path::{BatchId, QueueId};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
@@ -132,9 +132,8 @@ fn wait_aof(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     let awaited = Awaited::of(cx, 0, longest);
     cx.offload(reply, move |server, reply| {
-        while !awaited.is_complete() && !awaited.is_over() {
-            std::thread::sleep(POLL_INTERVAL / 10);
-        }
+        let queue = server.write_queues.of(QueueId::FIRST);
+        drop(queue.lock_when(|_| awaited.is_complete() || awaited.is_over()));
         let left = awaited.until.map(|until| until.saturating_sub(clock::monotonic()));
         answer(reply, awaited.has_succeeded() && server.sync_queue.sync_now(left), 0);
         Ok(())

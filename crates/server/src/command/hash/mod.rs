@@ -1,8 +1,8 @@
 //! Hashes: keys with fields, which may expire one by one.
 //!
 //! ```text
-//!  read     one field, several, or all                     on the packed bytes
-//!  write    sets, counts and removes fields                decode, change, encode
+//!  read     one field, several, or all
+//!  write    sets, counts and removes fields
 //!  expiry   HEXPIRE, HTTL, HPERSIST …
 //!  lifetime HGETEX, HSETEX, HGETDEL
 //!  import   HIMPORT

@@ -10,7 +10,7 @@ use crate::acl::{Denial, LogContext};
 use crate::clock;
 use crate::cluster::reserved;
 use crate::command::{Command, registry};
-use crate::data::context::{Context, Mode};
+use crate::data::context::Context;
 use crate::data::turn::Source;
 use crate::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
@@ -251,22 +251,12 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let began = cx.turn.begin();
         // The script needs the whole reply, however long it is.
         let sender = std::mem::replace(&mut cx.session.sender, Sender::ForwardingNode);
-        let inner = Context::new(&mut *cx.turn, &mut *cx.session, spec.entry(), queue_id);
-        let mut inner = Context { mode: Mode::Transaction, first_own, ..inner };
-        inner.turn.runs_script = true;
-        let result = inner.run(args, reply);
-        inner.turn.runs_script = false;
-        let depends = inner.depends;
+        cx.turn.runs_script = true;
+        let result = cx.run_part(spec.entry(), first_own, args, reply);
+        cx.turn.runs_script = false;
         cx.session.sender = sender;
         if is_on_own_thread {
             cx.turn.records_lock = None;
-        }
-        if spec.is_about_all_keys {
-            // As in a transaction: such a command uses the current time.
-            cx.turn.reader.refresh_time();
-        }
-        if let Some(batch) = depends {
-            cx.depend_on(batch);
         }
         cx.turn.note(cx.session, spec, args, (&result).into());
         cx.turn.resume(began);

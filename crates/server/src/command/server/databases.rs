@@ -1,13 +1,10 @@
 //! `SWAPDB`, and the numbers of databases in arguments.
 
-use std::sync::Arc;
-
-use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
 
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::swap::{swap_keys, swap_keyspaces};
+use crate::data::swap::swap_databases;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -56,26 +53,9 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let other = server.databases.find(other).ok_or(OUT_OF_RANGE)?;
     cx.offload(reply, move |server, reply| {
         if one != other {
-            // Clients that cache keys forget them.
-            server.exclusively(|| {
-                let command = cmd("SWAPDB").number(one.0.into()).number(other.0.into());
-                server.notifier.flush(|| match server.replicated {
-                    Some(_) => swap_keys(server, [one, other], &command),
-                    None => swap_keyspaces(server, &command, || exchange(server, one, other)),
-                })
-            })?;
+            swap_databases(server, [one, other])?;
         }
         reply.ok();
         Ok(())
     })
-}
-
-/// The caller must have locked all keys.
-fn exchange(server: &Arc<Server>, one: Database, other: Database) -> CommandResult {
-    let before = [one, other].map(|database| server.databases.keyspace(database));
-    server.databases.swap(&server.store, one, other)?;
-    for queue_id in server.write_queues.queue_ids() {
-        server.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
-    }
-    Ok(())
 }

@@ -6,11 +6,9 @@ use aryavarth::Removal;
 
 use super::lifecycle;
 use crate::command::definition::Command;
-use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
-use crate::value::types;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
     .arity(-2)
@@ -75,10 +73,7 @@ fn sleep(cx: &mut Context<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> Com
 /// `DEBUG OBJECT key`, in the format of Redis. The address and the time of last use are constants.
 fn show_object(cx: &mut Context<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     cx.turn_to(key);
-    let found =
-        cx.look_up(key, |entry| (types::encoding(entry.tag, entry.value), entry.value.len()))?;
-    let (encoding, length) = found.ok_or(CommandError::NoSuchKey)?;
-    let encoding = encoding.ok_or(MALFORMED)?;
+    let (encoding, length) = cx.key(key).record()?.ok_or(CommandError::NoSuchKey)?;
     reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 \
          lru_seconds_idle:0"

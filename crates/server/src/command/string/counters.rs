@@ -86,7 +86,7 @@ fn count(
     let found = cx.string(key).number(integer::parse_i64)?;
     let (old, expires_at) = found.unwrap_or((Some(0), None));
     let new = change(old.ok_or(CommandError::NotAnInteger)?).map_err(CommandError::because)?;
-    cx.set_string(key, Text::of_i64(new).as_bytes(), expires_at)?;
+    cx.string(key).set(Text::of_i64(new).as_bytes(), expires_at, "incrby")?;
     reply.integer(new);
     Ok(())
 }
@@ -97,7 +97,7 @@ fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     let found = cx.string(&args[1]).number(|old| float::increment(Some(old), by))?;
     let (new, expires_at) = found.unwrap_or_else(|| (float::increment(None, by), None));
     let new = new.map_err(CommandError::because)?;
-    cx.set_string(&args[1], &new, expires_at)?;
+    cx.string(&args[1]).set(&new, expires_at, "incrbyfloat")?;
     reply.bulk(&new);
     Ok(())
 }

@@ -97,7 +97,7 @@ fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let length = string.length();
     range::check_growth(length, more.len(), longest(cx)).map_err(|error| refused(cx, error))?;
     string.write(length, more);
-    string.save(cx, key)?;
+    string.save(cx, key, "append")?;
     reply.count(length + more.len());
     Ok(())
 }
@@ -134,7 +134,7 @@ fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     string.load(cx, &(offset..offset + bytes.len()))?;
     string.write(offset, bytes);
     let length = string.length();
-    string.save(cx, key)?;
+    string.save(cx, key, "setrange")?;
     reply.count(length);
     Ok(())
 }

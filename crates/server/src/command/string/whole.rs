@@ -213,7 +213,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     if args.len() > 3 {
         return set_with_options(cx, args, reply);
     }
-    cx.set_string(&args[1], &args[2], None)?;
+    cx.string(&args[1]).set(&args[2], None, "set")?;
     reply.ok();
     Ok(())
 }
@@ -256,7 +256,7 @@ fn set_with_options(
     let (holds, expires_at) = found.unwrap_or_else(|| (options.condition.holds(None), None));
     if holds? {
         let expires_at = if options.lifetime == Lifetime::Kept { expires_at } else { deadline };
-        cx.set_string(key, &args[2], expires_at)?;
+        cx.string(key).set(&args[2], expires_at, "set")?;
         if let Some(deadline) = deadline {
             cx.note_expiry(key, deadline);
         }
@@ -274,7 +274,7 @@ fn setnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     if cx.exists(&args[1])? {
         reply.integer(0);
     } else {
-        cx.set_string(&args[1], &args[2], None)?;
+        cx.string(&args[1]).set(&args[2], None, "set")?;
         reply.integer(1);
     }
     Ok(())
@@ -298,7 +298,7 @@ fn set_for(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let deadline = options::deadline(&args[2], unit, Base::Now, cx.beginning(), command)?;
-    cx.set_string(&args[1], &args[3], Some(deadline))?;
+    cx.string(&args[1]).set(&args[3], Some(deadline), "set")?;
     cx.note_expiry(&args[1], deadline);
     reply.ok();
     Ok(())
@@ -307,7 +307,7 @@ fn set_for(
 /// `GETSET key value`
 fn getset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer_value(cx, &args[1], reply)?;
-    cx.set_string(&args[1], &args[2], None)
+    cx.string(&args[1]).set(&args[2], None, "set")
 }
 
 /// `GETDEL key`
@@ -360,7 +360,7 @@ pub(crate) fn pairs(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// Writes all pairs, or none if one of them is refused.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
     cx.limits().check_all(pairs(args).map(|(key, value)| (key, value.len())))?;
-    pairs(args).try_for_each(|(key, value)| cx.set_string(key, value, None))
+    pairs(args).try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
 }
 
 /// `MSET key value [key value …]`
@@ -410,7 +410,7 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
         let expires_at = lasting(cx, key, options.lifetime, deadline)?;
-        cx.set_string(key, value, expires_at)?;
+        cx.string(key).set(value, expires_at, "set")?;
         if let Some(deadline) = deadline {
             cx.note_expiry(key, deadline);
         }

@@ -62,7 +62,7 @@ fn a_command_that_has_not_seen_refused_writes_continues() {
 fn the_effects_of_a_command_are_not_proposed_before_its_end() {
     with_client(|client, _| {
         let (checked, gathered) = client.during(&["SET", "a", "1"], |cx, _| {
-            cx.set_string(b"a", b"1", None).unwrap();
+            cx.string(b"a").set(b"1", None, "set").unwrap();
             (cx.limits().check_elements(1, FULL), cx.queue().gathered().0)
         });
         assert!(checked.is_err());

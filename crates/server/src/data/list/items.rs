@@ -27,7 +27,7 @@ pub(super) type FoundList = Found<Stored<List>>;
 /// Adds items at an end of a list, one after the other. Returns the new length.
 ///
 /// # Errors
-/// As [`Context::set_string`]; nothing is written then.
+/// As [`Context::put`]; nothing is written then.
 pub(super) fn push(
     cx: &mut Context<'_, '_>,
     key: &[u8],

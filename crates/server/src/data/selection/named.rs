@@ -214,7 +214,7 @@ impl Selections<'_, '_, '_> {
     /// Writes the changes of named elements, as [`save`](Selections::save) does.
     ///
     /// # Errors
-    /// As [`set_string`](crate::data::context::Context::set_string).
+    /// As [`put`](crate::data::context::Context::put).
     pub(in crate::data) fn save_named<C: Named>(
         &mut self,
         key: &[u8],

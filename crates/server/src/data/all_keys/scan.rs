@@ -1,0 +1,190 @@
+//! Lists the keys of a database: all that match a pattern, or a page of them.
+
+use std::ops::ControlFlow;
+
+use aryavarth::{Keyspace, ScanPosition, ValueTag};
+
+use super::{Asker, each_entry, each_key_of_snapshot};
+use crate::data::context::{Context, Mode};
+use crate::data::uncommitted::View;
+use crate::error::CommandResult;
+use crate::resp::{Fragment, Reply};
+use crate::server::Server;
+use crate::server::scope::Scope;
+use crate::value::glob::{self, Pattern, Prefix};
+use crate::value::integer;
+use crate::value::types::ValueType;
+
+/// The highest `COUNT` that the worker serves itself; above it, a job does.
+const AT_ONCE: usize = 1000;
+/// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
+/// all keys.
+const LARGE_STORE: u64 = 1 << 24;
+
+/// Replies with all keys that match a pattern, as they were at one moment.
+pub(crate) fn show_matching(
+    cx: &mut Context<'_, '_>,
+    pattern: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if let Prefix::Exact(key) = glob::prefix(pattern) {
+        // One lookup rather than one of every key.
+        cx.turn_to(key);
+        let found = Scope::of(cx.server(), cx.session.reads).has(key) && cx.exists(key)?;
+        reply.array(usize::from(found));
+        if found {
+            reply.bulk(key);
+        }
+        return Ok(());
+    }
+    let (view, scope, pattern) =
+        (View::of(cx), Scope::of(cx.server(), cx.session.reads), pattern.to_vec());
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |server, reply| {
+        view.await_commit(server)?;
+        let matches = Matches::new(Some(&pattern));
+        let now = server.store.now();
+        let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
+        let mut found = Found::new(reply.fragment());
+        let add = |key: &[u8]| {
+            if accept(key) {
+                found.add(key);
+            }
+        };
+        // A transaction needs no snapshot: it keeps other writers out.
+        let is_complete = asker.mode == Mode::Single && each_key_of_snapshot(server, &asker, add)?;
+        if !is_complete {
+            found = Found::new(reply.fragment());
+            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add(key));
+            each_entry(server, &asker, |entry| {
+                if view.fate(entry.key, now).is_none() && accept(entry.key) {
+                    found.add(entry.key);
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        found.show(reply);
+        Ok(())
+    })
+}
+
+/// The keys that one call of `SCAN` asks for.
+pub(crate) struct Scan {
+    pub from: ScanPosition,
+    pub count: usize,
+    pub pattern: Option<Vec<u8>>,
+    pub types: Types,
+    /// Added to the number of the next position, to make a cursor of it.
+    pub cursor_base: u64,
+}
+
+/// The types that `TYPE` selects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Types {
+    All,
+    One(ValueType),
+    /// The name is no type. As in Redis, this is no error.
+    None,
+}
+
+impl Types {
+    fn accept(self, tag: ValueTag) -> bool {
+        match self {
+            Types::All => true,
+            Types::One(value_type) => ValueType::of(tag) == Some(value_type),
+            Types::None => false,
+        }
+    }
+}
+
+/// Replies with the next cursor and some keys.
+pub(crate) fn show_page(
+    cx: &mut Context<'_, '_>,
+    asked: Scan,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (view, scope) = (View::of(cx), Scope::of(cx.server(), cx.session.reads));
+    let keyspace = cx.keyspace();
+    let is_short = asked.count <= AT_ONCE && keyspace.len() <= LARGE_STORE;
+    if is_short && !view.has_to_wait() {
+        return Ok(go_over((cx.server(), keyspace), &view, &scope, &asked, reply)?);
+    }
+    let keyspace = keyspace.clone();
+    cx.offload(reply, move |server, reply| {
+        view.await_commit(server)?;
+        Ok(go_over((server, &keyspace), &view, &scope, &asked, reply)?)
+    })
+}
+
+/// Serves one call. Writes nothing if it fails.
+fn go_over(
+    (server, keyspace): (&Server, &Keyspace),
+    view: &View,
+    scope: &Scope,
+    asked: &Scan,
+    reply: &mut Reply<'_>,
+) -> aryavarth::Result<()> {
+    let matches = Matches::new(asked.pattern.as_deref());
+    let accept = |key: &[u8], tag| asked.types.accept(tag) && scope.has(key) && matches.accept(key);
+    let (now, is_first) = (server.store.now(), asked.from == ScanPosition::START);
+    let mut found = Found::new(reply.fragment());
+    if is_first {
+        let shown = view.tagged(now).filter(|(key, tag)| accept(key, *tag));
+        shown.for_each(|(key, _)| found.add(key));
+    }
+    let scanned = keyspace.scan(asked.from, asked.count, |entry| {
+        let is_there = match view.fate(entry.key, now) {
+            None => true,
+            // Shown above, in the first call.
+            Some(is_there) => is_there && !is_first,
+        };
+        if is_there && accept(entry.key, entry.tag) {
+            found.add(entry.key);
+        }
+    })?;
+    if let Some(error) = scanned.corruption {
+        // An error would have no cursor, and so end the client's way through the keys here.
+        tracing::error!(%error, "SCAN left out a key that cannot be read");
+    }
+    reply.array(2);
+    let cursor = scanned.next.map_or(0, |next| asked.cursor_base + next.number());
+    reply.bulk(integer::Text::of_u64(cursor).as_bytes());
+    found.show(reply);
+    Ok(())
+}
+
+/// A pattern that keys are compared with; `None` accepts all.
+pub(crate) struct Matches(Option<Pattern>);
+
+impl Matches {
+    pub(crate) fn new(pattern: Option<&[u8]>) -> Matches {
+        let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
+        Matches(pattern.map(Pattern::new))
+    }
+
+    pub(crate) fn accept(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_none_or(|pattern| pattern.matches(key))
+    }
+}
+
+/// Keys gathered for a reply before their number is known.
+pub(crate) struct Found {
+    keys: Fragment,
+    count: usize,
+}
+
+impl Found {
+    pub(crate) fn new(keys: Fragment) -> Found {
+        Found { keys, count: 0 }
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8]) {
+        self.keys.reply().bulk(key);
+        self.count += 1;
+    }
+
+    pub(crate) fn show(&self, reply: &mut Reply<'_>) {
+        reply.array(self.count);
+        reply.append(&self.keys);
+    }
+}

@@ -1,0 +1,129 @@
+//! A key with a value of any type.
+
+use std::time::Duration;
+
+use aryavarth_topology::{Database, Slot};
+
+use super::changes::Change;
+use super::collections::MALFORMED;
+use super::context::Context;
+use super::encoding_limits;
+use crate::error::{CommandError, CommandResult};
+use crate::server::eviction::{Kept, frequency};
+use crate::value::types;
+
+/// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
+///
+/// All functions fail if the store cannot be read. If one that writes fails, nothing was written.
+pub(crate) struct KeyAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What happens if the target of a copy exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfTaken {
+    Keep,
+    Replace,
+}
+
+impl KeyAt<'_, '_, '_> {
+    /// Moves the value and its deadline to another key, whose value it replaces.
+    ///
+    /// # Errors
+    /// Also if the key does not exist.
+    pub fn rename(&mut self, to: &[u8]) -> CommandResult {
+        let (cx, from) = (&mut *self.cx, self.key);
+        // The elements of a large collection have the slot of its key. A key with another slot may get
+        // another shard by a split, so it gets copies of the elements.
+        let has_other_slot = cx.server().cluster.is_some() && Slot::of(from) != Slot::of(to);
+        let value = match cx.value(from)? {
+            Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
+            value => value,
+        };
+        let value = value.ok_or(CommandError::NoSuchKey)?;
+        // Checked first, as this may fail. Only the last record of a batch may be very large.
+        cx.limits().check_move(from, to, value.bytes.len())?;
+        Change::rename(cx, from, to, &value).write(cx, |cx| {
+            cx.write_together(|cx| {
+                cx.remove(from);
+                cx.put(to, &value)
+            })
+        })
+    }
+
+    /// Moves the key to another database, unless it exists there. Returns whether it did.
+    pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        let Some(value) = cx.value(key)? else { return Ok(false) };
+        if cx.in_database(database, |cx| cx.exists(key))? {
+            return Ok(false);
+        }
+        // Checked first, as in `rename`.
+        cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
+        Change::move_to(cx, key, database, &value).write(cx, |cx| {
+            cx.write_together(|cx| {
+                cx.remove(key);
+                cx.in_database(database, |cx| cx.put(key, &value))
+            })
+        })?;
+        Ok(true)
+    }
+
+    /// Copies the value and its deadline to a key of a database. Returns whether it did.
+    pub fn copy_to(
+        &mut self,
+        database: Database,
+        to: &[u8],
+        if_taken: IfTaken,
+    ) -> Result<bool, CommandError> {
+        let (cx, from) = (&mut *self.cx, self.key);
+        let Some(value) = cx.value(from)? else { return Ok(false) };
+        if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
+            return Ok(false);
+        }
+        let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
+        Change::copy(cx, from, (database, to), &value).write(cx, |cx| {
+            cx.in_database(database, |cx| cx.collections().put_whole(to, &value))
+        })?;
+        Ok(true)
+    }
+
+    /// The name of the encoding that Redis would choose for the value.
+    pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
+        let config = self.cx.server().config.current();
+        let has_default_limits = encoding_limits::are_default(&config);
+        let name = self.cx.read(self.key, |entry| {
+            let stored = types::encoding(entry.tag, entry.value)?;
+            let object =
+                if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
+            Some(
+                object.map_or(stored, |object| encoding_limits::encoding(&config, stored, &object)),
+            )
+        })?;
+        name.map(|name| name.ok_or(MALFORMED)).transpose()
+    }
+
+    /// The encoding with the default limits, and the bytes of the key's own record.
+    pub fn record(&mut self) -> Result<Option<(&'static str, usize)>, CommandError> {
+        let found = self.cx.look_up(self.key, |entry| {
+            Some((types::encoding(entry.tag, entry.value)?, entry.value.len()))
+        })?;
+        found.map(|found| found.ok_or(MALFORMED)).transpose()
+    }
+
+    /// The logarithmic counter of uses. Only known with an LFU policy.
+    pub fn frequency(&mut self) -> u8 {
+        frequency(self.cx.keyspace().mark(self.key))
+    }
+
+    /// The time since the last use. Only known with an LRU policy, and zero otherwise.
+    pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
+        let (uses, keyspace) = (&self.cx.server().eviction.uses, self.cx.keyspace());
+        let version = self.cx.read(self.key, |entry| entry.version)?;
+        Ok(version.map(|version| match uses.kept() {
+            Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
+            Kept::Nothing | Kept::Counts => Duration::ZERO,
+        }))
+    }
+}
