@@ -27,6 +27,7 @@ use super::list::ListAt;
 use super::selection::Selections;
 use super::set::SetAt;
 use super::sorted_set::SortedSetAt;
+use super::stream::StreamAt;
 use super::string::StringAt;
 use super::turn::{Source, Turn};
 use super::work::Work;
@@ -132,7 +133,7 @@ pub struct Context<'c, 's> {
     pub(crate) after: After,
 }
 
-/// The doors to the data: one for each type. Streams have [`OpenStream`](super::open_stream).
+/// The doors to the data: one for each type.
 impl<'c, 's> Context<'c, 's> {
     pub(crate) fn string<'h>(&'h mut self, key: &'h [u8]) -> StringAt<'h, 'c, 's> {
         StringAt { cx: self, key }
@@ -157,6 +158,10 @@ impl<'c, 's> Context<'c, 's> {
 
     pub(crate) fn key<'h>(&'h mut self, key: &'h [u8]) -> KeyAt<'h, 'c, 's> {
         KeyAt { cx: self, key }
+    }
+
+    pub(crate) fn stream<'h>(&'h mut self, key: &'h [u8]) -> StreamAt<'h, 'c, 's> {
+        StreamAt { cx: self, key }
     }
 
     #[inline]

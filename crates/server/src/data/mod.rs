@@ -11,7 +11,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `string`, `list`, `hash`, `set`, `sorted_set` | the handles; `open_stream` for streams, `open_string` for parts of strings |
+//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles; `open_string` for parts of strings |
 //! | `key` | the handle of a key of any type: renames, moves and copies it |
 //! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
@@ -47,7 +47,6 @@ pub(crate) mod hash;
 pub(crate) mod key;
 mod known_ranks;
 pub(crate) mod list;
-pub(crate) mod open_stream;
 pub(crate) mod open_string;
 mod opening;
 pub(crate) mod operands;
@@ -60,6 +59,7 @@ pub(crate) mod sequence;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod stored_size;
+pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod swap;
 pub(crate) mod turn;

@@ -1,9 +1,9 @@
 //! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
 
-use super::{decode_groups, enter, no_group, note_seen, write_entry, write_id};
+use super::{enter, no_group, note_seen, write_entry, write_id};
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::open_stream::{OpenStream, PendingRange, is_idle};
+use crate::data::stream::{Needed, OpenStream, PendingRange, is_idle};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Fragment, Reply};
 use crate::spec::arg;
@@ -85,17 +85,17 @@ struct Target {
 }
 
 impl Target {
-    /// `load` loads the group, with the pending entries that the command needs.
+    /// Loads the group and the consumer, and the pending entries that the command needs.
     fn open(
         cx: &mut Context<'_, '_>,
         args: Args<'_>,
-        load: impl FnOnce(&mut OpenStream, &mut Context<'_, '_>) -> CommandResult,
+        pending: Needed<'_>,
     ) -> Result<Target, CommandError> {
         let missing = || no_group(&args[1], &args[2]);
-        let mut found = OpenStream::find(cx, &args[1])?.ok_or_else(missing)?;
-        found.load_consumer(cx, &args[2], &args[3])?;
-        load(&mut found, cx)?;
-        let mut others = decode_groups(&found.value)?;
+        let mut found = cx.stream(&args[1]).open()?.ok_or_else(missing)?;
+        found.load(cx, Needed::Consumer(&args[2], &args[3]))?;
+        found.load(cx, pending)?;
+        let mut others = found.groups()?;
         let group = others.remove(&args[2]).ok_or_else(missing)?;
         Ok(Target { found, others, group })
     }
@@ -168,10 +168,7 @@ impl Claim {
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let ids = claimed_ids(args);
-    let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| {
-        stream.load_pending_ids(cx, &args[2], &ids)
-    };
-    let mut target = Target::open(cx, args, load)?;
+    let mut target = Target::open(cx, args, Needed::Pending(&args[2], &ids))?;
     let now = cx.beginning();
     let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let options = args.from(5 + ids.len());
@@ -182,7 +179,7 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     is_changed |= event.is_some() | note_seen(&mut target.group, consumer, now.time);
     let mut claimed = Claimed::new(reply.fragment());
     for id in ids {
-        target.found.load_entry(cx, id)?;
+        target.found.load(cx, Needed::Entries(&[id]))?;
         is_changed |= claimed.add(&claim, &mut target, consumer, id) != Outcome::Unchanged;
     }
     if is_changed {
@@ -302,10 +299,7 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     let attempts = count * ATTEMPTS;
     let range = PendingRange { from: start, count: attempts + 1, ..PendingRange::ALL };
-    let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| {
-        stream.load_pending(cx, &args[2], &range)
-    };
-    let mut target = Target::open(cx, args, load)?;
+    let mut target = Target::open(cx, args, Needed::PendingRange(&args[2], &range))?;
     let (consumer, event) = enter(&mut target.group, &args[3], now);
     let mut is_changed = event.is_some() | note_seen(&mut target.group, consumer, now);
 
@@ -318,7 +312,7 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             next = id;
             break;
         }
-        target.found.load_entry(cx, id)?;
+        target.found.load(cx, Needed::Entries(&[id]))?;
         let outcome = claimed.add(&claim, &mut target, consumer, id);
         is_changed |= outcome != Outcome::Unchanged;
         if outcome == Outcome::Deleted {

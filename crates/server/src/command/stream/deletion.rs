@@ -1,10 +1,9 @@
 //! `XDELEX` and `XACKDEL`: delete entries with regard to the groups that refer to them.
 
-use super::decode_groups;
 use super::entries::parse_ids;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::open_stream::OpenStream;
+use crate::data::stream::{Needed, OpenStream};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
@@ -110,7 +109,7 @@ fn write_outcomes(reply: &mut Reply<'_>, outcomes: &[Outcome]) {
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id …`
 fn xdelex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let found = OpenStream::find(cx, &args[1])?;
+    let found = cx.stream(&args[1]).open()?;
     let (policy, ids) = parse_options(args.from(2))?;
     let outcomes = match found {
         None => vec![Outcome::NotFound; ids.len()],
@@ -128,7 +127,7 @@ fn delete(
     ids: Vec<StreamId>,
 ) -> Result<Vec<Outcome>, CommandError> {
     load(cx, &mut found, policy, &ids)?;
-    let mut groups = decode_groups(&found.value)?;
+    let mut groups = found.groups()?;
     let (mut deleted, mut released) = (0, 0);
     let delete_one = |id: StreamId| {
         let Some(references) = policy.release(&mut groups, id) else { return Outcome::Referenced };
@@ -156,20 +155,20 @@ fn load(
     policy: DeletionPolicy,
     ids: &[StreamId],
 ) -> CommandResult {
-    ids.iter().try_for_each(|id| stream.load_entry(cx, *id))?;
+    stream.load(cx, Needed::Entries(ids))?;
     match policy {
         DeletionPolicy::KeepReferences => Ok(()),
-        _ => stream.load_references(cx, ids),
+        _ => stream.load(cx, Needed::References(ids)),
     }
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id …`
 fn xackdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut found = OpenStream::find(cx, &args[1])?;
+    let mut found = cx.stream(&args[1]).open()?;
     let (policy, ids) = parse_options(args.from(3))?;
     if let Some(stream) = &mut found {
-        stream.load_group(cx, &args[2])?;
-        if !decode_groups(&stream.value)?.contains_key(&args[2]) {
+        stream.load(cx, Needed::Group(&args[2]))?;
+        if !stream.groups()?.contains_key(&args[2]) {
             found = None;
         }
     }
@@ -190,8 +189,8 @@ fn acknowledge(
     ids: Vec<StreamId>,
 ) -> Result<Vec<Outcome>, CommandError> {
     load(cx, &mut found, policy, &ids)?;
-    found.load_pending_ids(cx, &args[2], &ids)?;
-    let mut groups = decode_groups(&found.value)?;
+    found.load(cx, Needed::Pending(&args[2], &ids))?;
+    let mut groups = found.groups()?;
     let (mut acknowledged, mut deleted) = (0, 0);
     let delete_one = |id: StreamId| {
         let group = groups.get_mut(&args[2]);

@@ -1,18 +1,16 @@
 //! Entries of streams: `XADD`, `XDEL`, `XLEN`, `XRANGE`, `XREVRANGE`, `XSETID` and `XTRIM`.
 
 use super::deletion::POLICY;
-use super::trim_options::{Missing, Options, Trimmer};
+use super::trim_options::{Options, Trimmer};
 use super::{time_of_day, write_entries, write_id};
 use crate::command::definition::Command;
-use crate::config::KeyEvents;
 use crate::data::context::Context;
-use crate::data::open_stream::{Appending, NewEntry, OpenStream, try_append, view};
+use crate::data::stream::{EntryRange, NewEntry};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
 use crate::value::list::End;
 use crate::value::stream::{NewId, StreamId};
-use crate::write_path::planted;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd)
@@ -141,49 +139,18 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if options.id == NewId::Given(StreamId::MIN) {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let key = &args[1];
-    let Options { id, trim, policy, .. } = options;
-    let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy };
-    let mut found = match try_append(cx, key, &entry)? {
-        Appending::Done(id) => {
-            write_id(reply, id);
-            return Ok(());
-        }
-        Appending::Left(Some(found)) => found,
-        Appending::Left(None) if options.missing == Missing::Leave => {
-            reply.null();
-            return Ok(());
-        }
-        Appending::Left(None) => OpenStream::default(),
-    };
-    found.load_last(cx)?;
-    let id = found.value.next_id(id, entry.now).map_err(CommandError::because)?;
-    found.value.append(id, &fields);
-    let trimmed = found.trim(cx, trim, policy)?;
-    if !(planted::stream_entry_is_lost() && found.is_large()) {
-        found.cache_last(cx)?;
-        found.save(cx, key, Some("xadd"))?;
+    let Options { id, trim, policy, missing, .. } = options;
+    let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy, missing };
+    match cx.stream(&args[1]).add(&entry)? {
+        Some(id) => write_id(reply, id),
+        None => reply.null(),
     }
-    if trimmed > 0 {
-        cx.note_event(key, (KeyEvents::STREAM, "xtrim"));
-    }
-    write_id(reply, id);
     Ok(())
 }
 
 /// `XDEL key id …`
 fn xdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Some(mut found) = OpenStream::find(cx, &args[1])? else {
-        reply.integer(0);
-        return Ok(());
-    };
-    let ids = parse_ids(args.from(2))?;
-    ids.iter().try_for_each(|id| found.load_entry(cx, *id))?;
-    let deleted = ids.into_iter().filter(|id| found.value.delete(*id)).count();
-    if deleted > 0 {
-        found.save(cx, &args[1], Some("xdel"))?;
-    }
-    reply.count(deleted);
+    reply.count(cx.stream(&args[1]).remove(|| parse_ids(args.from(2)))?);
     Ok(())
 }
 
@@ -194,8 +161,7 @@ pub(super) fn parse_ids(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
 
 /// `XLEN key`
 fn xlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let count = view(cx, &args[1], |_, _| Ok(()), |stream| stream.count())?;
-    reply.count(count.unwrap_or(0));
+    reply.count(cx.stream(&args[1]).len()?);
     Ok(())
 }
 
@@ -230,16 +196,9 @@ fn range(
         count = usize::try_from(whole(&args[at + 1])?).unwrap_or(0);
     }
     let start = reply.buffer().len();
-    let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| {
-        stream.load_range(cx, (from, to), count, end)
-    };
-    let found = view(cx, &args[1], load, |stream| {
+    let found = cx.stream(&args[1]).range(EntryRange { from, to, count, end }, |entries| {
         reply.buffer().truncate(start);
-        match (count, end) {
-            (0, _) => reply.null_array(),
-            (_, End::Left) => write_entries(reply, stream.range(from, to).take(count)),
-            (_, End::Right) => write_entries(reply, stream.range_back(from, to).take(count)),
-        }
+        if count == 0 { reply.null_array() } else { write_entries(reply, entries) }
     })?;
     if found.is_none() {
         reply.array(0);
@@ -266,24 +225,7 @@ fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
             return Err(CommandError::Syntax);
         }
     }
-    let mut found = OpenStream::find(cx, &args[1])?.ok_or(CommandError::NoSuchKey)?;
-    found.load_last(cx)?;
-    let stream = &mut found.value;
-    if stream.last().is_some_and(|entry| last_id < entry.id) {
-        return Err(BELOW_LAST);
-    }
-    if last_id < stream.max_deleted_id {
-        return Err(BELOW_DELETED);
-    }
-    if entries_added.is_some_and(|added| added < stream.count() as u64) {
-        return Err(BELOW_LENGTH);
-    }
-    stream.last_id = last_id;
-    stream.entries_added = entries_added.unwrap_or(stream.entries_added);
-    if max_deleted_id != StreamId::MIN {
-        stream.max_deleted_id = max_deleted_id;
-    }
-    found.save(cx, &args[1], Some("xsetid"))?;
+    cx.stream(&args[1]).set_last_id(last_id, entries_added, max_deleted_id)?;
     reply.ok();
     Ok(())
 }
@@ -292,25 +234,10 @@ const NEGATIVE_COUNT: CommandError = CommandError::text("ERR entries_added must 
 const BELOW_GIVEN_DELETED: CommandError = CommandError::text(
     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
 );
-const BELOW_DELETED: CommandError = CommandError::text(
-    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
-);
-const BELOW_LAST: CommandError =
-    CommandError::text("ERR The ID specified in XSETID is smaller than the target stream top item");
-const BELOW_LENGTH: CommandError = CommandError::text(
-    "ERR The entries_added specified in XSETID is smaller than the target stream length",
-);
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 fn xtrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args, Trimmer::Trim)?;
-    let mut trimmed = 0;
-    if let Some(mut found) = OpenStream::find(cx, &args[1])? {
-        trimmed = found.trim(cx, options.trim, options.policy)?;
-        if trimmed > 0 {
-            found.save(cx, &args[1], Some("xtrim"))?;
-        }
-    }
-    reply.count(trimmed);
+    reply.count(cx.stream(&args[1]).trim(options.trim, options.policy)?);
     Ok(())
 }

@@ -1,17 +1,16 @@
 //! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
 
 use super::entries::parse_ids;
-use super::{decode_groups, enter, no_such_group, wrong_subcommand};
+use super::{enter, no_such_group, wrong_subcommand};
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
-use crate::data::open_stream::OpenStream;
 use crate::data::random::random;
+use crate::data::stream::{Needed, OpenStream};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
 use crate::value::stream::{Group, Groups, StreamId};
-use crate::write_path::planted;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
@@ -129,12 +128,11 @@ impl Options {
     }
 }
 
-/// The stream that a subcommand names, and its groups. Of a large stream, this is only the group
-/// that the subcommand names, without consumers.
+/// The stream that a subcommand names, and its groups. Loads only the named group.
 fn open(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<(OpenStream, Groups), CommandError> {
-    let mut found = OpenStream::find(cx, &args[2])?.ok_or(NO_STREAM)?;
-    found.load_group(cx, &args[3])?;
-    let groups = decode_groups(&found.value)?;
+    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
+    found.load(cx, Needed::Group(&args[3]))?;
+    let groups = found.groups()?;
     Ok((found, groups))
 }
 
@@ -157,17 +155,17 @@ fn close(
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
 fn create(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args)?;
-    let mut found = match OpenStream::find(cx, &args[2])? {
+    let mut found = match cx.stream(&args[2]).open()? {
         Some(found) => found,
         None if options.creates_stream => OpenStream::default(),
         None => return Err(NO_STREAM),
     };
-    found.load_group(cx, &args[3])?;
+    found.load(cx, Needed::Group(&args[3]))?;
     let last_id = match &args[4] {
         b"$" => found.value.last_id,
         id => StreamId::parse(id, 0).map_err(CommandError::because)?,
     };
-    let mut groups = decode_groups(&found.value)?;
+    let mut groups = found.groups()?;
     if groups.contains_key(&args[3]) {
         return Err(EXISTS);
     }
@@ -196,13 +194,12 @@ fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `XGROUP DESTROY key group`: clients that wait for entries of the group get an error.
 fn destroy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (mut found, mut groups) = open(cx, args)?;
-    let removed = groups.remove(&args[3]);
-    if removed.is_some() {
-        found.remove_pending_list(cx, &args[3])?;
-        close(cx, args, found, &groups, "xgroup-destroy")?;
+    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
+    let existed = found.remove_group(cx, &args[3])?;
+    if existed {
+        found.save(cx, &args[2], Some("xgroup-destroy"))?;
     }
-    reply.count(usize::from(removed.is_some()));
+    reply.count(usize::from(existed));
     Ok(())
 }
 
@@ -212,9 +209,9 @@ fn create_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut found = OpenStream::find(cx, &args[2])?.ok_or(NO_STREAM)?;
-    found.load_consumer(cx, &args[3], &args[4])?;
-    let mut groups = decode_groups(&found.value)?;
+    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
+    found.load(cx, Needed::Consumer(&args[3], &args[4]))?;
+    let mut groups = found.groups()?;
     let (_, event) = enter(named(&mut groups, args)?, &args[4], cx.beginning().time);
     if let Some(event) = event {
         close(cx, args, found, &groups, event)?;
@@ -229,16 +226,13 @@ fn delete_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut found = OpenStream::find(cx, &args[2])?.ok_or(NO_STREAM)?;
-    found.load_for_removal(cx, &args[3], &args[4])?;
-    let mut groups = decode_groups(&found.value)?;
-    let group = named(&mut groups, args)?;
-    let mut pending = 0;
-    if let Ok(place) = group.find(&args[4]) {
-        pending = group.remove(place);
-        close(cx, args, found, &groups, "xgroup-delconsumer")?;
+    let (mut found, mut groups) = open(cx, args)?;
+    named(&mut groups, args)?;
+    let pending = found.remove_consumer(cx, &args[3], &args[4])?;
+    if pending.is_some() {
+        found.save(cx, &args[2], Some("xgroup-delconsumer"))?;
     }
-    reply.count(pending);
+    reply.count(pending.unwrap_or(0));
     Ok(())
 }
 
@@ -269,20 +263,6 @@ fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandR
 
 /// `XACK key group id …`
 fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut acknowledged = 0;
-    if let Some(mut found) = OpenStream::find(cx, &args[1])? {
-        let ids = parse_ids(args.from(3));
-        found.load_pending_ids(cx, &args[2], ids.as_deref().unwrap_or_default())?;
-        let mut groups = decode_groups(&found.value)?;
-        if let Some(group) = groups.get_mut(&args[2]) {
-            let ids = ids?;
-            acknowledged = ids.iter().filter(|id| group.pending.remove(*id).is_some()).count();
-        }
-        if acknowledged > 0 && !planted::acknowledgment_is_lost() {
-            found.value.set_groups(&groups);
-            found.save(cx, &args[1], None)?;
-        }
-    }
-    reply.count(acknowledged);
+    reply.count(cx.stream(&args[1]).acknowledge(&args[2], || parse_ids(args.from(3)))?);
     Ok(())
 }

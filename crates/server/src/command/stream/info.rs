@@ -4,11 +4,10 @@ use super::{decode_groups, no_such_group, write_entries, write_entry, write_id, 
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
-use crate::data::open_stream::{OpenStream, view};
+use crate::data::stream::{EntryRange, Needed};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
-use crate::value::list::End;
 use crate::value::stream::{Extent, Group, Groups, Stream, StreamId};
 use crate::value::time_to_live::Now;
 
@@ -53,7 +52,7 @@ const SUBCOMMANDS: &[Command] = &[
 /// `XINFO CONSUMERS key group`
 fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let now = cx.beginning().time;
-    let (_, mut groups) = open(cx, &args[2], |stream, cx| stream.load_consumers(cx, &args[3]))?;
+    let (_, mut groups) = open(cx, &args[2], &[Needed::Consumers(&args[3])])?;
     let group = groups.remove(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))?;
     reply.array(group.consumers.len());
     for (consumer, pending) in group.consumers.iter().zip(group.pending_counts()) {
@@ -72,12 +71,7 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `XINFO GROUPS key`
 fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (extent, groups) = open(cx, &args[2], |stream, cx| {
-        stream.load_first(cx, 1)?;
-        stream.load_groups(cx)?;
-        let names = stream.value.group_names();
-        names.iter().try_for_each(|name| stream.count_group(cx, name))
-    })?;
+    let (extent, groups) = open(cx, &args[2], &[Needed::FirstEntry, Needed::GroupTotals])?;
     reply.array(groups.len());
     for (name, group) in &groups {
         reply.map(6);
@@ -95,9 +89,10 @@ fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn open(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    load: impl FnOnce(&mut OpenStream, &mut Context<'_, '_>) -> CommandResult,
+    needed: &[Needed<'_>],
 ) -> Result<(Extent, Groups), CommandError> {
-    let found = view(cx, key, load, |stream| (Extent::of(stream), decode_groups(stream)))?;
+    let found =
+        cx.stream(key).view(needed, |stream| (Extent::of(stream), decode_groups(stream)))?;
     let (extent, groups) = found.ok_or(CommandError::NoSuchKey)?;
     Ok((extent, groups?))
 }
@@ -142,8 +137,16 @@ const DEFAULT_COUNT: usize = 10;
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (now, start) = (cx.beginning(), reply.buffer().len());
-    let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| load(stream, cx, args);
-    let found = view(cx, &args[2], load, |stream| -> CommandResult {
+    // An error of the key precedes one of the options.
+    let needed: &[Needed<'_>] = match parse_full(args) {
+        Ok(None) => &[Needed::RadixTree, Needed::Groups, Needed::LastEntry],
+        Ok(Some(count)) => {
+            let entries = EntryRange::starting_at(StreamId::MIN, count);
+            &[Needed::RadixTree, Needed::Range(entries), Needed::FirstPending(count)]
+        }
+        Err(_) => &[],
+    };
+    let found = cx.stream(&args[2]).view(needed, |stream| -> CommandResult {
         reply.buffer().truncate(start);
         match parse_full(args)? {
             None => {
@@ -158,19 +161,6 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         Ok(())
     });
     found?.ok_or(CommandError::NoSuchKey)?
-}
-
-/// Number of blocks of a large stream from which the size of the radix tree is estimated.
-const SAMPLE: usize = 32;
-
-/// Loads what `XINFO STREAM` shows of a large stream.
-fn load(stream: &mut OpenStream, cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
-    stream.load_first(cx, SAMPLE)?;
-    stream.load_groups(cx)?;
-    let Some(count) = parse_full(args)? else { return stream.load_last(cx) };
-    stream.load_range(cx, (StreamId::MIN, StreamId::MAX), count, End::Left)?;
-    let names = stream.value.group_names();
-    names.iter().try_for_each(|name| stream.load_first_pending(cx, name, count))
 }
 
 /// The maximum number of entries to show, or `None` without `FULL`.
@@ -226,7 +216,8 @@ fn write_all(
     (count, now): (usize, Now),
 ) {
     reply.bulk(b"entries");
-    write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));
+    let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
+    write_entries(reply, &entries);
     reply.bulk(b"groups");
     reply.array(groups.len());
     let extent = Extent::of(stream);

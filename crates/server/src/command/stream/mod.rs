@@ -10,9 +10,7 @@
 //!  info      XINFO
 //! ```
 //!
-//! A small stream is one record. Its groups and their pending entries are in it, so reading with
-//! `XREADGROUP` writes the record. In a large stream, commands read and write only some
-//! [elements](open_stream). An empty stream remains.
+//! They reach a stream through its [handle](crate::data::stream).
 
 pub(crate) mod claims;
 pub(crate) mod deletion;
@@ -111,8 +109,7 @@ fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
     }
 }
 
-fn write_entries<'a>(reply: &mut Reply<'_>, entries: impl Iterator<Item = Entry<'a>>) {
-    let entries: Vec<_> = entries.collect();
+fn write_entries(reply: &mut Reply<'_>, entries: &[Entry<'_>]) {
     reply.array(entries.len());
     entries.iter().for_each(|entry| write_entry(reply, entry));
 }

@@ -1,10 +1,9 @@
 //! `XPENDING`: the entries of a group that were delivered and not acknowledged.
 
-use super::{no_group, write_id};
+use super::{decode_groups, no_group, write_id};
 use crate::command::definition::Command;
-use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
-use crate::data::open_stream::{OpenStream, PendingRange, view};
+use crate::data::stream::{Needed, PendingRange};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -70,12 +69,12 @@ impl<'a> PendingRange<'a> {
 fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let now = cx.beginning().time;
     let range = PendingRange::parse(args, now)?;
-    let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| match &range {
-        None => stream.load_pending_ends(cx, &args[2]),
-        Some(range) => stream.load_pending(cx, &args[2], range),
+    let needed = match &range {
+        None => Needed::PendingEnds(&args[2]),
+        Some(range) => Needed::PendingRange(&args[2], range),
     };
-    let groups = view(cx, &args[1], load, |stream| stream.groups())?;
-    let mut groups = groups.map(|groups| groups.ok_or(MALFORMED)).transpose()?.unwrap_or_default();
+    let groups = cx.stream(&args[1]).view(&[needed], decode_groups)?;
+    let mut groups = groups.transpose()?.unwrap_or_default();
     let group = groups.remove(&args[2]).ok_or_else(|| no_group(&args[1], &args[2]))?;
     match range {
         None => summarize(&group, reply),

@@ -12,12 +12,11 @@ use super::read_request::{Parts, Reader, Request, first_key};
 use super::write_entries;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::open_stream::{OpenStream, view};
+use crate::data::stream::EntryRange;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::waiting::Nil;
 use crate::spec::arg;
-use crate::value::list::End;
 use crate::value::stream::StreamId;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -95,13 +94,9 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     for read in reads.iter().filter(|read| read.has_entries) {
         let Some(from) = read.after.next() else { continue };
         let (count, start) = (parts.count, parts.bytes.len());
-        let load = |stream: &mut OpenStream, cx: &mut Context<'_, '_>| {
-            stream.load_range(cx, (from, StreamId::MAX), request.count, End::Left)
-        };
-        view(cx, read.key, load, |stream| {
+        cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
             parts.count = count;
             parts.bytes.truncate(start);
-            let entries = stream.range(from, StreamId::MAX).take(request.count);
             write_entries(&mut parts.begin(read.key), entries);
         })?;
     }
@@ -117,10 +112,7 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 fn find<'a>(cx: &mut Context<'_, '_>, key: &'a [u8], id: &[u8]) -> Result<Read<'a>, CommandError> {
-    let ids = view(cx, key, OpenStream::load_last, |stream| {
-        (stream.last_id, stream.last().map(|entry| entry.id))
-    })?;
-    let (last_id, newest) = ids.unwrap_or_default();
+    let (last_id, newest) = cx.stream(key).last_ids()?;
     let after = match id {
         b"$" => last_id,
         b"+" => newest.and_then(StreamId::previous).unwrap_or_default(),

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use super::read_request::{Delivery, Parts, Reader, Request};
-use super::{decode_groups, enter, note_seen, write_content, write_entry, write_id};
+use super::{enter, note_seen, write_content, write_entry, write_id};
 use crate::data::context::{Context, Mode};
-use crate::data::open_stream::{OpenStream, PendingRange, is_idle};
+use crate::data::stream::{Needed, OpenStream, PendingRange, Wanted, is_idle};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::run::waiting::Nil;
-use crate::value::list::End;
 use crate::value::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
 use crate::write_path::{Awaited, planted};
 
@@ -31,75 +30,6 @@ impl Held<'_> {
     fn save(self, cx: &mut Context<'_, '_>) -> CommandResult {
         self.found.save(cx, self.key, self.event)
     }
-
-    /// Loads what a consumer reads of a large stream.
-    fn load(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        (group, consumer): (&[u8], &[u8]),
-        wanted: Wanted,
-        count: usize,
-    ) -> CommandResult {
-        let last_id = self.groups.get(group).map(|group| group.last_id).unwrap_or_default();
-        let after = match wanted {
-            Wanted::New => last_id,
-            Wanted::Pending(after) => after,
-        };
-        let Some(from) = after.next().filter(|_| self.found.is_large()) else { return Ok(()) };
-        if wanted == Wanted::New && last_id >= self.found.value.last_id {
-            return Ok(());
-        }
-        self.found.value.set_groups(&self.groups);
-        let mut range = PendingRange { from, ..PendingRange::ALL };
-        if wanted == Wanted::New {
-            // What groups have read is counted from the first entry on.
-            self.found.load_first(cx, 1)?;
-            self.found.load_range(cx, (from, StreamId::MAX), count, End::Left)?;
-            let entries = self.found.value.range(from, StreamId::MAX).take(count);
-            let Some(last) = entries.last() else { return Ok(()) };
-            // They may be pending already: `XGROUP SETID` can lower the last id.
-            range.to = last.id;
-        } else {
-            (range.consumer, range.count) = (Some(consumer), count);
-        }
-        self.found.load_pending(cx, group, &range)?;
-        self.groups = decode_groups(&self.found.value)?;
-        if wanted != Wanted::New
-            && let Some(group) = self.groups.get(group)
-        {
-            let mut ids = group.pending.range(from..).map(|(id, _)| *id);
-            ids.try_for_each(|id| self.found.load_entry(cx, id))?;
-        }
-        Ok(())
-    }
-
-    /// Loads the pending entries of a large stream that a consumer may claim.
-    fn load_idle(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        group: &[u8],
-        range: &PendingRange<'_>,
-    ) -> CommandResult {
-        if !self.found.is_large() {
-            return Ok(());
-        }
-        self.found.value.set_groups(&self.groups);
-        self.found.load_idle(cx, group, range)?;
-        let before = std::mem::replace(&mut self.groups, decode_groups(&self.found.value)?);
-        let was_ordered = before.get(group).is_some_and(|group| group.is_ordered);
-        let Some(group) = self.groups.get(group) else { return Ok(()) };
-        self.is_changed |= group.is_ordered && !was_ordered;
-        group.pending.keys().try_for_each(|id| self.found.load_entry(cx, *id))
-    }
-}
-
-/// The entries that a consumer asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
-    /// `>`: those that no consumer has.
-    New,
-    /// Its own pending ones after this id.
-    Pending(StreamId),
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
@@ -129,12 +59,14 @@ pub(super) fn xreadgroup(
     let mut pause = request.min_idle;
     for (place, wanted) in reads {
         let held = &mut streams[place];
-        held.load(cx, (group_name, consumer_name), wanted, request.count)?;
+        let names = (group_name, consumer_name);
+        held.found.load_wanted(cx, &mut held.groups, names, wanted, request.count)?;
         let min_idle = request.min_idle.filter(|_| wanted == Wanted::New);
         if let Some(min_idle) = min_idle {
             let count = request.count;
             let range = PendingRange { count, min_idle, now, ..PendingRange::ALL };
-            held.load_idle(cx, group_name, &range)?;
+            held.is_changed |=
+                held.found.load_claimable(cx, &mut held.groups, group_name, &range)?;
         }
         let Some(group) = held.groups.get_mut(group_name) else { continue };
         let (consumer, event) = enter(group, consumer_name, now);
@@ -192,9 +124,9 @@ fn hold<'a>(
             String::from_utf8_lossy(group)
         ))
     };
-    let mut found = OpenStream::find(cx, key)?.ok_or_else(missing)?;
-    found.load_consumer(cx, group, consumer)?;
-    let groups = decode_groups(&found.value)?;
+    let mut found = cx.stream(key).open()?.ok_or_else(missing)?;
+    found.load(cx, Needed::Consumer(group, consumer))?;
+    let groups = found.groups()?;
     if !groups.contains_key(group) {
         return Err(missing());
     }

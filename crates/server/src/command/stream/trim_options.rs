@@ -1,6 +1,7 @@
 //! The options of `XADD` and `XTRIM` that trim a stream.
 
 use super::deletion::parse_policy;
+use crate::data::stream::Missing;
 use crate::error::{CommandError, whole};
 use crate::resp::Args;
 use crate::value::stream::{
@@ -25,14 +26,6 @@ const NO_THRESHOLD: CommandError =
 pub(super) enum Trimmer {
     Add,
     Trim,
-}
-
-/// What to do if the key does not exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Missing {
-    Create,
-    /// `NOMKSTREAM`
-    Leave,
 }
 
 /// The arguments between the key and the fields.

@@ -14,7 +14,7 @@ use aryavarth::UnixMillis;
 use aryavarth_resp::{Command, cmd};
 
 use super::Description;
-use crate::data::open_stream::Loaded;
+use crate::data::stream::Loaded;
 use crate::feed::records;
 use crate::value::stream::{DeletionPolicy, Group, Stream, StreamId};
 

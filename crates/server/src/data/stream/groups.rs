@@ -1,9 +1,9 @@
-//! Loads the groups of a stream and their pending entries.
+//! Loads and removes the groups of a stream, their consumers and their pending entries.
 
 use std::collections::{BTreeSet, HashMap};
 
+use super::open::{Large, OpenStream};
 use super::pending_range::{PendingRange, is_idle};
-use super::{Large, OpenStream};
 use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
 use crate::data::elements::Elements;
@@ -21,20 +21,20 @@ const MOST_ORDERED_AT_ONCE: usize = 1000;
 
 impl OpenStream {
     /// Loads a group without its consumers and pending entries, if it exists.
-    pub fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
+    pub(super) fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
         if name.len() > LONGEST_GROUP_NAME {
             return Ok(());
         }
-        self.load(cx, ElementKey::Group(name))
+        self.load_element(cx, ElementKey::Group(name))
     }
 
     /// Loads all groups without their consumers and pending entries.
-    pub fn load_groups(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+    pub(super) fn load_groups(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         self.load_between(cx, GROUP_KEYS)
     }
 
     /// Loads a group with one of its consumers, if they exist.
-    pub fn load_consumer(
+    pub(super) fn load_consumer(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -43,14 +43,18 @@ impl OpenStream {
         self.load_group(cx, group)?;
         match self.value.pending_list(group) {
             Some(list) if group.len() + name.len() <= LONGEST_GROUP_NAME => {
-                self.load(cx, ElementKey::Consumer(list, name))
+                self.load_element(cx, ElementKey::Consumer(list, name))
             }
             _ => Ok(()),
         }
     }
 
     /// Loads a group with all consumers.
-    pub fn load_consumers(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+    pub(super) fn load_consumers(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> CommandResult {
         self.load_group(cx, group)?;
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
         let (from, to) = list.consumer_keys();
@@ -70,7 +74,7 @@ impl OpenStream {
     }
 
     /// Counts the consumers and pending entries of a loaded group without loading them.
-    pub fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+    pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
         let mut elements = Elements::of::<Stream<'static>>(cx, id);
@@ -84,7 +88,7 @@ impl OpenStream {
     }
 
     /// Loads a group with some pending entries and their consumers.
-    pub fn load_pending(
+    pub(super) fn load_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -106,7 +110,7 @@ impl OpenStream {
 
     /// Loads a group with all consumers, and with the first `count` pending entries of each. They
     /// contain the first ones of the group.
-    pub fn load_first_pending(
+    pub(super) fn load_first_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -174,7 +178,7 @@ impl OpenStream {
 
     /// Loads a group with the idle pending entries, up to `range.count`: those with the oldest
     /// delivery. If none is idle, loads only the one with the oldest delivery.
-    pub fn load_idle(
+    pub(super) fn load_idle(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -246,7 +250,7 @@ impl OpenStream {
     }
 
     /// Loads a group with the pending entries that have these ids.
-    pub fn load_pending_ids(
+    pub(super) fn load_pending_ids(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -268,27 +272,12 @@ impl OpenStream {
         self.insert_pending(cx, group, found)
     }
 
-    /// Loads all groups, with their pending entries that have these ids.
-    pub fn load_references(&mut self, cx: &mut Context<'_, '_>, ids: &[StreamId]) -> CommandResult {
-        self.load_groups(cx)?;
-        let groups = self.value.group_names();
-        groups.iter().try_for_each(|group| self.load_pending_ids(cx, group, ids))
-    }
-
-    /// Loads the pending entries of all loaded groups from one id to another.
-    pub fn load_pending_between(
+    /// Loads a group with all consumers, and its first and its last pending entry.
+    pub(super) fn load_pending_ends(
         &mut self,
         cx: &mut Context<'_, '_>,
-        from: StreamId,
-        to: StreamId,
+        group: &[u8],
     ) -> CommandResult {
-        let range = PendingRange { from, to, ..PendingRange::ALL };
-        let groups = self.value.group_names();
-        groups.iter().try_for_each(|group| self.load_pending(cx, group, &range))
-    }
-
-    /// Loads a group with all consumers, and its first and its last pending entry.
-    pub fn load_pending_ends(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
         self.load_consumers(cx, group)?;
         self.load_pending(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
         let Some(id) = self.id() else { return Ok(()) };
@@ -304,9 +293,43 @@ impl OpenStream {
         last.filter(is_pending).map_or(Ok(()), |last| self.insert(last))
     }
 
+    /// Removes a group with its consumers and pending entries. Returns whether it existed. Loads
+    /// what it needs.
+    pub fn remove_group(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> Result<bool, CommandError> {
+        self.load_group(cx, group)?;
+        let mut groups = self.groups()?;
+        let existed = groups.remove(group).is_some();
+        if existed {
+            self.remove_pending_list(cx, group)?;
+            self.value.set_groups(&groups);
+        }
+        Ok(existed)
+    }
+
+    /// Removes a consumer with its pending entries, and returns their number. `None` if there is no
+    /// such consumer. Loads what it needs.
+    pub fn remove_consumer(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        consumer: &[u8],
+    ) -> Result<Option<usize>, CommandError> {
+        self.load_for_removal(cx, group, consumer)?;
+        let mut groups = self.groups()?;
+        let Some(group) = groups.get_mut(group) else { return Ok(None) };
+        let Ok(place) = group.find(consumer) else { return Ok(None) };
+        let pending = group.remove(place);
+        self.value.set_groups(&groups);
+        Ok(Some(pending))
+    }
+
     /// Removes all consumers and pending entries of a loaded group, however many there are. The
     /// caller must also remove the group, or give it another generation.
-    pub fn remove_pending_list(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+    fn remove_pending_list(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
         if self.stored_in_list(cx, group)? > 0
             && let Some(list) = self.value.pending_list(group)
             && let Some(large) = &mut self.large
@@ -331,7 +354,7 @@ impl OpenStream {
 
     /// Loads a group from which a consumer will be removed, with its pending entries. If the rest of
     /// the group is far smaller, loads that instead, and moves it to a new list.
-    pub fn load_for_removal(
+    fn load_for_removal(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],

@@ -1,12 +1,11 @@
-//! Adds an entry to the last block of a large stream, without an [`OpenStream`].
+//! Adds an entry to the last block of a large stream, without opening it.
 //!
 //! Most calls of `XADD` change only the state and the last block, whose key the write queue has
 //! cached. An `OpenStream` would take longer to find that out than this takes to write them.
 
-use super::OpenStream;
 use crate::config::KeyEvents;
 use crate::data::changes::Change;
-use crate::data::collections::{Found, MALFORMED};
+use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
 use crate::data::elements::Elements;
 use crate::error::{CommandError, CommandResult};
@@ -16,6 +15,14 @@ use crate::value::stream::{
     Block, BlockSummary, DeletionPolicy, ElementKey, NewId, Stream, StreamId, Trim,
 };
 use crate::write_path::planted;
+
+/// What to do if the key does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Missing {
+    Create,
+    /// `NOMKSTREAM`
+    Leave,
+}
 
 /// An entry that a client wants to add.
 pub(crate) struct NewEntry<'e> {
@@ -27,35 +34,12 @@ pub(crate) struct NewEntry<'e> {
     /// How the stream is trimmed afterwards.
     pub trim: Option<Trim>,
     pub policy: DeletionPolicy,
+    pub missing: Missing,
 }
 
-/// The result of [`try_append`].
-pub(crate) enum Appending {
-    /// The entry is written, and trimming had nothing to remove.
-    Done(StreamId),
-    /// Nothing is written. The caller must add the entry to this stream, or to a new one.
-    Left(Option<OpenStream>),
-}
-
-/// Adds an entry to the stream at `key`, if only its last block and its state change.
-///
-/// # Errors
-/// As [`OpenStream::find`] and [`OpenStream::save`], or if the id is too low.
-pub(crate) fn try_append(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    entry: &NewEntry<'_>,
-) -> Result<Appending, CommandError> {
-    let found = cx.collections().find_decoded::<Stream<'static>>(key)?;
-    if let Found::Large(root) = &found
-        && let Some(id) = append(cx, key, root.id, entry)?
-    {
-        return Ok(Appending::Done(id));
-    }
-    OpenStream::of_found(cx, found).map(Appending::Left)
-}
-
-fn append(
+/// Adds an entry if only the last block and the state change. Otherwise writes nothing, and returns
+/// `None`.
+pub(super) fn try_append(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     collection: CollectionId,
