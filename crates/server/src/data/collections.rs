@@ -139,15 +139,6 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// The type of the value at `key`.
-    ///
-    /// # Errors
-    /// Also if a later release has written the value.
-    pub(crate) fn value_type(&mut self, key: &[u8]) -> Result<Option<ValueType>, CommandError> {
-        let tag = self.cx.read(key, |entry| entry.tag)?;
-        tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
-    }
-
     /// A copy of the value of `key`, which has any type. A large collection is packed into one
     /// value.
     ///

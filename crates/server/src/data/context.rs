@@ -175,7 +175,7 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     #[inline]
-    pub(crate) fn collections(&mut self) -> Collections<'_, 'c, 's> {
+    pub(super) fn collections(&mut self) -> Collections<'_, 'c, 's> {
         Collections { cx: self }
     }
 

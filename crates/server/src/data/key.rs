@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use aryavarth::{EntryRef, ValueTag};
 use aryavarth_topology::{Database, Slot};
 
 use super::changes::Change;
 use super::collections::MALFORMED;
-use super::context::Context;
+use super::context::{Context, Value};
 use super::encoding_limits;
 use crate::error::{CommandError, CommandResult};
+use crate::resp::Reply;
 use crate::server::eviction::{Kept, frequency};
-use crate::value::types;
+use crate::value::rdb;
+use crate::value::types::{self, ValueType};
 
 /// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
 ///
@@ -28,6 +31,41 @@ pub(crate) enum IfTaken {
 }
 
 impl KeyAt<'_, '_, '_> {
+    /// The type of the value.
+    ///
+    /// # Errors
+    /// Also if a later release has written the value.
+    pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
+        let tag = self.cx.read(self.key, |entry| entry.tag)?;
+        tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
+    }
+
+    /// Replies with the value in the form of `DUMP`, or with null.
+    pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+        self.cx.work().expect_value(self.key)?;
+        let start = reply.buffer().len();
+        let dumped =
+            self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
+                reply.buffer().truncate(start);
+                match tag {
+                    // Without a copy of the value.
+                    _ if !reply.allows(value.len()) => {}
+                    ValueTag::PLAIN => reply.bulk(&rdb::encode_string(value)),
+                    tag => reply.bulk(&rdb::encode(&types::unpack(tag, value).ok_or(MALFORMED)?)),
+                }
+                Ok(())
+            })?;
+        if dumped.is_none() {
+            reply.null();
+        }
+        dumped.unwrap_or(Ok(()))
+    }
+
+    /// Replaces the value by one of any type and size.
+    pub fn replace(&mut self, value: &Value) -> CommandResult {
+        self.cx.collections().put_whole(self.key, value)
+    }
+
     /// Moves the value and its deadline to another key, whose value it replaces.
     ///
     /// # Errors

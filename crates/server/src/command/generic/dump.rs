@@ -1,11 +1,10 @@
 //! `DUMP` and `RESTORE`: values in the form in which Redis exchanges them.
 
-use aryavarth::{EntryRef, UnixMillis, ValueTag};
+use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_topology::block::{self, LargePart};
 
 use crate::clients::memory::Charge;
 use crate::command::definition::Command;
-use crate::data::collections::MALFORMED;
 use crate::data::context::{Context, Value};
 use crate::data::restored_parts::{restore_element, restore_root};
 use crate::error::{CommandError, CommandResult, whole};
@@ -63,22 +62,7 @@ const MAX_UNPACKED_ON_WORKER: usize = 1 << 20;
 
 /// `DUMP key`
 fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.work().expect_value(&args[1])?;
-    let start = reply.buffer().len();
-    let dumped = cx.collections().read_whole(&args[1], |EntryRef { tag, value, .. }| {
-        reply.buffer().truncate(start);
-        match tag {
-            // Without a copy of the value.
-            _ if !reply.allows(value.len()) => {}
-            ValueTag::PLAIN => reply.bulk(&rdb::encode_string(value)),
-            tag => reply.bulk(&rdb::encode(&types::unpack(tag, value).ok_or(MALFORMED)?)),
-        }
-        Ok(())
-    })?;
-    if dumped.is_none() {
-        reply.null();
-    }
-    dumped.unwrap_or(Ok(()))
+    cx.key(&args[1]).show_dump(reply)
 }
 
 /// What the options of `RESTORE` ask for.
@@ -118,7 +102,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     match expires_at {
         // Nothing comes of it, so nothing is written unless there is something to take away.
         Some(at) if at <= cx.now() && !cx.exists(key)? => {}
-        _ => cx.collections().put_whole(key, &Value { bytes, tag, expires_at })?,
+        _ => cx.key(key).replace(&Value { bytes, tag, expires_at })?,
     }
     reply.ok();
     Ok(())

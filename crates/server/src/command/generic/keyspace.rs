@@ -106,6 +106,6 @@ pub(crate) fn exists(
 
 /// `TYPE key`
 fn kind(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.simple(cx.collections().value_type(&args[1])?.map_or("none", ValueType::name));
+    reply.simple(cx.key(&args[1]).value_type()?.map_or("none", ValueType::name));
     Ok(())
 }

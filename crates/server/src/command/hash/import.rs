@@ -86,7 +86,7 @@ fn prepare(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `HIMPORT SET key fieldset-name value [value …]`
 fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let key = &args[2];
-    if cx.collections().value_type(key)?.is_some_and(|found| found != ValueType::Hash) {
+    if cx.key(key).value_type()?.is_some_and(|found| found != ValueType::Hash) {
         return Err(CommandError::WRONG_TYPE);
     }
     let fieldset = cx.session.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
