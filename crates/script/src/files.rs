@@ -5,6 +5,7 @@
 
 use std::env;
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -19,10 +20,16 @@ enum Update {
 }
 
 /// Runs all scripts (`*.txt`) of a directory. `run` receives a script, and returns it with the
-/// present output of its commands. Panics if a script has changed, or if there is none.
+/// present output of its commands. Panics if a script has changed, or if there is none and `ONLY`
+/// is not set.
 pub fn check(directory: &Path, run: impl Fn(&str) -> String + Sync) {
     let scripts = scripts(directory);
-    assert!(!scripts.is_empty(), "there are no scripts in {}", directory.display());
+    if env::var_os("ONLY").is_some() {
+        // The name may be that of a script of another crate. `eprintln` is hidden if a test passes.
+        let _ = writeln!(io::stderr(), "ONLY matches {} in {}", scripts.len(), directory.display());
+    } else {
+        assert!(!scripts.is_empty(), "there are no scripts in {}", directory.display());
+    }
     let update = match env::var("UPDATE").as_deref() {
         Ok("1") => Update::Write,
         _ => Update::Compare,
