@@ -3,8 +3,8 @@
 //!
 //! The places of all records are taken from a snapshot. Their headers are read in the order of the log, and the
 //! places are sorted by version. This takes 24 bytes for each key, and 8 after sorting. Compaction
-//! waits until the export ends, so all places remain readable. So the snapshot can end at
-//! once, and its limits do not apply.
+//! waits until the export ends, so all places remain readable. So the snapshot is only
+//! needed until the places are collected.
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis};
@@ -30,14 +30,15 @@ pub struct Export<'a> {
     _keep: MaintenanceGuard<'a>,
 }
 
-/// Sorts places by version. Also returns the errors of those whose header cannot be
-/// read. The caller holds the maintenance lock.
+/// Sorts places by version. Adds the errors of those whose header cannot be read to
+/// `failed`. The caller holds the maintenance lock.
 fn places_by_version(
     contents: &Contents,
     mut places: Vec<Location>,
-) -> (Vec<Location>, Vec<Error>) {
+    failed: &mut Vec<Error>,
+) -> Vec<Location> {
     places.sort_unstable();
-    let (mut versions, mut failed) = (Vec::with_capacity(places.len()), Vec::new());
+    let mut versions = Vec::with_capacity(places.len());
     let mut read_ahead = ReadAhead::default();
     for (next, place) in places.iter().enumerate() {
         read_ahead.reach(&contents.segments, &places, next, |place| *place);
@@ -48,7 +49,7 @@ fn places_by_version(
         }
     }
     versions.sort_unstable();
-    (versions.into_iter().map(|(_, place)| place).collect(), failed)
+    versions.into_iter().map(|(_, place)| place).collect()
 }
 
 impl Export<'_> {
@@ -57,9 +58,9 @@ impl Export<'_> {
         maintenance.check_may_lock()?;
         let keep = maintenance.lock();
         let snapshot = Snapshot::begin(&keyspace.open)?;
-        let (places, now) = (snapshot.locations(keyspace)?, snapshot.now());
+        let ((places, mut failed), now) = (snapshot.locations(keyspace)?, snapshot.now());
         drop(snapshot);
-        let (places, failed) = places_by_version(contents, places);
+        let places = places_by_version(contents, places, &mut failed);
         let read_ahead = ReadAhead::default();
         Ok(Export { contents, now, places, next: 0, read_ahead, failed, _keep: keep })
     }

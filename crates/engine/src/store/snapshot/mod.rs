@@ -363,10 +363,11 @@ impl Snapshot {
         })
     }
 
-    /// The records of all keys of a keyspace, in any order. They include expired keys.
-    pub(super) fn locations(&self, keyspace: &Keyspace) -> Result<Vec<Location>> {
-        let Some(former) = self.find(keyspace)? else { return Ok(Vec::new()) };
-        let mut locations = Vec::with_capacity(former.len as usize);
+    /// The records of all keys of a keyspace, in any order. They include expired keys. Also returns
+    /// the errors of changed keys that cannot be read.
+    pub(super) fn locations(&self, keyspace: &Keyspace) -> Result<(Vec<Location>, Vec<Error>)> {
+        let Some(former) = self.find(keyspace)? else { return Ok(Default::default()) };
+        let (mut locations, mut failed) = (Vec::with_capacity(former.len as usize), Vec::new());
         match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 locations.extend(tree.view_of(kept, &pin()).cursor(0));
@@ -381,23 +382,26 @@ impl Snapshot {
                     locations.extend(unchanged.into_iter().map(|entry| entry.location()));
                     let newer = newer.into_iter().map(|entry| entry.location());
                     let records = newer.chain(changes.into_iter().map(|(_, record)| record));
-                    let former = records.filter_map(|record| self.former_record(former, record));
+                    let former = records.filter_map(|record| {
+                        self.former_record(former, record)
+                            .map_err(|error| failed.push(error))
+                            .ok()?
+                    });
                     locations.extend(former.collect::<BTreeSet<Location>>());
                 }
             }
             _ => {}
         }
         self.check()?;
-        Ok(locations)
+        Ok((locations, failed))
     }
 
-    /// The record that the key of `record` had at the moment of the snapshot. `record` itself if it
-    /// cannot be read, so that its reader gets the error.
-    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Option<Location> {
+    /// The record that the key of `record` had at the moment of the snapshot.
+    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
         let guard = pin();
         let segment = self.contents().segment(record, &guard);
         let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
-        key.and_then(|key| self.locate(former, &key, &guard)).unwrap_or(Some(record))
+        self.locate(former, &key?, &guard)
     }
 
     /// The moment by which keys expire.
