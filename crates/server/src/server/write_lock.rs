@@ -70,6 +70,7 @@ impl Drop for WriteLock<'_> {
             let mut state = queue.lock();
             is_awaited |= state.locks().release(&self.locked);
             state.waiters().touch_postponed();
+            is_awaited |= state.waiters().has_written();
             self.server.unlock_written(state);
         }
         if is_awaited {

@@ -74,7 +74,7 @@ struct Lock {
 #[derive(Debug, Default)]
 pub struct Locks {
     locks: Vec<Lock>,
-    /// Whether a command waits until no lock is held. No further lock is granted until then.
+    /// Whether a command waits for several locks. No further one is granted until they are removed.
     are_draining: bool,
 }
 
@@ -108,7 +108,7 @@ impl Locks {
         self.held().find(|lock| matches!(*lock.locked, Locked::AllForScript))?.since
     }
 
-    /// Whether a command with these keys has to wait. If so, notes that at the lock.
+    /// Whether a command with these keys has to wait. If so, notes that at the locks.
     pub fn delay<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> bool {
         if !self.are_held() {
             return false;
@@ -118,7 +118,13 @@ impl Locks {
             lock.since.is_some()
                 && (lock.locked.is_all() || hashes.iter().any(|hash| lock.locked.has(*hash)))
         };
-        self.locks.iter_mut().find(is_in_the_way).map(|lock| lock.is_awaited = true).is_some()
+        let mut count = 0;
+        for lock in self.locks.iter_mut().filter(is_in_the_way) {
+            (lock.is_awaited, count) = (true, count + 1);
+        }
+        // Otherwise one key could always be locked again before the other one is free.
+        self.are_draining |= count > 1;
+        count > 0
     }
 
     /// As [`delay`](Locks::delay), for a command that may write any key.
@@ -148,7 +154,7 @@ impl Locks {
         self.get_mut(locked).is_some()
     }
 
-    /// Grants a lock whose earlier ones are removed, unless a command waits for all locks. Returns
+    /// Grants a lock whose earlier ones are removed, unless a command waits for several locks. Returns
     /// whether it did.
     pub fn try_grant(&mut self, locked: &Arc<Locked>) -> bool {
         let may_grant = !self.are_draining;
@@ -211,19 +217,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_command_that_waits_for_all_locks_delays_those_of_other_keys() {
-        let mut locks = Locks::default();
-        let [first, second, third] = ["a", "b", "c"].map(|key| keys(&[key]));
-        [&first, &second, &third].into_iter().for_each(|locked| _ = locks.request(locked));
-        assert!(locks.try_grant(&first));
-        assert!(locks.delay([&b"a"[..]]) && !locks.delay([&b"b"[..]]));
-        assert!(locks.try_grant(&second));
-        assert!(locks.delay_for_any_key());
-        for locked in [first, second] {
-            assert!(locks.release(&locked));
-            assert!(!locks.try_grant(&third));
-            locks.remove(&locked);
+    fn only_a_command_that_waits_for_several_locks_delays_those_of_other_keys() {
+        let waits: [fn(&mut Locks) -> bool; 2] =
+            [Locks::delay_for_any_key, |locks| locks.delay([&b"a"[..], b"b"])];
+        for wait in waits {
+            let mut locks = Locks::default();
+            let [first, second, third] = ["a", "b", "c"].map(|key| keys(&[key]));
+            [&first, &second, &third].into_iter().for_each(|locked| _ = locks.request(locked));
+            assert!(locks.try_grant(&first));
+            assert!(locks.delay([&b"a"[..]]) && !locks.delay([&b"b"[..]]));
+            assert!(locks.try_grant(&second));
+            assert!(wait(&mut locks));
+            for locked in [first, second] {
+                assert!(locks.release(&locked));
+                assert!(!locks.try_grant(&third));
+                locks.remove(&locked);
+            }
+            assert!(locks.try_grant(&third));
         }
-        assert!(locks.try_grant(&third));
     }
 }
