@@ -18,7 +18,9 @@ use crate::value::types::ValueType;
 /// The hash at a key, which may not exist. Fields that have expired are invisible.
 ///
 /// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written.
+/// read. If one that writes fails, nothing was written; for several writes, use
+/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
+/// A function without an `event` publishes that of the Redis command which does the same.
 pub(crate) struct HashAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -117,8 +119,8 @@ impl HashAt<'_, '_, '_> {
         Ok((hash, draws))
     }
 
-    /// Sets and removes the fields with these names. `change` returns its result, and the event that is published,
-    /// or `None` if it has changed nothing.
+    /// Calls `change`, which may read, set and remove only the fields with these names. It returns
+    /// `(result, event)`; the event is `None` if nothing has changed.
     pub fn change<'n, R>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
@@ -154,8 +156,8 @@ impl HashAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// The fields with these names, for a command that changes their deadlines. Write the changes with
-    /// [`save`](HashAt::save). Other commands use [`change`](HashAt::change), which is faster.
+    /// The fields with these names, for a command that changes their deadlines. Change `value` of the
+    /// result, and [`save`](HashAt::save) it. Other commands use the faster [`change`](HashAt::change).
     pub fn load(&mut self, names: &[&[u8]]) -> Result<Selection<Hash>, CommandError> {
         let mut fields: Selection<Hash> =
             self.cx.selections().select(self.key, Needed::Named(names))?;

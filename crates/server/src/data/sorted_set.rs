@@ -28,7 +28,9 @@ use crate::value::types::ValueType;
 /// The sorted set at a key, which may not exist.
 ///
 /// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written.
+/// read. If one that writes fails, nothing was written; for several writes, use
+/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
+/// A function without an `event` publishes that of the Redis command which does the same.
 pub(crate) struct SortedSetAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],

@@ -46,7 +46,7 @@ const BELOW_LENGTH: CommandError = CommandError::text(
 ///
 /// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store
 /// cannot be read. If one that writes fails, nothing was written. `take` may be called twice; the
-/// last result counts.
+/// last result counts. A function publishes the event of the Redis command which does the same.
 pub(crate) struct StreamAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -58,7 +58,7 @@ impl StreamAt<'_, '_, '_> {
         Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
     }
 
-    /// The highest id that an entry has or had, or `0-0`; and the id of the last entry.
+    /// Two ids: the highest one that was ever used, or `0-0`; and that of the last entry, if there is one.
     pub fn last_ids(&mut self) -> Result<(StreamId, Option<StreamId>), CommandError> {
         let ids = |stream: &Stream<'_>| (stream.last_id, stream.last().map(|entry| entry.id));
         Ok(self.view(&[Needed::LastEntry], ids)?.unwrap_or_default())

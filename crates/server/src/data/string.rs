@@ -188,13 +188,15 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, remains.then_some((KeyEvents::STRING, event)))
     }
 
-    /// As [`set`](StringAt::set), without a deadline, for a string that may be too long for one batch.
+    /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,
+    /// and publishes `set`.
     pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
         let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
         self.cx.collections().put_whole(self.key, &value)
     }
 
-    /// Loads the string, to change a part of it and [save](OpenString::save) it.
+    /// Opens the string, which is empty if the key is missing. [Load](OpenString::load) the bytes that you
+    /// read or overwrite, and [save](OpenString::save) the changes.
     pub fn open(&mut self) -> Result<OpenString, CommandError> {
         OpenString::find(self.cx, self.key)
     }

@@ -60,8 +60,9 @@ impl Context<'_, '_> {
         self.write(key, value.effect(), event.into())
     }
 
-    /// Runs `work`, which writes several keys after all of them were checked. If it fails
-    /// nevertheless, undoes its effects, so that the command writes all keys or none.
+    /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
+    /// The batch cannot make room meanwhile: before long values, call
+    /// [`check_all`](super::batch_limits::BatchLimits::check_all).
     ///
     /// # Errors
     /// Those of `work`.

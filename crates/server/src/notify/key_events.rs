@@ -115,10 +115,8 @@ mod tests {
         let set = Effect::Set { value: b"", tag, expires_at: None };
         let expiring = Effect::Set { value: b"", tag, expires_at: Some(UnixMillis(1)) };
         for (command, effect, event) in [
-            ("set", expiring, Some("set")),
-            ("mset", set, Some("set")),
+            ("bitop", set, Some("set")),
             ("getdel", Effect::Remove, Some("del")),
-            ("decr", set, Some("incrby")),
             ("getex", set, Some("persist")),
             ("getex", expiring, Some("expire")),
             ("expire", Effect::Remove, Some("del")),

@@ -21,7 +21,7 @@ const AT_ONCE: usize = 1000;
 /// all keys.
 const LARGE_STORE: u64 = 1 << 24;
 
-/// Replies with all keys that match a pattern, as they were at one moment.
+/// Replies with all keys that match a pattern, from a snapshot if possible.
 pub(crate) fn show_matching(
     cx: &mut Context<'_, '_>,
     pattern: &[u8],

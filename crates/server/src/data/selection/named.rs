@@ -92,8 +92,8 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// Sets a field. `deadline` is that of the old value, or `None`. Returns whether the field is
-    /// new.
+    /// Sets a field. `deadline` must be its current one, or `None` to clear that. Returns whether the
+    /// field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> bool {
         match self {
             NamedElements::One(field) => {
