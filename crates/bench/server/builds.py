@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Compares two builds of the server: what has a change of the code cost?
 
-    builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|long-commands]
+    builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|rates|long-commands]
 
 A difference of 3 % is lost in the noise of most machines. So `instructions` counts those of the workers for each request,
-with valgrind. `long-commands` times HGETALL and COPY of a million fields, beside a writer of the same hash and one of
-another key; it needs a quiet machine.
+with valgrind. `rates` measures requests per second.
+`long-commands` times HGETALL and COPY of a million fields, beside a writer of the same hash and one of another key.
+Both need a quiet machine.
 Needs Python 3.8, redis-benchmark, strace and valgrind.
 """
 
@@ -22,6 +23,7 @@ from pathlib import Path
 from connection import Connection, Failed, fail, request
 
 REQUESTS = 16_000
+TIMED_REQUESTS, ROUNDS = 200_000, 9
 VALUE = "x" * 64
 # In this order, on one server: later commands read what earlier ones have written.
 COMMANDS = [
@@ -85,6 +87,22 @@ def instructions(program):
                 yield max(counts) / REQUESTS
 
 
+def rates(programs):
+    """For each command and program, the median of the requests per second. The programs take turns."""
+    with contextlib.ExitStack() as stack:
+        start = lambda program: server([program, "--io-threads", "1"], stack.enter_context(tempfile.TemporaryDirectory()))
+        ports = [stack.enter_context(start(program))[0] for program in programs]
+        for command in COMMANDS:
+            rounds = [[rate(port, command) for port in ports] for _ in range(ROUNDS)]
+            yield [statistics.median(column) for column in zip(*rounds)]
+
+
+def rate(port, command):
+    options = f"-p {port} -c 50 -P 16 -n {TIMED_REQUESTS} -r 100000 --csv {command}"
+    done = subprocess.run(["redis-benchmark", *options.split()], check=True, capture_output=True, text=True)
+    return float(done.stdout.splitlines()[-1].split(",")[1].strip('"'))
+
+
 def long_commands(program):
     """For each long command: medians of its seconds, and of the longest wait of each writer meanwhile."""
     with tempfile.TemporaryDirectory() as directory, server([program], directory) as (port, _):
@@ -126,13 +144,16 @@ def run_beside_writers(client, port, command, lines):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs=2, metavar="PROGRAM")
-    parser.add_argument("--part", choices=["instructions", "long-commands"])
+    parser.add_argument("--part", choices=["instructions", "rates", "long-commands"])
     options = parser.parse_args()
     print("| what | old | new | ratio |\n|---|---:|---:|---:|")
-    if options.part != "long-commands":
+    if options.part in (None, "instructions"):
         for command, old, new in zip(COMMANDS, *map(instructions, options.programs)):
             print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.2f} |", flush=True)
-    if options.part != "instructions":
+    if options.part in (None, "rates"):
+        for command, (old, new) in zip(COMMANDS, rates(options.programs)):
+            print(f"| `{command.split()[0]}` | {old:,.0f}/s | {new:,.0f}/s | {new / old:.2f} |", flush=True)
+    if options.part in (None, "long-commands"):
         for (command, _), *times in zip(LONG_COMMANDS, *(list(long_commands(it)) for it in options.programs)):
             names = [f"`{command.split()[0]}`", "longest wait of a writer of the hash", "of a writer of another key"]
             for name, old, new in zip(names, *times):
