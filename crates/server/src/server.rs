@@ -453,7 +453,7 @@ impl Server {
     ///
     /// # Errors
     /// The error of `work`, or that of [`WriteLock::take`]. Then `work` has not run.
-    pub fn exclusively<R>(
+    pub(crate) fn exclusively<R>(
         &self,
         work: impl FnOnce() -> std::result::Result<R, CommandError>,
     ) -> std::result::Result<R, CommandError> {
