@@ -73,8 +73,9 @@ fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
     // They notice that it is silent, and remember how far it had come.
     std::thread::sleep(std::time::Duration::from_secs(5));
     (0..2).for_each(|node| cluster.kill(node));
-    // It is the first one to start, so that no other node can report it at once.
-    (0..3).rev().for_each(|node| cluster.start_process(node));
+    // It serves before the others start. If one answered its check at the start, it would be replaced at once.
+    cluster.run(2);
+    (0..2).rev().for_each(|node| cluster.start_process(node));
     let begun = std::time::Instant::now();
     while cluster.has_said(2, FOUND) == 0 {
         assert!(begun.elapsed() < crate::nodes::TIMEOUT, "{}", cluster.said(2));
