@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aryavarth::{Effect, Error, WriteBatch};
-use aryavarth_topology::{Database, ELEMENTS, block, is_root};
+use aryavarth_topology::{Database, ELEMENTS, block};
 use aryavarth_values::elements::{CollectionId, causes_removals, renumbered_key};
 use aryavarth_values::types;
 
@@ -154,7 +154,7 @@ impl Set {
         }
         // The record of a hash may expire with its last field.
         let expires_at = types::key_deadline(tag, value, expires_at);
-        let id = CollectionId::of_root(value).filter(|_| is_root(tag));
+        let id = CollectionId::of_record(tag, value);
         let root = id.map(|id| id.renumbered(self.difference).root_like(value));
         let value = root.as_deref().unwrap_or(value);
         operation(key, Effect::Set { value, tag, expires_at }, time)

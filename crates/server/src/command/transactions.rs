@@ -226,7 +226,7 @@ pub(crate) fn commands(
 pub(crate) fn keys(session: &Session) -> Vec<&[u8]> {
     let mut keys = Vec::new();
     for (spec, args) in session.transaction.iter().flat_map(commands) {
-        keys.extend(spec.keys(&args).filter_map(|key| args.get(key)));
+        keys.extend(spec.key_names(&args));
     }
     keys
 }
@@ -297,7 +297,7 @@ fn check_keys(cx: &mut Context<'_, '_>, transaction: &Transaction) -> CommandRes
             // A wrong number changes nothing.
             database = databases::parse(cx.server(), &args[1]).unwrap_or(database);
         }
-        let keys = spec.keys(&args).filter_map(|key| args.get(key));
+        let keys = spec.key_names(&args);
         let probed = cx.in_database(database, |cx| cx.probe(keys));
         probed.map_err(|error| aborted(&error.to_string()))?;
     }

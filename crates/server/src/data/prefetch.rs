@@ -4,7 +4,6 @@
 //! the searches of several requests wait at the same time. No reply depends on this.
 
 use aryavarth::{EntryRef, Reader};
-use aryavarth_topology::is_root;
 
 use super::turn::Turn;
 use crate::value::elements::{CollectionId, Part};
@@ -42,5 +41,5 @@ pub(crate) fn elements<'a>(turn: &mut Turn<'_>, named: impl Iterator<Item = (&'a
 }
 
 fn collection_of(entry: EntryRef<'_>) -> Option<CollectionId> {
-    is_root(entry.tag).then(|| CollectionId::of_root(entry.value))?
+    CollectionId::of_record(entry.tag, entry.value)
 }

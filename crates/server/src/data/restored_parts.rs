@@ -2,7 +2,6 @@
 
 use aryavarth::EntryRef;
 use aryavarth::limits::MAX_KEY_LENGTH;
-use aryavarth_topology::is_root;
 
 use super::changes;
 use super::context::{Context, Value};
@@ -33,9 +32,7 @@ pub(crate) fn restore_root(cx: &mut Context<'_, '_>, key: &[u8], root: Value) ->
     });
     let Some((database, other)) = other else { return cx.put(key, &root) };
     let is_shared = cx.in_database(database, |cx| {
-        let root_of = |entry: EntryRef<'_>| {
-            is_root(entry.tag).then(|| CollectionId::of_root(entry.value)).flatten()
-        };
+        let root_of = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
         Ok::<bool, CommandError>(cx.look_up(other, root_of)?.flatten() == Some(id))
     })?;
     if !is_shared {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
 use aryavarth_resp::{Command, cmd};
-use aryavarth_topology::{Database, ELEMENTS, is_root};
+use aryavarth_topology::{Database, ELEMENTS};
 
 use crate::config::MAX_CLUSTERED_VALUE;
 use crate::error::{CommandError, CommandResult, LOST};
@@ -151,7 +151,7 @@ fn copy_all(
 fn copy(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
     let EntryRef { key, value, tag, expires_at, .. } = *entry;
     batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
-    if let Some(id) = CollectionId::of_root(value).filter(|_| is_root(tag)) {
+    if let Some(id) = CollectionId::of_record(tag, value) {
         batch.in_keyspace(ELEMENTS.number).set(id.key(Part::Owner, &[]), owner(to, key));
     }
 }

@@ -5,7 +5,6 @@
 //! ```
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis, ValueTag};
-use aryavarth_topology::is_root;
 
 use super::awaited_keys::change_of;
 use super::changes;
@@ -185,8 +184,7 @@ impl Context<'_, '_> {
             state.annotate(notes);
         }
         if let Effect::Set { value, tag, .. } = effect
-            && is_root(tag)
-            && let Some(id) = CollectionId::of_root(value)
+            && let Some(id) = CollectionId::of_record(tag, value)
         {
             stage_owner(state, id, (keyspace, key));
         }

@@ -11,7 +11,6 @@
 //! is gone. After a crash, the next start begins again.
 
 use aryavarth::{Effect, Entry, Keyspace, KvStore, Result, WriteBatch};
-use aryavarth_topology::is_root;
 
 use crate::value::elements::{CollectionId, Part, owner, read_owner};
 
@@ -37,8 +36,7 @@ pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace
         };
         let Some(keyspace) = keyspaces.iter().find(|it| it.number() == number) else { continue };
         let root = keyspace.get_entry(key)?;
-        let is_owned =
-            |root: &Entry| is_root(root.tag) && CollectionId::of_root(&root.value) == Some(id);
+        let is_owned = |root: &Entry| CollectionId::of_record(root.tag, &root.value) == Some(id);
         if let Some(root) = root.filter(is_owned) {
             copy(store, elements, (id, id.moved_beside(key)), (keyspace, &root))?;
         }

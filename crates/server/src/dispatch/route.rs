@@ -186,7 +186,7 @@ impl Turn<'_> {
             CommandId::EXEC => (transactions::keys(session), Some(&session.watched)),
             _ => (Vec::new(), None),
         };
-        let keys = spec.keys(&args).filter_map(|key| args.get(key)).chain(queued);
+        let keys = spec.key_names(&args).chain(queued);
         let watched =
             || watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::of(key));
         let mut slots = keys.map(Slot::of);

@@ -15,7 +15,6 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::{EntryRef, Snapshot, WriteBatch};
-use aryavarth_topology::is_root;
 
 use super::detached::{Detached, Effects, lock_records};
 use super::observers;
@@ -99,7 +98,7 @@ impl LongCommand {
 
     fn keys(&self) -> Vec<&[u8]> {
         let args = self.request.args();
-        self.detached.spec.keys(&args).filter_map(|key| args.get(key)).collect()
+        self.detached.spec.key_names(&args).collect()
     }
 
     /// Whether the command may write. Some do so only with an option, as `SORT` with `STORE`.
@@ -152,8 +151,7 @@ impl LongCommand {
     /// The large collections at these keys.
     fn collections(&self, server: &Server, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
         let reader = server.databases.keyspace(self.detached.database).reader();
-        let id =
-            |entry: EntryRef<'_>| is_root(entry.tag).then(|| CollectionId::of_root(entry.value))?;
+        let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
         keys.iter()
             .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())
             .collect()

@@ -15,7 +15,7 @@ pub(crate) fn sample_keys(cx: &Context<'_, '_>, args: Args<'_>) {
     let session = &cx.session;
     if !session.sender.is_trusted() && !session.is_console && !cx.spec.flags.contains(Flags::PUBSUB)
     {
-        let keys = cx.spec.keys(&args).filter_map(|key| args.get(key)).take(MAX_SAMPLED_KEYS);
+        let keys = cx.spec.key_names(&args).take(MAX_SAMPLED_KEYS);
         cx.turn.stats.used_keys(session.database, keys);
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn remember_reads(cx: &mut Context<'_, '_>, args: Args<'_>) {
     if mode.remembers() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty() {
         let server = cx.server();
         let (client, most) = (cx.session.client.id, server.config.hot().tracked_keys());
-        let keys = spec.keys(&args).filter_map(|key| args.get(key));
+        let keys = spec.key_names(&args);
         server.notifier.send(server.notifier.tracking.remember(client, keys, most));
     }
 }

@@ -20,7 +20,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::Entry;
-use aryavarth_topology::is_root;
 use parking_lot::MutexGuard;
 
 use super::{Server, expired_fields, removed_groups};
@@ -227,9 +226,7 @@ fn is_deleted(server: &Server, state: &mut State, id: CollectionId) -> Result<bo
         return Ok(false);
     }
     let reader = server.databases.keyspace(database).reader();
-    let root = reader.read_expired(key, |entry| {
-        is_root(entry.tag).then(|| CollectionId::of_root(entry.value)).flatten()
-    })?;
+    let root = reader.read_expired(key, |entry| CollectionId::of_record(entry.tag, entry.value))?;
     Ok(root.flatten() != Some(id) && is_same_leader(state))
 }
 

@@ -187,10 +187,15 @@ impl Spec {
         })
     }
 
+    /// The [`keys`](Spec::keys) themselves.
+    #[inline]
+    pub fn key_names<'a, 'r>(&'a self, args: &'a Args<'r>) -> impl Iterator<Item = &'r [u8]> {
+        self.keys(args).filter_map(|key| args.get(key))
+    }
+
     /// All keys of a request that may write, and none of other requests.
-    pub fn keys_to_write<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
-        let keys = self.keys(&args).filter(|_| self.may_write());
-        keys.filter_map(|key| args.get(key)).collect()
+    pub fn keys_to_write<'r>(&self, args: Args<'r>) -> Vec<&'r [u8]> {
+        if self.may_write() { self.key_names(&args).collect() } else { Vec::new() }
     }
 
     /// Whether it may use keys that are not among its arguments, as `SORT` does with `BY`.

@@ -16,7 +16,7 @@ use aryavarth_replication::{Group, NodeId, ShardId, Timing};
 use aryavarth_server::cluster::{Home, Start};
 use aryavarth_server::config::{Config, OnDamage, Reads, Routing, Span, Switch};
 use aryavarth_server::simulation::{Setup, SimServer, Simulated};
-use aryavarth_topology::{Address, ClusterVersion, ELEMENTS, Sharding, is_root};
+use aryavarth_topology::{Address, ClusterVersion, ELEMENTS, Sharding};
 use aryavarth_values::elements::CollectionId;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -304,7 +304,7 @@ impl Machine {
         let mut roots = HashSet::new();
         for entry in process.store.iter() {
             let entry = entry.map_err(|error| error.to_string())?;
-            roots.extend(CollectionId::of_root(&entry.value).filter(|_| is_root(entry.tag)));
+            roots.extend(CollectionId::of_record(entry.tag, &entry.value));
         }
         for entry in elements.iter() {
             let key = entry.map_err(|error| error.to_string())?.key;

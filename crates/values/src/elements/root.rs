@@ -9,7 +9,8 @@
 //! the last field, at `end`. It also contains the deadline of the key, or 0 if there is none. Small
 //! hashes do the same, see [`hash`](crate::hash).
 
-use aryavarth::UnixMillis;
+use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_topology::is_root;
 
 use super::CollectionId;
 
@@ -57,6 +58,12 @@ impl CollectionId {
         };
         let id = CollectionId { slot_tag: [first, second], number: u64::from_be_bytes(number) };
         (root.len() == length).then_some(id)
+    }
+
+    /// The large collection whose root a record is. `None` for any other value.
+    #[inline]
+    pub fn of_record(tag: ValueTag, value: &[u8]) -> Option<CollectionId> {
+        if is_root(tag) { CollectionId::of_root(value) } else { None }
     }
 }
 

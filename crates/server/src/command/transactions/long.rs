@@ -73,7 +73,7 @@ impl LongTransaction {
     fn keys(&self) -> Vec<&[u8]> {
         let mut keys: Vec<&[u8]> = self.watched.0.iter().map(|(_, key, _)| key).collect();
         for (spec, args) in super::commands(&self.transaction) {
-            keys.extend(spec.keys(&args).filter_map(|key| args.get(key)));
+            keys.extend(spec.key_names(&args));
         }
         keys
     }

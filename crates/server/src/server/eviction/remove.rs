@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use aryavarth::Effect;
-use aryavarth_topology::is_root;
 
 use super::choose::{Victim, Walk, is_lru};
 use super::uses::IS_USED;
@@ -120,7 +119,7 @@ fn remove(server: &Server, state: &mut State, victim: &Victim, removed: &mut Rem
         return;
     }
     let collection = server.databases.keyspace(database).reader().read(key, |entry| {
-        let id = if is_root(entry.tag) { CollectionId::of_root(entry.value) } else { None };
+        let id = CollectionId::of_record(entry.tag, entry.value);
         (entry.version == *version).then_some(id)
     });
     // A record that cannot be read is left to the repair.
