@@ -49,6 +49,11 @@ impl<'a> Args<'a> {
         Args { bytes: self.bytes, ranges: &self.ranges[number.min(self.ranges.len())..] }
     }
 
+    /// The words two by two, such as keys with their values. A last single word is left out.
+    pub fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.iter().step_by(2).zip(self.iter().skip(1).step_by(2))
+    }
+
     /// The first `count` words, and those after them.
     pub fn split_at(&self, count: usize) -> (Args<'a>, Args<'a>) {
         let (first, rest) = self.ranges.split_at(count.min(self.ranges.len()));

@@ -14,14 +14,11 @@ use aryavarth_topology::is_root;
 use super::changes::Change;
 use super::context::{Context, FoundRoot, Value};
 use super::elements::{Elements, Root};
-use crate::config::KeyEvents;
+use super::write::{DEL, Event};
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Part, Put};
 use crate::value::types::{self, Collection, Division, Stored, ValueType};
-
-/// A keyspace event, with its class.
-pub type Event = (KeyEvents, &'static str);
 
 /// The error for a value that this release cannot read, although its checksum matches.
 pub(crate) const MALFORMED: CommandError =
@@ -239,9 +236,9 @@ impl Collections<'_, '_, '_> {
         event: Event,
     ) -> CommandResult {
         if !value.is_empty() {
-            return self.store_even_empty(key, value, expires_at, event);
+            return self.store_even_empty(key, value, expires_at, &[event]);
         }
-        self.cx.remove_noting(key, event);
+        self.cx.remove_noting(key, &[event, DEL]);
         Ok(())
     }
 
@@ -265,8 +262,7 @@ impl Collections<'_, '_, '_> {
         Ok(())
     }
 
-    /// As [`store`](Collections::store), but an empty collection remains. Without `event`, publishes the
-    /// usual one of the command.
+    /// As [`store`](Collections::store), but an empty collection remains.
     ///
     /// # Errors
     /// As [`put`](Context::put).
@@ -275,7 +271,7 @@ impl Collections<'_, '_, '_> {
         key: &[u8],
         value: &C,
         expires_at: Option<UnixMillis>,
-        event: impl Into<Option<Event>>,
+        events: &[Event],
     ) -> CommandResult {
         let mut bytes = Vec::new();
         value.encode(&mut bytes);
@@ -285,11 +281,9 @@ impl Collections<'_, '_, '_> {
             Some(root) => {
                 let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
                 Change::whole(self.cx, key, packed)
-                    .write(self.cx, |cx| cx.put_noting(key, &Value { expires_at, ..root }, event))
+                    .write(self.cx, |cx| cx.put(key, &Value { expires_at, ..root }, events))
             }
-            None => {
-                self.cx.put_noting(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, event)
-            }
+            None => self.cx.put(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, events),
         }
     }
 
@@ -308,7 +302,7 @@ impl Collections<'_, '_, '_> {
             let state = self.cx.queue();
             state.stage_element(&id.key(Part::Owner, &[]), None);
             state.drop_summary(id);
-            self.cx.remove_noting(key, event);
+            self.cx.remove_noting(key, &[event, DEL]);
         } else {
             self.cx.note_change(key, id, event);
         }

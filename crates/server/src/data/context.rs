@@ -300,7 +300,7 @@ impl<'s> Context<'_, 's> {
     /// # Errors
     /// If the record cannot be read, or `open` refuses the key.
     #[inline]
-    pub fn read<R>(
+    pub(super) fn read<R>(
         &mut self,
         key: &[u8],
         take: impl FnMut(EntryRef<'_>) -> R,
@@ -322,7 +322,7 @@ impl<'s> Context<'_, 's> {
     /// # Errors
     /// As [`read`](Context::read).
     #[inline]
-    pub fn look_up<R>(
+    pub(super) fn look_up<R>(
         &mut self,
         key: &[u8],
         take: impl FnMut(EntryRef<'_>) -> R,
@@ -420,7 +420,7 @@ impl<'s> Context<'_, 's> {
     ///
     /// # Errors
     /// As [`read`](Context::read), also for the next functions.
-    pub fn value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
+    pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
         self.read(key, Value::of)
     }
 

@@ -24,6 +24,7 @@ use super::collections::MALFORMED;
 use super::context::{Mode, Value};
 use super::elements::Elements;
 use super::random::random;
+use super::write::Event;
 use crate::error::{CommandError, CommandResult};
 use crate::value::chunks::{self, Chunks};
 use crate::value::elements::{CollectionId, Part, Put, Scattered};
@@ -44,10 +45,10 @@ impl Collections<'_, '_, '_> {
     ///
     /// # Errors
     /// As [`put`](crate::data::context::Context::put).
-    pub(crate) fn put_whole(&mut self, key: &[u8], value: &Value) -> CommandResult {
+    pub(super) fn put_whole(&mut self, key: &[u8], value: &Value, event: Event) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
         let Some(value_type) = ValueType::of(*tag).filter(|_| !is_root(*tag)) else {
-            return self.cx.put(key, value);
+            return self.cx.put(key, value, &[event]);
         };
         let scatter = |put: &mut Put<'_>| match *tag {
             ValueTag::PLAIN if !chunks::is_sparse(bytes) => None,
@@ -62,9 +63,10 @@ impl Collections<'_, '_, '_> {
             scatter(put).unwrap_or(Division { scattered: Scattered::No, end: None })
         };
         match self.divide(key, value_type, bytes.len(), &mut scatter)? {
-            Some(root) => Change::whole(self.cx, key, value.effect())
-                .write(self.cx, |cx| cx.put(key, &Value { expires_at: *expires_at, ..root })),
-            None => self.cx.put(key, value),
+            Some(root) => Change::whole(self.cx, key, value.effect()).write(self.cx, |cx| {
+                cx.put(key, &Value { expires_at: *expires_at, ..root }, &[event])
+            }),
+            None => self.cx.put(key, value, &[event]),
         }
     }
 

@@ -3,15 +3,18 @@
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
+use aryavarth::UnixMillis;
+
 use super::changes::{self, Change};
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
 use super::elements::Elements;
 use super::selection::{NamedElements, Needed, Selection};
+use super::write::DEL;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
-use crate::resp::Reply;
+use crate::resp::{Args, Reply};
 use crate::value::hash::{Field, Fields, Hash};
 use crate::value::types::ValueType;
 
@@ -119,6 +122,23 @@ impl HashAt<'_, '_, '_> {
         Ok((hash, draws))
     }
 
+    /// Sets fields, and removes their deadlines. `fields` has names and values in turn. Returns the number
+    /// of new fields.
+    pub fn set(&mut self, fields: Args<'_>) -> Result<usize, CommandError> {
+        self.change(fields.iter().step_by(2), |hash| {
+            let are_new = fields.pairs().map(|(name, value)| hash.set(name, value, None));
+            Ok((are_new.filter(|is_new| *is_new).count(), Some("hset")))
+        })
+    }
+
+    /// Removes fields. Returns how many there were.
+    pub fn remove(&mut self, names: Args<'_>) -> Result<usize, CommandError> {
+        self.change(names.iter(), |hash| {
+            let removed = hash.remove(names.iter());
+            Ok((removed, (removed > 0).then_some("hdel")))
+        })
+    }
+
     /// Calls `change`, which may read, set and remove only the fields with these names. It returns
     /// `(result, event)`; the event is `None` if nothing has changed.
     pub fn change<'n, R>(
@@ -174,6 +194,37 @@ impl HashAt<'_, '_, '_> {
             it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
         });
         change.write(self.cx, |cx| cx.selections().save(self.key, fields, (KeyEvents::HASH, event)))
+    }
+
+    /// Sets [loaded](HashAt::load) fields with a deadline. One that has passed removes them, with the events
+    /// of Redis, which first writes them.
+    pub fn set_until(
+        &mut self,
+        mut loaded: Selection<Hash>,
+        fields: Args<'_>,
+        deadline: UnixMillis,
+    ) -> CommandResult {
+        let (key, is_missing, hash) = (self.key, loaded.is_missing(), &mut loaded.value);
+        if deadline > self.cx.now() {
+            for (name, value) in fields.pairs() {
+                hash.set(name, value, Some(deadline));
+            }
+            self.save(&loaded, "hset")?;
+            self.cx.note_event(key, (KeyEvents::HASH, "hexpire"));
+            return Ok(());
+        }
+        let (set, removed) = ((KeyEvents::HASH, "hset"), (KeyEvents::HASH, "hdel"));
+        if fields.pairs().filter(|(name, _)| hash.remove(name)).count() > 0 {
+            return self.cx.write_together(|cx| {
+                cx.note_event(key, set);
+                cx.hash(key).save(&loaded, "hdel")
+            });
+        }
+        // Nothing changes, so there is no batch with which to send the events.
+        for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
+            self.cx.server().notifier.tell(class, event, self.cx.turn.database, key);
+        }
+        Ok(())
     }
 
     /// Replaces the value of the key, which must be a hash if it exists.

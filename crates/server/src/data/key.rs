@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use aryavarth::{EntryRef, ValueTag};
+use aryavarth::limits::{MAX_KEY_LENGTH, MIN_KEY_LENGTH};
+use aryavarth::{EntryRef, UnixMillis, ValueTag};
 use aryavarth_topology::{Database, Slot};
 
 use super::changes::Change;
 use super::collections::MALFORMED;
-use super::context::{Context, Value};
-use super::encoding_limits;
+use super::context::Context;
+use super::{encoding_limits, restore};
+use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::server::eviction::{Kept, frequency};
 use crate::value::rdb;
+use crate::value::time_to_live::Now;
 use crate::value::types::{self, ValueType};
 
 /// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
@@ -23,7 +26,7 @@ pub(crate) struct KeyAt<'h, 'c, 's> {
     pub(super) key: &'h [u8],
 }
 
-/// What happens if the target of a copy exists.
+/// What happens if the target of a copy or of a restore exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfTaken {
     Keep,
@@ -38,6 +41,12 @@ impl KeyAt<'_, '_, '_> {
     pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
         let tag = self.cx.read(self.key, |entry| entry.tag)?;
         tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
+    }
+
+    /// Whether the key has a value of another type. Counts no hit and no miss.
+    pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
+        let found = self.cx.look_up(self.key, |entry| ValueType::of(entry.tag))?;
+        Ok(found.is_some_and(|found| found != Some(expected)))
     }
 
     /// Replies with the value in the form of `DUMP`, or with null.
@@ -61,9 +70,30 @@ impl KeyAt<'_, '_, '_> {
         dumped.unwrap_or(Ok(()))
     }
 
-    /// Replaces the value by one of any type and size.
-    pub fn replace(&mut self, value: &Value) -> CommandResult {
-        self.cx.collections().put_whole(self.key, value)
+    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` once it has checked
+    /// that the key may be written.
+    ///
+    /// # Errors
+    /// Also `BUSYKEY` if the key is kept, or if the payload is malformed.
+    pub fn restore(
+        &mut self,
+        payload: &[u8],
+        if_taken: IfTaken,
+        deadline: impl FnOnce(Now) -> Result<Option<UnixMillis>, CommandError>,
+    ) -> CommandResult {
+        restore::restore(self.cx, self.key, payload, if_taken, deadline)
+    }
+
+    /// Writes the value, or the removal of a missing key, to the log again. Publishes no event. Returns
+    /// whether the key exists.
+    pub fn rewrite(&mut self) -> Result<bool, CommandError> {
+        let value = self.cx.value(self.key)?;
+        if let Some(value) = &value {
+            self.cx.put(self.key, value, &[])?;
+        } else if (MIN_KEY_LENGTH..=MAX_KEY_LENGTH).contains(&self.key.len()) {
+            self.cx.remove_noting(self.key, &[]);
+        }
+        Ok(value.is_some())
     }
 
     /// Moves the value and its deadline to another key, whose value it replaces.
@@ -84,8 +114,8 @@ impl KeyAt<'_, '_, '_> {
         cx.limits().check_move(from, to, value.bytes.len())?;
         Change::rename(cx, from, to, &value).write(cx, |cx| {
             cx.write_together(|cx| {
-                cx.remove(from);
-                cx.put(to, &value)
+                cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
+                cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
             })
         })
     }
@@ -101,8 +131,10 @@ impl KeyAt<'_, '_, '_> {
         cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
         Change::move_to(cx, key, database, &value).write(cx, |cx| {
             cx.write_together(|cx| {
-                cx.remove(key);
-                cx.in_database(database, |cx| cx.put(key, &value))
+                cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
+                cx.in_database(database, |cx| {
+                    cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
+                })
             })
         })?;
         Ok(true)
@@ -121,8 +153,9 @@ impl KeyAt<'_, '_, '_> {
             return Ok(false);
         }
         let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
+        let event = (KeyEvents::GENERIC, "copy_to");
         Change::copy(cx, from, (database, to), &value).write(cx, |cx| {
-            cx.in_database(database, |cx| cx.collections().put_whole(to, &value))
+            cx.in_database(database, |cx| cx.collections().put_whole(to, &value, event))
         })?;
         Ok(true)
     }

@@ -13,9 +13,10 @@ pub(crate) use self::transfer::{Amount, Order, Transfer};
 
 use self::items::Inserted;
 use super::changes::Change;
-use super::collections::{Event, Found};
+use super::collections::Found;
 use super::context::Context;
 use super::elements::Elements;
+use super::write::Event;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;

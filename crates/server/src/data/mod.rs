@@ -12,7 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles; `open_string` for parts of strings |
-//! | `key` | the handle of a key of any type: renames, moves and copies it |
+//! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
 //! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
 //! | `changes` | describes each change as commands of Redis, for replicas |
@@ -53,7 +53,7 @@ pub(crate) mod operands;
 pub(crate) mod prefetch;
 pub(crate) mod random;
 mod ranked;
-pub(crate) mod restored_parts;
+mod restore;
 pub(crate) mod selection;
 pub(crate) mod sequence;
 pub(crate) mod set;

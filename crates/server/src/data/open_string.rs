@@ -269,7 +269,7 @@ impl OpenString {
                 stage(cx, id, chunks);
                 let (bytes, tag) = (id.root().to_vec(), ValueType::String.root_tag());
                 let root = Value { bytes, tag, expires_at: self.expires_at };
-                cx.put_noting(key, &root, (KeyEvents::STRING, event))
+                cx.put(key, &root, &[(KeyEvents::STRING, event)])
             }
         }
     }

@@ -17,11 +17,12 @@ use std::ops::{Range, RangeInclusive};
 use aryavarth::UnixMillis;
 
 pub use self::named::NamedElements;
-use super::collections::{Event, Found, MALFORMED};
+use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::difference::{Difference, ElementList, scatter};
 use super::elements::{Elements, Root};
 use super::ranked::Ranked;
+use super::write::{DEL, Event};
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, MAX_NAME, name, name_suffix, split_deadline, suffix};
 use crate::value::sorted_set::SortedSet;
@@ -300,7 +301,7 @@ impl Selections<'_, '_, '_> {
             let selected = before.names::<C>().len() as u64;
             if selected == Elements::of::<C>(self.cx, id).stored_len()? {
                 // The elements are removed in the background.
-                self.cx.remove_noting(key, event);
+                self.cx.remove_noting(key, &[event, DEL]);
                 return Ok(());
             }
         }

@@ -1,4 +1,4 @@
-//! The sorted set at a key.
+//! The sorted set at a key. [`Points`] reads one whose scores are places on the earth.
 
 mod area;
 mod moves;
@@ -38,6 +38,13 @@ pub(crate) struct SortedSetAt<'h, 'c, 's> {
 
 /// A member with its score.
 pub(crate) type Scored = (Vec<u8>, f64);
+
+/// Which members are removed.
+#[derive(Clone, Copy)]
+pub(crate) enum Members<'a> {
+    Named(Args<'a>),
+    In(Span<'a>),
+}
 
 /// The members with the lowest or the highest scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,12 +87,9 @@ impl SortedSetAt<'_, '_, '_> {
         score.map_err(|_| MALFORMED)
     }
 
-    /// The scores of several members.
-    pub fn scores(&mut self, members: &[&[u8]]) -> Result<Vec<Option<f64>>, CommandError> {
-        let set =
-            self.cx.selections().read_selection::<SortedSet>(self.key, Needed::Named(members))?;
-        let places = set.find(members).into_iter();
-        Ok(places.map(|place| place.map(|place| set.score_at(place))).collect())
+    /// A copy of members, among them the needed ones that exist.
+    pub fn view(&mut self, needed: Needed<'_>) -> Result<SortedSet, CommandError> {
+        self.cx.selections().read_selection(self.key, needed)
     }
 
     /// The rank of a member, from 0, and its score.
@@ -183,11 +187,6 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(set.value.slice(places).collect())
     }
 
-    /// Members of the set, among them up to `count` random ones.
-    pub fn random(&mut self, count: usize) -> Result<SortedSet, CommandError> {
-        self.cx.selections().read_selection(self.key, Needed::Random(count))
-    }
-
     /// Draws `count` members, which may repeat.
     pub fn draw(&mut self, count: usize) -> Result<(SortedSet, Draws), CommandError> {
         Draws::of(self.cx, self.key, count)
@@ -252,7 +251,14 @@ impl SortedSetAt<'_, '_, '_> {
     }
 
     /// Removes members. Returns how many there were.
-    pub fn remove(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
+    pub fn remove(&mut self, members: Members<'_>) -> Result<usize, CommandError> {
+        match members {
+            Members::Named(names) => self.remove_named(names),
+            Members::In(span) => self.remove_span(&span),
+        }
+    }
+
+    fn remove_named(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
         let mut stored =
             self.cx.selections().select_named::<SortedSet>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
@@ -264,12 +270,12 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(removed)
     }
 
-    /// Removes the members in a span. Returns how many there were.
-    pub fn remove_span(
-        &mut self,
-        span: &Span<'_>,
-        event: &'static str,
-    ) -> Result<usize, CommandError> {
+    fn remove_span(&mut self, span: &Span<'_>) -> Result<usize, CommandError> {
+        let event = match span {
+            Span::Ranks(..) => "zremrangebyrank",
+            Span::Scores(_) => "zremrangebyscore",
+            Span::Members(_) => "zremrangebylex",
+        };
         let (stored, places) =
             self.cx.selections().select_places(self.key, |set| span.places(set))?;
         let removed = places.len();

@@ -8,12 +8,14 @@ use aryavarth_topology::is_root;
 use super::collections::Found;
 use super::context::{Context, LARGE, Value};
 use super::open_string::{self, LongString, OpenString};
+use super::write::{EXPIRE, Event};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::value::bits::{self, Bit, Search, Span};
 use crate::value::types::ValueType;
 
+const SET: Event = (KeyEvents::STRING, "set");
 /// A text that is no number.
 const NO_NUMBER: &[u8] = b"x";
 
@@ -183,16 +185,21 @@ impl StringAt<'_, '_, '_> {
         expires_at: Option<UnixMillis>,
         event: &'static str,
     ) -> CommandResult {
-        let remains = expires_at.is_none_or(|at| at > self.cx.now());
         let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
-        self.cx.write(self.key, effect, remains.then_some((KeyEvents::STRING, event)))
+        self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
+    }
+
+    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`.
+    pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at: Some(deadline) };
+        self.cx.write(self.key, effect, &[SET, EXPIRE])
     }
 
     /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,
     /// and publishes `set`.
     pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
         let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
-        self.cx.collections().put_whole(self.key, &value)
+        self.cx.collections().put_whole(self.key, &value, SET)
     }
 
     /// Opens the string, which is empty if the key is missing. [Load](OpenString::load) the bytes that you

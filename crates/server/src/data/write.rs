@@ -1,14 +1,15 @@
 //! Writes keys: the part of [`Context`] that adds effects to the open batch, and notifies clients.
 //!
 //! ```text
-//!  set, put, remove ─▶ limits ─▶ open batch: the effect, and what clients are notified of
+//!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
 //! ```
+//!
+//! The handles name the events of each write. No event depends on the name of a command.
 
-use aryavarth::{Effect, KeyspaceNumber, UnixMillis, ValueTag};
+use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 
 use super::awaited_keys::change_of;
 use super::changes;
-use super::collections::Event;
 use super::context::{Context, Value};
 use super::elements::Root;
 use crate::acl::Opening;
@@ -19,20 +20,29 @@ use crate::value::elements::{self, CollectionId, Part};
 use crate::value::types::{self, ValueType};
 use crate::write_path::{Change, Note, Staged, State};
 
+/// A keyspace event, with its class.
+pub(super) type Event = (KeyEvents, &'static str);
+
+pub(super) const DEL: Event = (KeyEvents::GENERIC, "del");
+pub(super) const EXPIRE: Event = (KeyEvents::GENERIC, "expire");
+const PERSIST: Event = (KeyEvents::GENERIC, "persist");
+const NEW: Event = (KeyEvents::NEW, "new");
+
 impl Context<'_, '_> {
-    /// Writes a value of any type. A deadline that has passed removes the key.
+    /// Writes a value of any type, and publishes `events`. A deadline that has passed removes the key, and
+    /// publishes only `del`.
     ///
     /// # Errors
     /// As [`check`](super::batch_limits::BatchLimits::check); nothing is written then.
-    pub fn put(&mut self, key: &[u8], value: &Value) -> CommandResult {
-        self.write(key, value.effect(), None)
+    pub(super) fn put(&mut self, key: &[u8], value: &Value, events: &[Event]) -> CommandResult {
+        self.write(key, value.effect(), events)
     }
 
     /// Gives a key another deadline, or none. One that has passed removes the key. Returns whether the key
     /// exists.
     ///
     /// # Errors
-    /// As [`put`](Context::put).
+    /// If the store cannot be read, or the batch has no room.
     pub fn set_deadline(
         &mut self,
         key: &[u8],
@@ -41,22 +51,9 @@ impl Context<'_, '_> {
         // Of a large collection, this is only the root.
         let Some(value) = self.look_up(key, Value::of)? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
-        change.write(self, |cx| cx.put(key, &Value { expires_at: deadline, ..value }))?;
+        let event = if deadline.is_some() { EXPIRE } else { PERSIST };
+        change.write(self, |cx| cx.put(key, &Value { expires_at: deadline, ..value }, &[event]))?;
         Ok(true)
-    }
-
-    /// Writes a value, and publishes `event` instead of the usual one of the command, if there is
-    /// one.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put).
-    pub(crate) fn put_noting(
-        &mut self,
-        key: &[u8],
-        value: &Value,
-        event: impl Into<Option<Event>>,
-    ) -> CommandResult {
-        self.write(key, value.effect(), event.into())
     }
 
     /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
@@ -90,39 +87,34 @@ impl Context<'_, '_> {
         &mut self,
         key: &[u8],
         effect: Effect<'_>,
-        event: Option<Event>,
+        events: &[Event],
     ) -> CommandResult {
         if let Effect::Set { value, tag, expires_at } = effect
             && let Some((value, end)) = types::expiring_hash(tag, value, expires_at)
         {
             // The record expires with the last field.
             let effect = Effect::Set { value: &value, tag, expires_at: Some(end) };
-            return self.write_record(key, effect, event);
+            return self.write_record(key, effect, events);
         }
-        self.write_record(key, effect, event)
+        self.write_record(key, effect, events)
     }
 
     #[inline]
-    fn write_record(
-        &mut self,
-        key: &[u8],
-        effect: Effect<'_>,
-        event: Option<Event>,
-    ) -> CommandResult {
+    fn write_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> CommandResult {
         if let Effect::Set { value, expires_at, .. } = effect {
             self.limits().check(key, value.len())?;
             if expires_at.is_some_and(|at| at <= self.now()) {
-                self.stage(key, Effect::Remove, event);
+                self.remove(key);
                 return Ok(());
             }
         }
-        self.stage(key, effect, event);
+        self.stage(key, effect, events);
         Ok(())
     }
 
     /// Writes the root of a large collection again, because its [end](Root::end) has changed. The caller
     /// has [checked](crate::data::selection::Selections::has_room_for_difference) that the batch has room.
-    pub(crate) fn replace_root(
+    pub(super) fn replace_root(
         &mut self,
         key: &[u8],
         value_type: ValueType,
@@ -133,19 +125,20 @@ impl Context<'_, '_> {
         let bytes = end.map_or_else(|| id.root().to_vec(), |end| id.expiring_root(end));
         let tag = value_type.root_tag();
         let (value, expires_at) = types::record(tag, bytes, expires_at);
-        self.stage(key, Effect::Set { value: &value, tag, expires_at }, Some(event));
+        self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
     }
 
+    /// Removes the key, and publishes `del`.
     pub fn remove(&mut self, key: &[u8]) {
-        self.stage(key, Effect::Remove, None);
+        self.remove_noting(key, &[DEL]);
     }
 
-    /// Removes the key, and publishes `event` and then `del`.
-    pub fn remove_noting(&mut self, key: &[u8], event: Event) {
-        self.stage(key, Effect::Remove, Some(event));
+    /// Removes the key, and publishes `events` if it existed.
+    pub(super) fn remove_noting(&mut self, key: &[u8], events: &[Event]) {
+        self.stage(key, Effect::Remove, events);
     }
 
-    fn stage(&mut self, key: &[u8], effect: Effect<'_>, event: Option<Event>) {
+    fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
         if let Err(error) = self.open(key, Opening::Write) {
             // `call` returns it.
             self.turn.refused_write = Some(error);
@@ -163,7 +156,7 @@ impl Context<'_, '_> {
             self.note_use(key);
         }
         let mut notes = match self.is_noted() {
-            true => self.notes_of(key, effect, event),
+            true => self.notes_of_record(key, effect, events),
             false => Vec::new(),
         };
         self.turn.may_make_room = false;
@@ -193,20 +186,15 @@ impl Context<'_, '_> {
     }
 
     /// Publishes a change of the large collection `id` at `key`, if only elements were written and not
-    /// the root. `event` replaces the usual one of the command, as in
-    /// [`put_noting`](Context::put_noting).
-    pub(crate) fn note_change(
+    /// the root.
+    pub(super) fn note_change(
         &mut self,
         key: &[u8],
         id: CollectionId,
         event: impl Into<Option<Event>>,
     ) {
-        let event: Option<Event> = event.into();
         let mut notes = match self.is_noted() {
-            true => {
-                let effect = Effect::Set { value: &[], tag: ValueTag::PLAIN, expires_at: None };
-                self.notes_of(key, effect, event)
-            }
+            true => self.notes_of(key, event.into().as_slice()),
             false => Vec::new(),
         };
         let is_described = changes::are_wanted(self);
@@ -239,27 +227,26 @@ impl Context<'_, '_> {
         self.turn.server.notifier.events() != KeyEvents::NONE || self.session.receiver.is_some()
     }
 
-    /// What clients are notified of once a write is committed. `event` replaces the usual event of
-    /// the command.
+    /// As [`notes_of`](Context::notes_of), before the record of `key` is written or removed.
     #[cold]
-    fn notes_of(&mut self, key: &[u8], effect: Effect<'_>, event: Option<Event>) -> Vec<Note> {
-        let (mut notes, server) = (Vec::new(), self.server());
-        let notifier = &server.notifier;
+    fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
         let is_removed = effect == Effect::Remove;
-        // A value whose deadline has passed removes its key, which may not exist.
-        let is_absent = (is_removed || notifier.events().wants(KeyEvents::NEW))
+        let is_absent = (is_removed || self.server().notifier.events().wants(KeyEvents::NEW))
             && self.look_up(key, |_| ()).is_ok_and(|found| found.is_none());
-        let (database, command) = (self.turn.database, self.spec.full_name);
-        match event {
-            _ if is_removed && is_absent => {}
-            None => notifier.note_effect(&mut notes, command, database, (key, effect), is_absent),
-            Some(event) => {
-                let new = (is_absent && !is_removed).then_some((KeyEvents::NEW, "new"));
-                let del = is_removed.then_some((KeyEvents::GENERIC, "del"));
-                for (class, event) in new.into_iter().chain([event]).chain(del) {
-                    notifier.note_event(&mut notes, class, event, database, key);
-                }
-            }
+        match (is_absent, is_removed) {
+            (false, _) => self.notes_of(key, events),
+            (true, false) => self.notes_of(key, &[&[NEW], events].concat()),
+            // A value whose deadline has passed removes its key, which may not exist.
+            (true, true) => self.notes_of(key, &[]),
+        }
+    }
+
+    /// What clients are notified of once a write is committed.
+    #[cold]
+    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<Note> {
+        let (mut notes, notifier) = (Vec::new(), &self.server().notifier);
+        for (class, event) in events {
+            notifier.note_event(&mut notes, *class, event, self.turn.database, key);
         }
         let tracking = self.session.receiver.as_ref().and_then(|receiver| receiver.tracking);
         if tracking.is_some_and(|mode| mode.skips_own) {
@@ -270,16 +257,8 @@ impl Context<'_, '_> {
         notes
     }
 
-    /// Notifies clients that a key has got a deadline along with its value. A deadline that has
-    /// passed removed the key instead, which has its own event.
-    pub(crate) fn note_expiry(&mut self, key: &[u8], deadline: UnixMillis) {
-        if deadline > self.now() {
-            self.note_event(key, (KeyEvents::GENERIC, "expire"));
-        }
-    }
-
     /// Publishes another event of the write that was staged last.
-    pub fn note_event(&mut self, key: &[u8], (class, event): Event) {
+    pub(super) fn note_event(&mut self, key: &[u8], (class, event): Event) {
         if self.is_noted() {
             let mut notes = Vec::new();
             let (notifier, database) = (&self.turn.server.notifier, self.turn.database);

@@ -7,7 +7,6 @@
 //!
 //! In a cluster, a node notifies its own clients of the keys that it leads.
 
-use aryavarth::Effect;
 use aryavarth_topology::Database;
 
 use super::Notifier;
@@ -15,50 +14,7 @@ use crate::clients::{Kind, Publication};
 use crate::config::KeyEvents;
 use crate::write_path::Note;
 
-/// The event of an effect on a key of any type, with its class. `None` for commands without an event.
-fn event_of(command: &str, effect: Effect<'_>) -> Option<(KeyEvents, &'static str)> {
-    let (is_removed, expires) = match effect {
-        Effect::Remove => (true, false),
-        Effect::Set { expires_at, .. } => (false, expires_at.is_some()),
-    };
-    let generic = match command {
-        "flushall" | "flushdb" => return None,
-        // Nodes repair records by it.
-        command if command.starts_with("cluster") => return None,
-        "rename" | "renamenx" if is_removed => "rename_from",
-        "rename" | "renamenx" => "rename_to",
-        "move" if is_removed => "move_from",
-        "move" => "move_to",
-        _ if is_removed => "del",
-        // They give the others of their events along with the write.
-        "xack" | "xackdel" | "xautoclaim" | "xclaim" | "xdelex" | "xreadgroup" => return None,
-        "copy" => "copy_to",
-        "restore" => "restore",
-        "persist" => "persist",
-        "getex" if !expires => "persist",
-        "getex" | "expire" | "pexpire" | "expireat" | "pexpireat" => "expire",
-        // `BITOP`. The handles of all types name their events themselves.
-        _ => return Some((KeyEvents::STRING, "set")),
-    };
-    Some((KeyEvents::GENERIC, generic))
-}
-
 impl Notifier {
-    /// Adds the events of an effect to `notes`. `is_new` is whether the key did not exist.
-    pub(crate) fn note_effect(
-        &self,
-        notes: &mut Vec<Note>,
-        command: &str,
-        database: Database,
-        (key, effect): (&[u8], Effect<'_>),
-        is_new: bool,
-    ) {
-        let new = (is_new && effect != Effect::Remove).then_some((KeyEvents::NEW, "new"));
-        for (class, event) in new.into_iter().chain(event_of(command, effect)) {
-            self.note_event(notes, class, event, database, key);
-        }
-    }
-
     /// Adds an event to `notes`, if clients can subscribe to its class.
     pub(crate) fn note_event(
         &self,
@@ -99,38 +55,6 @@ impl Notifier {
         if events.contains(KeyEvents::BY_EVENT) {
             let channel = format!("__keyevent@{database}__:{event}");
             self.registry.add_message(publication, Kind::Channel, channel.as_bytes(), key);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use aryavarth::{UnixMillis, ValueTag};
-
-    use super::*;
-
-    #[test]
-    fn effects_have_the_events_of_redis() {
-        let tag = ValueTag::PLAIN;
-        let set = Effect::Set { value: b"", tag, expires_at: None };
-        let expiring = Effect::Set { value: b"", tag, expires_at: Some(UnixMillis(1)) };
-        for (command, effect, event) in [
-            ("bitop", set, Some("set")),
-            ("getdel", Effect::Remove, Some("del")),
-            ("getex", set, Some("persist")),
-            ("getex", expiring, Some("expire")),
-            ("expire", Effect::Remove, Some("del")),
-            ("rename", Effect::Remove, Some("rename_from")),
-            ("rename", set, Some("rename_to")),
-            ("move", Effect::Remove, Some("move_from")),
-            ("move", expiring, Some("move_to")),
-            ("flushall", Effect::Remove, None),
-            ("xack", set, None),
-            ("xackdel", set, None),
-            ("xdelex", set, None),
-            ("xack", Effect::Remove, Some("del")),
-        ] {
-            assert_eq!(event_of(command, effect).map(|(_, event)| event), event, "{command}");
         }
     }
 }

@@ -180,6 +180,12 @@ impl SortedSet {
         places
     }
 
+    /// The scores of `members`; `None` for those that are missing.
+    pub fn scores(&self, members: &[&[u8]]) -> Vec<Option<f64>> {
+        let places = self.find(members).into_iter();
+        places.map(|place| place.map(|place| self.score_at(place))).collect()
+    }
+
     /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.iter().find(|(other, _)| *other == member).map(|(_, score)| score)

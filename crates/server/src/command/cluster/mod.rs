@@ -18,7 +18,6 @@ mod text;
 
 use std::time::Duration;
 
-use aryavarth::limits::{MAX_KEY_LENGTH, MIN_KEY_LENGTH};
 use aryavarth_topology::{NodeId, NodeName, RedisView, ShardId, Slot};
 
 use super::definition::Command;
@@ -466,13 +465,7 @@ fn asking(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
 /// new one, or removes the key if it is gone. Nodes send this to each other.
 fn repair(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    let value = cx.value(&args[2])?;
-    match &value {
-        Some(value) => cx.put(&args[2], value)?,
-        None if (MIN_KEY_LENGTH..=MAX_KEY_LENGTH).contains(&args[2].len()) => cx.remove(&args[2]),
-        None => {}
-    }
-    reply.integer(i64::from(value.is_some()));
+    reply.integer(i64::from(cx.key(&args[2]).rewrite()?));
     Ok(())
 }
 

@@ -203,8 +203,7 @@ fn follow(
         return Ok(None);
     }
     let value_type = if field.is_some() { ValueType::Hash } else { ValueType::String };
-    let found = cx.look_up(&key, |entry| ValueType::of(entry.tag))?;
-    if found.is_some_and(|found| found != Some(value_type)) {
+    if cx.key(&key).has_other_type(value_type)? {
         return Ok(None);
     }
     let Some(field) = field else { return Ok(cx.string(&key).value()?.map(|value| value.bytes)) };

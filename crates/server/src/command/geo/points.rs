@@ -4,6 +4,7 @@ use super::{UNIT, parse_point, parse_unit, show_distance, show_point};
 use crate::command::definition::Command;
 use crate::command::sorted_set::{Answer, put};
 use crate::data::context::Context;
+use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -107,7 +108,7 @@ fn points(
     key: &[u8],
     members: &[&[u8]],
 ) -> Result<Vec<Option<Point>>, CommandError> {
-    let scores = cx.sorted_set(key).scores(members)?;
+    let scores = cx.sorted_set(key).view(Needed::Named(members))?.scores(members);
     Ok(scores.into_iter().map(|score| score.map(Point::of_score)).collect())
 }
 

@@ -167,7 +167,7 @@ fn around_point(
     taker: Taker,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let index = cx.sorted_set(&args[1]).points(&[])?;
+    let index = Points::of(cx, &args[1], &[])?;
     let mut query = Query::new(taker, args);
     query.begin_at(&args[2], &args[3])?;
     query.within_circle(&args[4], &args[5])?;
@@ -199,7 +199,7 @@ fn around_member(
     taker: Taker,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let index = cx.sorted_set(&args[1]).points(&[&args[2]])?;
+    let index = Points::of(cx, &args[1], &[&args[2]])?;
     let set = index.as_ref().map(Points::centers);
     let mut query = Query::new(taker, args);
     // If the key does not exist, Redis does not check the radius.

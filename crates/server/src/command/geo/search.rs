@@ -112,7 +112,7 @@ fn open(
 ) -> Result<Option<Points>, CommandError> {
     let places = (1..options.len()).filter(|at| options.is(at - 1, "FROMMEMBER"));
     let centers: Vec<&[u8]> = places.filter_map(|at| options.get(at)).collect();
-    cx.sorted_set(key).points(&centers)
+    Points::of(cx, key, &centers)
 }
 
 /// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX

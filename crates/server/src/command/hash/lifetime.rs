@@ -5,10 +5,7 @@ use aryavarth::UnixMillis;
 use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names, parse_unit};
 use super::load_named;
 use crate::command::definition::Command;
-use crate::command::string::whole::pairs;
-use crate::config::KeyEvents;
 use crate::data::context::Context;
-use crate::data::selection::Selection;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::spec::arg;
@@ -243,7 +240,7 @@ impl<'a> SetOptions<'a> {
     fn is_met(&self, hash: &mut Hash) -> bool {
         self.condition.is_none_or(|condition| {
             let is_present = condition == Condition::AllPresent;
-            pairs(self.fields).all(|(name, _)| hash.get(name).is_some() == is_present)
+            self.fields.pairs().all(|(name, _)| hash.get(name).is_some() == is_present)
         })
     }
 }
@@ -261,46 +258,13 @@ fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         return Ok(());
     }
     reply.integer(1);
-    let now = cx.now();
-    if matches!(options.lifetime, Lifetime::Until(at) if at <= now) {
-        return set_expired(cx, &args[1], stored, options.fields);
+    if let Lifetime::Until(deadline) = options.lifetime {
+        return cx.hash(&args[1]).set_until(stored, options.fields, deadline);
     }
-    for (name, value) in pairs(options.fields) {
-        let deadline = match options.lifetime {
-            Lifetime::Kept => hash.get(name).and_then(|field| field.deadline),
-            Lifetime::Endless => None,
-            Lifetime::Until(at) => Some(at),
-        };
+    for (name, value) in options.fields.pairs() {
+        let kept = hash.get(name).filter(|_| options.lifetime == Lifetime::Kept);
+        let deadline = kept.and_then(|field| field.deadline);
         hash.set(name, value, deadline);
     }
-    cx.hash(&args[1]).save(&stored, "hset")?;
-    if let Lifetime::Until(_) = options.lifetime {
-        cx.note_event(&args[1], (KeyEvents::HASH, "hexpire"));
-    }
-    Ok(())
-}
-
-/// Sets fields that expire at once: removes them. The events are those of Redis, which first writes
-/// the fields.
-fn set_expired(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    mut stored: Selection<Hash>,
-    fields: Args<'_>,
-) -> CommandResult {
-    let is_missing = stored.is_missing();
-    if pairs(fields).filter(|(name, _)| stored.value.remove(name)).count() > 0 {
-        return cx.write_together(|cx| {
-            cx.note_event(key, (KeyEvents::HASH, "hset"));
-            cx.hash(key).save(&stored, "hdel")
-        });
-    }
-    // Nothing changes, so there is no batch with which to send the events.
-    let (notifier, database) = (&cx.server().notifier, cx.turn.database);
-    notifier.tell(KeyEvents::HASH, "hset", database, key);
-    notifier.tell(KeyEvents::HASH, "hdel", database, key);
-    if is_missing {
-        notifier.tell(KeyEvents::GENERIC, "del", database, key);
-    }
-    Ok(())
+    cx.hash(&args[1]).save(&stored, "hset")
 }

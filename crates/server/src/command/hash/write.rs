@@ -2,7 +2,6 @@
 use std::iter;
 
 use crate::command::definition::Command;
-use crate::command::string::whole::pairs;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
@@ -103,10 +102,7 @@ fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize, Command
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments(cx.spec.full_name));
     }
-    cx.hash(&args[1]).change(args.from(2).iter().step_by(2), |fields| {
-        let are_new = pairs(args.from(2)).map(|(name, value)| fields.set(name, value, None));
-        Ok((are_new.filter(|is_new| *is_new).count(), Some("hset")))
-    })
+    cx.hash(&args[1]).set(args.from(2))
 }
 
 /// `HSETNX key field value`
@@ -124,12 +120,7 @@ fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `HDEL key field [field …]`
 fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = args.from(2);
-    let removed = cx.hash(&args[1]).change(names.iter(), |fields| {
-        let removed = fields.remove(names.iter());
-        Ok((removed, (removed > 0).then_some("hdel")))
-    })?;
-    reply.count(removed);
+    reply.count(cx.hash(&args[1]).remove(args.from(2))?);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 use super::{members_between, scores_between};
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::sorted_set::Span;
+use crate::data::sorted_set::{Members, Span};
 use crate::error::{CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -86,7 +86,7 @@ fn zremrangebyrank(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = Span::Ranks(whole(&args[2])?, whole(&args[3])?);
-    reply.count(cx.sorted_set(&args[1]).remove_span(&span, "zremrangebyrank")?);
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
     Ok(())
 }
 
@@ -97,7 +97,7 @@ fn zremrangebyscore(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = scores_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove_span(&span, "zremrangebyscore")?);
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
     Ok(())
 }
 
@@ -108,6 +108,6 @@ fn zremrangebylex(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = members_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove_span(&span, "zremrangebylex")?);
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
     Ok(())
 }

@@ -6,6 +6,7 @@ use crate::command::random_elements::Wanted;
 use crate::data::context::Context;
 use crate::data::draws::OUT_OF_RANGE;
 use crate::data::random::generator;
+use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::double::write_f64;
 use crate::resp::{Args, Protocol, Reply};
@@ -67,7 +68,7 @@ fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         Some(Wanted::Distinct(count)) => count,
         Some(Wanted::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
     };
-    let set = cx.sorted_set(&args[1]).random(count)?;
+    let set = cx.sorted_set(&args[1]).view(Needed::Random(count))?;
     let picked = picks::distinct(count, set.len(), &mut generator());
     let entries: Vec<(&[u8], f64)> = picks::at(&picked, set.iter()).collect();
     match (wanted, entries.first()) {

@@ -1,7 +1,8 @@
 //! Members of a sorted set: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::sorted_set::Direction;
+use crate::data::selection::Needed;
+use crate::data::sorted_set::{Direction, Members};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -195,8 +196,7 @@ fn add(
 
 /// Members with their scores, which precede them.
 fn parse_pairs(args: Args<'_>) -> Result<Vec<(&[u8], f64)>, CommandError> {
-    let pairs = args.iter().step_by(2).zip(args.iter().skip(1).step_by(2));
-    pairs
+    args.pairs()
         .map(|(score, member)| {
             let score = score::parse(score).ok_or(CommandError::NotAFloat)?;
             Ok((member, score))
@@ -223,7 +223,7 @@ pub(crate) fn put(
 
 /// `ZREM key member [member …]`
 fn zrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.sorted_set(&args[1]).remove(args.from(2))?);
+    reply.count(cx.sorted_set(&args[1]).remove(Members::Named(args.from(2)))?);
     Ok(())
 }
 
@@ -249,7 +249,7 @@ fn show_score(score: Option<f64>, reply: &mut Reply<'_>) {
 /// `ZMSCORE key member [member …]`
 fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
-    let scores = cx.sorted_set(&args[1]).scores(&members)?;
+    let scores = cx.sorted_set(&args[1]).view(Needed::Named(&members))?.scores(&members);
     reply.array(scores.len());
     scores.into_iter().for_each(|score| show_score(score, reply));
     Ok(())

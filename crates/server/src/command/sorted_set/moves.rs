@@ -139,7 +139,7 @@ fn bzmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn zmovemember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (members, presence) = parse_members(args.from(3))?;
     let members: Vec<&[u8]> = members.iter().collect();
-    let moved = cx.sorted_set(&args[1]).move_members(&args[2], &members, presence)?;
+    let moved = cx.sorted_set(&args[1]).move_to(&args[2], Moved::Named(&members, presence))?;
     show_moved(&moved, reply);
     Ok(())
 }

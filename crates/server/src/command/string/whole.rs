@@ -1,6 +1,6 @@
 //! Whole strings: `GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX MGET MSET MSETNX MSETEX`.
 
-use aryavarth::{EntryRef, UnixMillis};
+use aryavarth::EntryRef;
 
 use super::options::{self, Answer, Condition, Lifetime, Options, Taker};
 use crate::command::definition::Command;
@@ -248,17 +248,20 @@ fn set_with_options(
             }
             (options.condition.holds(Some(entry.value)), entry.expires_at)
         };
-        found = if needs_string { cx.string(key).read(look)? } else { cx.read(key, look)? };
+        found = match needs_string {
+            true => cx.string(key).read(look)?,
+            false => cx.expiry(key)?.map(|at| (options.condition.holds(Some(b"")), at)),
+        };
     }
     if found.is_none() && options.answer == Answer::OldValue {
         reply.null();
     }
     let (holds, expires_at) = found.unwrap_or_else(|| (options.condition.holds(None), None));
     if holds? {
-        let expires_at = if options.lifetime == Lifetime::Kept { expires_at } else { deadline };
-        cx.string(key).set(&args[2], expires_at, "set")?;
-        if let Some(deadline) = deadline {
-            cx.note_expiry(key, deadline);
+        let kept = expires_at.filter(|_| options.lifetime == Lifetime::Kept);
+        match deadline {
+            Some(deadline) => cx.string(key).set_until(&args[2], deadline)?,
+            None => cx.string(key).set(&args[2], kept, "set")?,
         }
         if options.answer == Answer::Outcome {
             reply.ok();
@@ -298,8 +301,7 @@ fn set_for(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let deadline = options::deadline(&args[2], unit, Base::Now, cx.beginning(), command)?;
-    cx.string(&args[1]).set(&args[3], Some(deadline), "set")?;
-    cx.note_expiry(&args[1], deadline);
+    cx.string(&args[1]).set_until(&args[3], deadline)?;
     reply.ok();
     Ok(())
 }
@@ -352,15 +354,10 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-/// Alternating keys and values as pairs.
-pub(crate) fn pairs(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    args.iter().step_by(2).zip(args.iter().skip(1).step_by(2))
-}
-
 /// Writes all pairs, or none if one of them is refused.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
-    cx.limits().check_all(pairs(args).map(|(key, value)| (key, value.len())))?;
-    pairs(args).try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
+    cx.limits().check_all(args.pairs().map(|(key, value)| (key, value.len())))?;
+    args.pairs().try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
 }
 
 /// `MSET key value [key value …]`
@@ -378,7 +375,7 @@ fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments("msetnx"));
     }
-    for key in DistinctKeys::of(pairs(args.from(1)).map(|(key, _)| key)).keys {
+    for key in DistinctKeys::of(args.from(1).pairs().map(|(key, _)| key)).keys {
         if cx.exists(key)? {
             reply.integer(0);
             return Ok(());
@@ -399,33 +396,21 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     }
     let options = Options::parse(args, behind, Taker::MSetEx)?;
     let deadline = options.lifetime.deadline(cx.beginning(), "msetex")?;
-    let each = || pairs(args.from(2)).take(count);
+    let each = || args.from(2).pairs().take(count);
     for key in DistinctKeys::of(each().map(|(key, _)| key)).keys {
-        let found = cx.read(key, |_| options.condition.holds(Some(b"")))?;
-        if !found.unwrap_or_else(|| options.condition.holds(None))? {
+        if !options.condition.holds(cx.exists(key)?.then_some(b""))? {
             reply.integer(0);
             return Ok(());
         }
     }
     cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
-        let expires_at = lasting(cx, key, options.lifetime, deadline)?;
-        cx.string(key).set(value, expires_at, "set")?;
-        if let Some(deadline) = deadline {
-            cx.note_expiry(key, deadline);
+        let kept = if options.lifetime == Lifetime::Kept { cx.expiry(key)? } else { None };
+        match deadline {
+            Some(deadline) => cx.string(key).set_until(value, deadline)?,
+            None => cx.string(key).set(value, kept.flatten(), "set")?,
         }
     }
     reply.integer(1);
     Ok(())
-}
-
-/// The deadline that `MSETEX` gives a key: its current one with `KEEPTTL`, else the one from the
-/// options.
-fn lasting(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    lifetime: Lifetime<'_>,
-    deadline: Option<UnixMillis>,
-) -> Result<Option<UnixMillis>, CommandError> {
-    if lifetime == Lifetime::Kept { Ok(cx.expiry(key)?.flatten()) } else { Ok(deadline) }
 }

@@ -201,7 +201,7 @@ pub(crate) fn remove_in_transaction(
         found.push(cx.in_database(*database, |cx| keys_in_transaction(cx, &mut bytes))?);
     }
     for (database, keys) in databases.iter().zip(found) {
-        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove(key)));
+        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove_noting(key, &[])));
     }
     Ok(())
 }

@@ -10,9 +10,10 @@
 use std::ops::Range;
 
 use crate::data::changes::Change;
-use crate::data::collections::{Event, Found, MALFORMED};
+use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
 use crate::data::elements::{Elements, Root};
+use crate::data::write::Event;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{Element, Part, SPACING, position, position_suffix};
 use crate::value::list::{self, End, List};

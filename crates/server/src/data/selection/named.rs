@@ -13,9 +13,10 @@ use aryavarth::UnixMillis;
 
 use super::Selections;
 use super::{Needed, Selection};
-use crate::data::collections::{Event, Found, MALFORMED};
+use crate::data::collections::{Found, MALFORMED};
 use crate::data::difference::Difference;
 use crate::data::elements::{Elements, Root};
+use crate::data::write::Event;
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{Element, MAX_NAME, Part, name, pack_score, suffix, unpack_score};
 use crate::value::hash::Hash;

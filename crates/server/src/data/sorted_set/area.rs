@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 
-use super::SortedSetAt;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
 use crate::data::elements::Elements;
@@ -28,23 +27,24 @@ pub(crate) struct Points {
     large: Option<CollectionId>,
 }
 
-impl SortedSetAt<'_, '_, '_> {
-    /// The set, for a search. `centers` are the members that may be the center. `None` if the set does not
+impl Points {
+    /// The sorted set at `key`, for a search. `centers` are the members that may be the center. `None` if the set does not
     /// exist.
-    pub fn points(&mut self, centers: &[&[u8]]) -> Result<Option<Points>, CommandError> {
-        Ok(match self.cx.collections().find_decoded::<SortedSet>(self.key)? {
+    pub fn of(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        centers: &[&[u8]],
+    ) -> Result<Option<Points>, CommandError> {
+        Ok(match cx.collections().find_decoded::<SortedSet>(key)? {
             Found::Missing => None,
             Found::Small(stored) => Some(Points { set: stored.value, large: None }),
             Found::Large(root) => {
-                let set =
-                    self.cx.selections().gather::<SortedSet>(root.id, Needed::Named(centers))?;
+                let set = cx.selections().gather::<SortedSet>(root.id, Needed::Named(centers))?;
                 Some(Points { set, large: Some(root.id) })
             }
         })
     }
-}
 
-impl Points {
     /// A set with each member that may be the center.
     pub fn centers(&self) -> &SortedSet {
         &self.set

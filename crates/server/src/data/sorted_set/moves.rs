@@ -1,9 +1,11 @@
 //! Moves members to another sorted set.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
-use super::{Direction, End, Scored, SortedSetAt, Span, save};
+use super::{End, Scored, SortedSetAt, Span, save};
 use crate::data::changes::Change;
+use crate::data::ranked::Ranked;
 use crate::data::selection::{Needed, Selection};
 use crate::error::{CommandError, CommandResult};
 use crate::value::sorted_set::{Condition, Presence, SortedSet};
@@ -15,6 +17,8 @@ pub(crate) enum Moved<'a> {
     From(End, usize),
     /// Up to so many members of a span, beginning with the lowest score.
     Between(Span<'a>, usize),
+    /// Those of these members that exist, if their presence in the target is as required.
+    Named(&'a [&'a [u8]], Presence),
 }
 
 /// Moves members.
@@ -25,39 +29,45 @@ impl SortedSetAt<'_, '_, '_> {
         target: &[u8],
         members: Moved<'_>,
     ) -> Result<Vec<Scored>, CommandError> {
-        let is_same = self.key == target;
-        let (from, places) = self.cx.selections().select_places(self.key, |set| match members {
-            // Only the type of the key is checked.
-            _ if is_same => Ok(0..0),
-            Moved::From(end, count) => Ok(end.places(count, set.count()?)),
-            Moved::Between(span, count) => {
+        match members {
+            Moved::From(end, count) => {
+                self.move_places(target, Some(end), |set| Ok(end.places(count, set.count()?)))
+            }
+            Moved::Between(span, count) => self.move_places(target, None, |set| {
                 let places = span.places(set)?;
                 Ok(places.start..places.end.min(places.start.saturating_add(count)))
-            }
-        })?;
+            }),
+            Moved::Named(members, presence) => self.move_named(target, members, presence),
+        }
+    }
+
+    /// Moves the members at some places. They are popped if they are taken from an `end`.
+    fn move_places(
+        &mut self,
+        target: &[u8],
+        end: Option<End>,
+        places: impl Fn(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+    ) -> Result<Vec<Scored>, CommandError> {
+        let is_same = self.key == target;
+        // Of the same set, only the type is checked.
+        let places = |set: &mut dyn Ranked| if is_same { Ok(0..0) } else { places(set) };
+        let (from, places) = self.cx.selections().select_places(self.key, places)?;
         if is_same || from.is_missing() {
             return Ok(Vec::new());
         }
         let selected = from.value.slice(places);
         let mut moved: Vec<Scored> =
             selected.map(|(member, score)| (member.to_vec(), score)).collect();
-        let (direction, event) = match members {
-            Moved::From(End::Max, _) => (Direction::Reverse, End::Max.event()),
-            Moved::From(End::Min, _) => (Direction::Forward, End::Min.event()),
-            Moved::Between(..) => (Direction::Forward, "zrem"),
-        };
-        if direction == Direction::Reverse {
+        if end == Some(End::Max) {
             moved.reverse();
         }
         // Without members, this only checks the type.
         let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
-        self.write_both(from, (target, to), &moved, event)?;
+        self.write_both(from, (target, to), &moved, end.map_or("zrem", End::event))?;
         Ok(moved)
     }
 
-    /// Moves those of `members` that exist, if their presence in the set at `target` is as required, and
-    /// returns them. Moves none if that is the same set.
-    pub fn move_members(
+    fn move_named(
         &mut self,
         target: &[u8],
         members: &[&[u8]],

@@ -197,7 +197,7 @@ impl OpenStream {
             let all = Elements::of::<Stream<'static>>(cx, id).between(Part::Stream, &[], None)?;
             all.into_iter().try_for_each(|element| self.insert(element))?;
         }
-        cx.collections().store_even_empty(key, &self.value, self.expires_at, event)
+        cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
     /// Length of a value that needs as much room in a batch as [`save`](OpenStream::save).
