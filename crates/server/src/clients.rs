@@ -8,6 +8,7 @@
 //! | `subscriptions` | what a client receives without a request |
 
 pub mod blocked;
+mod line;
 pub mod memory;
 pub mod message;
 pub mod subscriptions;

@@ -3,6 +3,7 @@
 pub mod fieldsets;
 pub mod handover;
 pub mod key_wait;
+mod transaction;
 pub mod waiting;
 pub mod watched_keys;
 
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 
 use self::fieldsets::Fieldsets;
 use self::key_wait::KeyWait;
+pub use self::transaction::Transaction;
 use self::waiting::Waiting;
 use self::watched_keys::WatchedKeys;
 use crate::acl::{AclStore, Login};
@@ -24,7 +26,8 @@ use crate::cluster::ShardBackup;
 use crate::error::{CommandResult, LONG_REPLY};
 use crate::net::Transfer;
 use crate::net::tunnel::Tunnel;
-use crate::resp::{OwnedRequest, Protocol};
+use crate::resp::{Args, Protocol};
+use crate::spec::{CommandId, Spec};
 use crate::stats::Awaited;
 use crate::write_path::WatchFlag;
 
@@ -38,16 +41,6 @@ pub enum ReplyMode {
     SkipNext,
     /// Skip the reply to this command.
     Skip,
-}
-
-/// The commands queued by `MULTI`.
-#[derive(Default)]
-pub struct Transaction {
-    pub queue: Vec<OwnedRequest>,
-    /// Whether a command was refused. Then `EXEC` fails.
-    pub has_errors: bool,
-    /// Memory of the queue.
-    pub memory: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -298,6 +291,23 @@ impl Session {
         let queued = if transaction.is_some() { 0 } else { -1 };
         self.client.queued.store(queued, Ordering::Relaxed);
         self.transaction = transaction;
+    }
+
+    /// The commands that `MULTI` has queued.
+    pub fn queued(&self) -> impl Iterator<Item = (&'static Spec, Args<'_>)> {
+        self.transaction.iter().flat_map(Transaction::commands)
+    }
+
+    /// The keys of the commands that `MULTI` has queued.
+    pub fn queued_keys(&self) -> Vec<&[u8]> {
+        self.transaction.as_ref().map_or_else(Vec::new, Transaction::keys)
+    }
+
+    /// Whether a command may change data. `EXEC` may if one of its commands may.
+    #[inline]
+    pub fn may_write(&self, spec: &Spec) -> bool {
+        spec.may_write()
+            || spec.id == CommandId::EXEC && self.queued().any(|(it, _)| it.may_write())
     }
 
     /// Whether the user no longer needs to log in.

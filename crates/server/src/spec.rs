@@ -178,6 +178,27 @@ impl Spec {
         self.flags.contains(Flags::BLOCKING) && !self.key_specs.is_empty()
     }
 
+    /// Whether it must lock its queue: it may write, or it watches keys or waits for them.
+    pub fn needs_lock(&self) -> bool {
+        self.may_write()
+            || self.waits_for_keys()
+            || matches!(self.id, CommandId::EXEC | CommandId::WATCH)
+    }
+
+    /// Whether it changes the session of its client, which only the node of that client can do.
+    pub fn changes_session(&self) -> bool {
+        let container = self.full_name.split('|').next();
+        matches!(container, Some("client" | "himport"))
+            || matches!(
+                self.id,
+                CommandId::AUTH
+                    | CommandId::HELLO
+                    | CommandId::READONLY
+                    | CommandId::READWRITE
+                    | CommandId::SELECT
+            )
+    }
+
     /// Whether a node may forward the command to another node: it is about keys, belongs to a
     /// transaction, or does the same on every node.
     pub fn is_forwardable(&self) -> bool {

@@ -15,12 +15,12 @@ use aryavarth_topology::Database;
 
 use super::definition::Command;
 use super::server::databases;
-use super::transactions;
 use crate::acl::{LogContext, LogEvent, Reason};
 use crate::clock;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
+use crate::run::transaction;
 use crate::server::Server;
 use crate::session::{LoginState, ReadFrom, ReplyMode};
 use crate::spec::{CommandId, arg};
@@ -167,7 +167,7 @@ fn log_in(
                 Mode::Single => LogContext::TopLevel,
                 Mode::Transaction => LogContext::Multi,
             };
-            let line = super::client_line(&cx.session.client);
+            let line = cx.session.client.line(server.acl.commands);
             let event = LogEvent {
                 reason: Reason::Auth,
                 context,
@@ -278,7 +278,7 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `RESET`
 fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    transactions::abandon(cx);
+    transaction::abandon(cx);
     cx.server().notifier.leave(cx.session);
     let login = cx.server().acl.default_login();
     let session = &mut *cx.session;

@@ -15,6 +15,7 @@ use std::ops::Deref;
 use crate::data::context::{Context, Handler};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
+use crate::run::Entry;
 use crate::spec::arg::Argument;
 use crate::spec::flags::{Categories, Flags, KeyFlags};
 use crate::spec::keys::{Begin, FindKey, FindKeys, KeySpec};
@@ -256,7 +257,7 @@ impl Command {
     }
 
     /// The specification, and the function that runs the command.
-    pub(crate) fn entry(&'static self) -> (&'static Spec, Handler) {
+    pub(crate) fn entry(&'static self) -> Entry {
         (&self.spec, self.run)
     }
 }

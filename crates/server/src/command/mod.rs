@@ -6,7 +6,6 @@
 //!  transactions scripting pubsub connection cluster/ server/              everything else
 //!
 //!  definition   the properties of a command        registry, lookup   all commands, by name
-//!  timing, denial   statistics and refusals, also of the commands that `EXEC` and scripts run
 //! ```
 //!
 //! To add a command, add an entry to the `COMMANDS` of its file and a function below. The function gets
@@ -21,7 +20,6 @@ pub(crate) mod cluster;
 pub(crate) mod connection;
 mod counts;
 mod definition;
-mod denial;
 mod distinct_keys;
 mod element_scan;
 mod generic;
@@ -41,13 +39,11 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
-pub(crate) mod timing;
-pub(crate) mod transactions;
+mod transactions;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod work_tests;
 
 pub use renamed::rename as rename_commands;
 
-pub use connection::client::client_line;
 pub use definition::Command;

@@ -29,6 +29,7 @@ use super::{
     sorted_set, stream, transactions,
 };
 use crate::resp::Arguments;
+use crate::run::Resolver;
 use crate::spec::flags::{Categories, Flags, same};
 use crate::spec::{CommandId, CommandList, Spec};
 
@@ -313,6 +314,9 @@ pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Command>
     }
     find_subcommand(command, arguments.argument(1))
 }
+
+/// As [`resolve`], for `EXEC` and scripts.
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Command::entry);
 
 /// Bytes of a name that are compared at once.
 const HEAD: usize = 16;

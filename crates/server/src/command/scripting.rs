@@ -1,27 +1,13 @@
-//! Lua scripts: `EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT`, and how scripts and functions run.
-//!
-//! ```text
-//!  EVAL ─▶ run: on the worker, while it holds the queue of the script's keys
-//!            │ ends ─▶ its effects are in the open batch, as those of a transaction
-//!            │ takes too long ─▶ its effects are taken back, and it starts again in
-//!            ▼
-//!          long: on a thread of its own, with a private queue; others go on meanwhile
-//!            │ ends ─▶ its effects are proposed as one batch
-//!            └ SCRIPT KILL ─▶ nothing was written
-//! ```
-//!
-//! The log contains the effects of scripts, never scripts. `host` runs the commands of a script.
+//! Lua scripts: `EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT`. [`crate::run::script`] runs them.
 
 pub(super) mod functions;
-mod host;
-mod long;
-pub(crate) mod run;
 
-use self::run::{Program, run};
 use super::definition::Command;
+use super::registry::RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
+use crate::run::script::{Program, run};
 use crate::scripting::COMPILED_ON_WORKER;
 use crate::scripting::cache::Reason;
 use crate::scripting::running::Kind;
@@ -152,14 +138,14 @@ fn eval(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let keys = count_keys(args)?;
     let server = cx.server();
     let script = server.scripting.add(&server.config, &args[1], Reason::Evaluated)?;
-    run(cx, Program::Script(script), (args, keys), reply)
+    run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
 /// `EVALSHA sha1 numkeys [key …] [arg …]`, `EVALSHA_RO …`
 fn eval_sha(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let keys = count_keys(args)?;
     let script = cx.server().scripting.find(&args[1]).ok_or(NO_SCRIPT)?;
-    run(cx, Program::Script(script), (args, keys), reply)
+    run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
 /// `SCRIPT LOAD script`

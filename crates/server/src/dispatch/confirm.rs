@@ -2,11 +2,9 @@
 //! Only then may the reply be sent.
 
 use super::evaluate::Wait;
-use super::route::{Route, wait};
+use super::route::{Request, Route, wait};
 use crate::cluster::Authority;
-use crate::command::Command;
 use crate::config::Reads;
-use crate::data::turn::Turn;
 use crate::error::{CommandError, LOST};
 use crate::server::Server;
 use crate::server::jobs::Job;
@@ -24,30 +22,25 @@ pub(crate) enum Confirmed {
     No,
 }
 
-impl Turn<'_> {
+impl Request<'_, '_> {
     /// Whether the reply of a command that has written nothing may be sent.
-    pub(crate) fn confirm(
-        &self,
-        needed: NeededLeadership,
-        session: &mut Session,
-        spec: &'static Command,
-    ) -> Confirmed {
+    pub(crate) fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
         let NeededLeadership::Of(leading @ Leading { shard, .. }) = needed else {
             return Confirmed::Yes;
         };
         // A change of the session cannot be repeated.
-        let once = matches!(spec.id, CommandId::EXEC | CommandId::WATCH);
+        let once = matches!(self.spec.id, CommandId::EXEC | CommandId::WATCH);
         if !leads(self.server, leading) {
-            return if once { Confirmed::No } else { again(session) };
+            return if once { Confirmed::No } else { again(self.session) };
         }
         // A command that only reads has asked before.
-        let asks = self.needs_lock(spec)
-            && !spec.flags.contains(Flags::READONLY)
+        let asks = self.spec.needs_lock()
+            && !self.spec.flags.contains(Flags::READONLY)
             && self.server.config.hot().reads() == Reads::ReadIndex;
-        if !asks || once || session.waiting.take_confirmation(shard) {
+        if !asks || once || self.session.waiting.take_confirmation(shard) {
             return Confirmed::Yes;
         }
-        match self.ask_majority(session, shard) {
+        match self.ask_majority(shard) {
             Route::Later(wait) => Confirmed::Later(wait),
             _ => Confirmed::No,
         }
@@ -58,35 +51,33 @@ impl Turn<'_> {
     pub(crate) fn confirm_uncommitted(
         &mut self,
         needed: NeededLeadership,
-        session: &mut Session,
-        spec: &'static Command,
         queue_id: QueueId,
     ) -> Confirmed {
         match needed {
             NeededLeadership::Of(leading)
-                if !self.needs_lock(spec)
-                    && (self.queue(queue_id).term() != leading.term
+                if !self.spec.needs_lock()
+                    && (self.turn.queue(queue_id).term() != leading.term
                         || !leads(self.server, leading)) =>
             {
-                self.guard.release();
-                again(session)
+                self.turn.guard.release();
+                again(self.session)
             }
             _ => Confirmed::Yes,
         }
     }
+}
 
-    /// Wraps a job so that its reply is sent only if this node still leads when the job ends.
-    pub(crate) fn still_leading(&self, needed: NeededLeadership, writes: bool, job: Job) -> Job {
-        let NeededLeadership::Of(leading) = needed else { return job };
-        Box::new(move |server, reply| {
-            job(server, reply)?;
-            match leads(server, leading) {
-                true => Ok(()),
-                false if writes => Err(UNDECIDED),
-                false => Err(LOST),
-            }
-        })
-    }
+/// Wraps a job so that its reply is sent only if this node still leads when the job ends.
+pub(crate) fn still_leading(needed: NeededLeadership, writes: bool, job: Job) -> Job {
+    let NeededLeadership::Of(leading) = needed else { return job };
+    Box::new(move |server, reply| {
+        job(server, reply)?;
+        match leads(server, leading) {
+            true => Ok(()),
+            false if writes => Err(UNDECIDED),
+            false => Err(LOST),
+        }
+    })
 }
 
 /// Whether this node still leads a shard: in the same term, with a valid lease, and without a split

@@ -10,19 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::confirm::Confirmed;
+use super::confirm::{Confirmed, still_leading};
 use super::locked_keys::is_locked_out;
 use super::permit::takes_memory;
-use super::route::Route;
+use super::route::{Request, Route};
 use crate::clock;
 use crate::command::lookup::resolve;
-use crate::command::{Command, pubsub, timing, transactions};
+use crate::command::{Command, pubsub};
 use crate::data::context::{After, Context, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA};
 use crate::metrics::Outcome;
 use crate::net::{MAX_FETCHES, Output};
 use crate::resp::{Args, OwnedRequest, Reply};
+use crate::run::timing;
 use crate::scripting::running::{Kind as ScriptKind, busy};
 use crate::server::Server;
 use crate::server::data_limit::Storing;
@@ -155,13 +156,11 @@ impl Turn<'_> {
         let write_queues = &self.server.write_queues;
         let watched = || session.watched.iter().next().map(|(_, key, _)| key);
         let queue_id =
-            write_queues.queue_by(|| transactions::keys(session).first().copied().or_else(watched));
+            write_queues.queue_by(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
             // A transaction that is refused may have keys in several queues.
             session.transaction.as_ref().is_none_or(|transaction| transaction.has_errors)
-                || transactions::keys(session)
-                    .iter()
-                    .all(|key| write_queues.queue_of(key) == queue_id),
+                || session.queued_keys().iter().all(|key| write_queues.queue_of(key) == queue_id),
             "all keys of a transaction are in one queue"
         );
         queue_id
@@ -245,7 +244,7 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &error);
             return Err(Flow::Next);
         }
-        let needed = match self.route(session, spec, args) {
+        let needed = match Request::new(self, session, spec, args).route() {
             Route::Here(needed) => needed,
             Route::Later(wait) => return Err(Flow::Retry(wait)),
             Route::Forward(shard) => {
@@ -253,9 +252,11 @@ impl Turn<'_> {
                     self.reject(session, output, Some(spec), &error);
                     return Err(Flow::Next);
                 }
-                return Err(self.forward(session, spec, args, shard));
+                return Err(Request::new(self, session, spec, args).forward(shard));
             }
-            Route::Scatter(parts) => return Err(self.scatter(session, spec, args, parts)),
+            Route::Scatter(parts) => {
+                return Err(Request::new(self, session, spec, args).scatter(parts));
+            }
             Route::Refused(error) => {
                 self.reject_misplaced(session, output, spec, &error);
                 return Err(Flow::Next);
@@ -280,7 +281,7 @@ impl Turn<'_> {
             return Err(Flow::Retry(Wait::Job));
         }
         let queue_id = self.queue_of(needed, session, spec, args);
-        let writes = self.needs_lock(spec);
+        let writes = spec.needs_lock();
         if writes {
             match self.lock_for_write(queue_id, session, spec, args) {
                 Ok(WriteAccess::Granted) => {}
@@ -352,11 +353,12 @@ impl Turn<'_> {
             self.published.clear();
             return Flow::Retry(Wait::Until(clock::monotonic()));
         }
+        let mut request = Request::new(self, session, spec, args);
         let confirmed = match depends {
             // It cannot be undone. The subscription ends if another node leads now.
             None if spec.subscribes => Confirmed::Yes,
-            None => self.confirm(needed, session, spec),
-            Some(_) => self.confirm_uncommitted(needed, session, spec, queue_id),
+            None => request.confirm(needed),
+            Some(_) => request.confirm_uncommitted(needed, queue_id),
         };
         match confirmed {
             Confirmed::Yes => {}
@@ -420,7 +422,7 @@ impl Turn<'_> {
             After::Task => Flow::Blocked(Wait::Job),
             After::Job(job) => {
                 let writes = spec.may_write() || kind == Some(Kind::Write);
-                let job = self.still_leading(needed, writes, job);
+                let job = still_leading(needed, writes, job);
                 let unfinished = self.unfinished(session, spec, args, outcome, kind);
                 let job = match writes {
                     true => self.server.jobs.writer(job),
@@ -515,16 +517,14 @@ impl Turn<'_> {
             let error = CommandError::text("ERR Command not allowed inside a transaction");
             return self.reject(session, output, Some(spec), &error);
         }
-        if limit != 0 && transaction.queue.len() >= limit {
+        if limit != 0 && transaction.commands().len() >= limit {
             let error = CommandError::new(format!(
                 "ERR a transaction has at most {limit} commands (max-multi-commands)"
             ));
             return self.reject(session, output, Some(spec), &error);
         }
-        let request = OwnedRequest::copy(args);
-        transaction.memory += request.memory() + size_of::<OwnedRequest>();
-        transaction.queue.push(request);
-        let queued = transaction.queue.len() as i64;
+        transaction.push(spec, args);
+        let queued = transaction.commands().len() as i64;
         session.client.queued.store(queued, Ordering::Relaxed);
         if session.replies == ReplyMode::On {
             let start = output.end();

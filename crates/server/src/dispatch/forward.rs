@@ -14,13 +14,13 @@ use std::time::Duration;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::{Flow, Wait};
+use super::route::Request;
 use crate::clients::Client;
 use crate::cluster::Slots;
 use crate::command::Command;
-use crate::command::timing::kind_of;
-use crate::data::turn::Turn;
 use crate::error::LONG_REPLY;
-use crate::resp::{Args, Command as Request, Protocol, cmd};
+use crate::resp::{Args, Command as Words, Protocol, cmd};
+use crate::run::timing::kind_of;
 use crate::server::Server;
 use crate::server::leader_client::{ForwardedRequests, Harm, after_line, forward, forward_waiting};
 use crate::session::Session;
@@ -69,54 +69,49 @@ pub(crate) fn parts(spec: &'static Command, args: Args<'_>, slots: &Slots) -> Op
     Some(parts)
 }
 
-impl Turn<'_> {
+impl Request<'_, '_> {
     /// Forwards a command to the leader of a shard. The client gets the reply once the leader has
     /// answered.
-    pub(crate) fn forward(
-        &self,
-        session: &mut Session,
-        spec: &'static Command,
-        args: Args<'_>,
-        shard: ShardId,
-    ) -> Flow {
-        let kind = kind_of(session, spec);
+    pub(crate) fn forward(&mut self, shard: ShardId) -> Flow {
+        let kind = kind_of(self.session, self.spec);
         let mut requests = Vec::new();
         let mut skipped = 0;
-        if spec.id == CommandId::EXEC {
-            let queue = session.transaction.take().map(|transaction| transaction.queue);
-            session.set_transaction(None);
+        if self.spec.id == CommandId::EXEC {
+            let queue = self.session.transaction.take().unwrap_or_default();
+            self.session.set_transaction(None);
             cmd("MULTI").pack_into(&mut requests);
-            for request in queue.iter().flatten() {
-                portable(self.server, request.args()).pack_into(&mut requests);
+            for (_, queued) in queue.commands() {
+                portable(self.server, queued).pack_into(&mut requests);
                 skipped += 1;
             }
             skipped += 1;
         }
-        if spec.id == CommandId::HIMPORT_SET
-            && let Some(fieldset) = args.get(3).and_then(|name| session.fieldsets.get(name))
+        if self.spec.id == CommandId::HIMPORT_SET
+            && let Some(fieldset) =
+                self.args.get(3).and_then(|name| self.session.fieldsets.get(name))
         {
             // Only this node knows what the client has prepared.
-            fieldset.request().iter().collect::<Request>().pack_into(&mut requests);
+            fieldset.request().iter().collect::<Words>().pack_into(&mut requests);
             skipped += 1;
         }
-        portable(self.server, args).pack_into(&mut requests);
-        let (protocol, database) = (session.protocol, session.database);
-        let (user, harm) = (user(session), harm(spec));
+        portable(self.server, self.args).pack_into(&mut requests);
+        let (protocol, database) = (self.session.protocol, self.session.database);
+        let (user, harm) = (user(self.session), harm(self.spec));
         let forwarded =
             ForwardedRequests { shard, requests, protocol, database, user, harm, skipped };
-        if spec.waits_for_keys() {
-            return self.forward_waiting(session, forwarded);
+        if self.spec.waits_for_keys() {
+            return self.forward_waiting(forwarded);
         }
-        session.forwarded = self.awaited(session, kind);
-        self.reply_later(session, forward(Arc::clone(self.server), forwarded))
+        self.session.forwarded = self.turn.awaited(self.session, kind);
+        self.reply_later(forward(Arc::clone(self.server), forwarded))
     }
 
     /// Forwards a command that may wait until one of its keys is written, or until its client
     /// leaves.
-    fn forward_waiting(&self, session: &Session, forwarded: ForwardedRequests) -> Flow {
-        let client = Arc::clone(&session.client);
+    fn forward_waiting(&self, forwarded: ForwardedRequests) -> Flow {
+        let client = Arc::clone(&self.session.client);
         let answer = forward_waiting(Arc::clone(self.server), forwarded);
-        self.reply_later(session, async move {
+        self.reply_later(async move {
             tokio::select! {
                 reply = answer => reply,
                 () = has_left(&client) => Vec::new(),
@@ -126,22 +121,16 @@ impl Turn<'_> {
     }
 
     /// Sends each part of a command to the leader of its shard, and combines the replies.
-    pub(crate) fn scatter(
-        &self,
-        session: &mut Session,
-        spec: &'static Command,
-        args: Args<'_>,
-        parts: Vec<Part>,
-    ) -> Flow {
-        let (protocol, database) = (session.protocol, session.database);
-        let first = spec.keys(&args).next().unwrap_or(1);
+    pub(crate) fn scatter(&mut self, parts: Vec<Part>) -> Flow {
+        let (protocol, database) = (self.session.protocol, self.session.database);
+        let first = self.spec.keys(&self.args).next().unwrap_or(1);
         let forwarded: Vec<(ForwardedRequests, Vec<usize>)> = parts
             .into_iter()
             .map(|Part { shard, places }| {
-                let keys = places.iter().filter_map(|place| args.get(*place));
-                let requests = args.iter().take(1).chain(keys).collect::<Request>().packed();
+                let keys = places.iter().filter_map(|place| self.args.get(*place));
+                let requests = self.args.iter().take(1).chain(keys).collect::<Words>().packed();
                 let places = places.into_iter().map(|place| place - first).collect();
-                let (user, harm) = (user(session), harm(spec));
+                let (user, harm) = (user(self.session), harm(self.spec));
                 let forwarded = ForwardedRequests {
                     shard,
                     requests,
@@ -154,18 +143,20 @@ impl Turn<'_> {
                 (forwarded, places)
             })
             .collect();
-        let (server, joining) = (Arc::clone(self.server), joining(spec).unwrap_or(Joining::Sum));
-        session.forwarded = self.awaited(session, kind_of(session, spec));
-        self.reply_later(session, gather(server, forwarded, joining, protocol))
+        let (server, joining) =
+            (Arc::clone(self.server), joining(self.spec).unwrap_or(Joining::Sum));
+        self.session.forwarded = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        self.reply_later(gather(server, forwarded, joining, protocol))
     }
 
-    fn reply_later(
-        &self,
-        session: &Session,
-        reply: impl Future<Output = Vec<u8>> + Send + 'static,
-    ) -> Flow {
+    fn reply_later(&self, reply: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
         if let Some(cluster) = &self.server.cluster {
-            self.server.jobs.reply_from_task(&cluster.runtime, self.worker(), session, reply);
+            self.server.jobs.reply_from_task(
+                &cluster.runtime,
+                self.turn.worker(),
+                self.session,
+                reply,
+            );
         }
         Flow::Blocked(Wait::Job)
     }
@@ -173,7 +164,7 @@ impl Turn<'_> {
 
 /// The request as another node can run it. Each node knows only its own scripts, so `EVALSHA`
 /// becomes `EVAL`.
-fn portable(server: &Server, args: Args<'_>) -> Request {
+fn portable(server: &Server, args: Args<'_>) -> Words {
     let name = match args.get(0) {
         Some(name) if name.eq_ignore_ascii_case(b"evalsha") => "EVAL",
         Some(name) if name.eq_ignore_ascii_case(b"evalsha_ro") => "EVAL_RO",

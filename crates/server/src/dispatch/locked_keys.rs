@@ -1,8 +1,9 @@
 //! Decides whether a request waits for a [write lock](Locks) before its worker evaluates it.
 
-use crate::command::{Command, transactions};
+use crate::command::Command;
 use crate::data::work::moves_at_once;
 use crate::resp::Args;
+use crate::run::transaction::is_long;
 use crate::session::Session;
 use crate::spec::CommandId;
 use crate::write_path::Locks;
@@ -22,13 +23,12 @@ pub(super) fn is_locked_out(
         let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };
         return locks.delay(keys);
     };
-    if transactions::is_long(transaction) {
+    if is_long(transaction) {
         return locks.delay([]);
     }
-    let queued = transactions::commands(transaction);
     // In a transaction, a script cannot stop to wait for a key that it has not declared.
-    if queued.clone().any(|(spec, _)| spec.runs_script() || spec.writes_all_keys()) {
+    if transaction.commands().any(|(spec, _)| spec.runs_script() || spec.writes_all_keys()) {
         return locks.delay_for_any_key();
     }
-    locks.delay(queued.flat_map(|(spec, args)| spec.keys_to_write(args)))
+    locks.delay(transaction.commands().flat_map(|(spec, args)| spec.keys_to_write(args)))
 }

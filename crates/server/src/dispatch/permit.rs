@@ -4,23 +4,22 @@
 use std::time::Duration;
 
 use super::evaluate::Flow;
-use crate::command::lookup::resolve;
-use crate::command::{Command, registry, transactions};
+use crate::acl::LogContext;
+use crate::command::{Command, registry};
 use crate::data::turn::Turn;
 use crate::error::{CommandError, CommandResult};
 use crate::net::Output;
 use crate::resp::{Args, Reply};
+use crate::run::{denial, transaction};
 use crate::session::{LoginState, ReplyMode, Sender, Session, Transaction};
-use crate::spec::CommandId;
 use crate::spec::flags::Flags;
+use crate::spec::{CommandId, Spec};
 
 impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.
     #[inline]
     pub(super) fn paused(&self, session: &Session, spec: &Command) -> Option<Duration> {
-        let until = self.server.pause.until(|| {
-            spec.may_write() || (spec.id == CommandId::EXEC && transactions::may_write(session))
-        })?;
+        let until = self.server.pause.until(|| session.may_write(spec))?;
         let is_exempt = matches!(spec.id, CommandId::CLIENT_UNPAUSE | CommandId::CLIENT_PAUSE);
         (!is_exempt).then_some(until)
     }
@@ -29,7 +28,7 @@ impl Turn<'_> {
     pub(super) fn permit(
         &self,
         session: &mut Session,
-        spec: &'static Command,
+        spec: &Spec,
         args: Args<'_>,
     ) -> CommandResult {
         if matches!(session.sender, Sender::ForwardingNode | Sender::Node) {
@@ -51,10 +50,11 @@ impl Turn<'_> {
             session.closing = true;
             return Err(CommandError::text("NOPERM The user was deleted; log in again"));
         };
-        match user.permits(spec, &args) {
-            Ok(()) => Ok(()),
-            Err(denial) => Err(self.server.deny(session, spec, args, denial)),
-        }
+        user.permits(spec, &args).map_err(|denial| {
+            let is_queued = session.transaction.is_some();
+            let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
+            denial::record(&self.server.acl, session, (spec, args), denial, context)
+        })
     }
 
     /// The time until which a login is delayed, as earlier ones from the same address have failed.
@@ -86,9 +86,7 @@ impl Turn<'_> {
             session.transaction = None;
             return Ok(());
         };
-        let outcome = queued.queue.iter().try_for_each(|request| {
-            let args = request.args();
-            let spec = resolve(args.get(0).unwrap_or_default(), args)?;
+        let outcome = queued.commands().try_for_each(|(spec, args)| {
             check_forwardable(spec)?;
             self.permit(session, spec, args)
         });
@@ -138,7 +136,7 @@ impl Turn<'_> {
             return self.reject(session, output, Some(spec), error);
         }
         self.guard.release();
-        transactions::abort(session, self.server);
+        transaction::abort(session, self.server);
         self.stats.command(spec.id).reject();
         self.reject(session, output, None, error);
     }
@@ -156,8 +154,8 @@ impl Turn<'_> {
             Some(spec) if spec.id == CommandId::EXEC => {
                 // `abort` locks the queue to unwatch the keys.
                 self.guard.release();
-                transactions::abort(session, self.server);
-                Some(transactions::aborted(&error.to_string()))
+                transaction::abort(session, self.server);
+                Some(transaction::aborted(&error.to_string()))
             }
             _ => None,
         };
@@ -191,7 +189,7 @@ impl Turn<'_> {
 pub(super) fn takes_memory(session: &Session, spec: &Command) -> bool {
     match &session.transaction {
         _ if session.sender.is_trusted() => false,
-        Some(_) if spec.id == CommandId::EXEC => transactions::grows(session),
+        Some(queued) if spec.id == CommandId::EXEC => queued.has(Flags::DENYOOM),
         Some(_) if !spec.runs_in_multi => true,
         _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
     }
@@ -199,7 +197,7 @@ pub(super) fn takes_memory(session: &Session, spec: &Command) -> bool {
 
 /// Refuses to run a command on another node if it concerns only the node that the client is
 /// connected to.
-fn check_forwardable(spec: &Command) -> CommandResult {
+fn check_forwardable(spec: &Spec) -> CommandResult {
     if spec.is_forwardable() {
         return Ok(());
     }

@@ -9,6 +9,7 @@
 //! Only a valid leader may answer a command that has written nothing. So its lease is checked
 //! before and, in `confirm`, after the evaluation. Writes are bound to the term instead.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::ReadPolicy;
@@ -19,12 +20,13 @@ use super::forward::{Part, parts};
 use super::replicated::{self, Router};
 use crate::clock;
 use crate::cluster::{Authority, reserved};
+use crate::command::Command;
 use crate::command::cluster::without_cluster;
-use crate::command::{Command, transactions};
 use crate::config::{Reads, Routing};
 use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LEADERLESS, LOADING, RESERVED};
 use crate::resp::Args;
+use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::session::waiting::{Leading, NeededLeadership};
 use crate::session::{ReadFrom, Sender, Session};
@@ -60,77 +62,91 @@ pub(super) enum KeyLocation {
     Decided(Route),
 }
 
-impl Turn<'_> {
-    /// Decides where a command runs.
-    pub(crate) fn route(
-        &mut self,
-        session: &mut Session,
+/// A request for a known command, while this node decides which node answers it.
+pub(super) struct Request<'r, 's> {
+    pub turn: &'r mut Turn<'s>,
+    pub server: &'s Arc<Server>,
+    pub session: &'r mut Session,
+    pub spec: &'static Command,
+    pub args: Args<'r>,
+}
+
+impl<'r, 's> Request<'r, 's> {
+    #[inline]
+    pub fn new(
+        turn: &'r mut Turn<'s>,
+        session: &'r mut Session,
         spec: &'static Command,
-        args: Args<'_>,
-    ) -> Route {
+        args: Args<'r>,
+    ) -> Self {
+        Request { server: turn.server, turn, session, spec, args }
+    }
+
+    /// Decides where a command runs.
+    pub(crate) fn route(&mut self) -> Route {
         #[cfg(feature = "simulated-cluster")]
-        if let Some(needed) = session.waiting.delayed.take() {
+        if let Some(needed) = self.session.waiting.delayed.take() {
             return Route::Here(needed);
         }
         if self.server.cluster.is_none() {
-            return match spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
+            return match self
+                .spec
+                .keys(&self.args)
+                .any(|key| reserved::is_reserved(&self.args[key]))
+            {
                 true => Route::Refused(RESERVED),
                 false => Route::Here(NeededLeadership::None),
             };
         }
         if self.server.is_starting()
-            && session.sender == Sender::Client
-            && !spec.flags.contains(Flags::LOADING)
+            && self.session.sender == Sender::Client
+            && !self.spec.flags.contains(Flags::LOADING)
         {
             return Route::Refused(LOADING);
         }
         // Read before the slot map, so that a split in between is detected.
         let splits = self.splits();
-        let route = match self.slot_of(session, spec, args) {
+        let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
             Ok(KeyLocation::Decided(route)) => route,
-            Ok(KeyLocation::Nowhere) if self.misses_keys(session, spec) => wait(session),
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(parts),
-            Ok(KeyLocation::Slot(..)) if self.is_for_later(session, spec) => {
-                Route::Here(NeededLeadership::None)
-            }
-            Ok(KeyLocation::Slot(shard, slot)) => {
-                match self.admit(session, spec, (shard, slot), splits) {
-                    Route::Here(NeededLeadership::None) => {
-                        self.source = Source::Follower;
-                        let reads_several = spec.keys(&args).nth(1).is_some()
-                            || reads_often(spec)
-                            || session.waiting.reads_elements;
-                        match reads_several {
-                            true => self.lock_replica(session, spec, (shard, slot)),
-                            false => Route::Here(NeededLeadership::None),
-                        }
+            Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
+            Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
+                Route::Here(NeededLeadership::None) => {
+                    self.turn.source = Source::Follower;
+                    let reads_several = self.spec.keys(&self.args).nth(1).is_some()
+                        || reads_often(self.spec)
+                        || self.session.waiting.reads_elements;
+                    match reads_several {
+                        true => self.lock_replica((shard, slot)),
+                        false => Route::Here(NeededLeadership::None),
                     }
-                    route => route,
                 }
-            }
+                route => route,
+            },
         };
         let route = match route {
             Route::Refused(CommandError::Retry(why))
-                if why.starts_with("CLUSTERDOWN No leader") && self.router(session).is_some() =>
+                if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
             {
-                replicated::without_leader(session)
+                replicated::without_leader(self.session)
             }
             route => route,
         };
         if !matches!(route, Route::Later(_)) {
-            session.waiting.since = None;
+            self.session.waiting.since = None;
         }
         #[cfg(feature = "simulated-cluster")]
-        let route = self.delay_read(session, spec, route);
+        let route = self.delay_read(route);
         route
     }
 
     /// The router of a replicated server, for its clients. Requests of nodes are routed as in any cluster.
     #[inline]
-    fn router(&self, session: &Session) -> Option<Router<'_>> {
-        Router::of(self.server).filter(|_| session.sender == Sender::Client)
+    fn router(&self) -> Option<Router<'s>> {
+        Router::of(self.server).filter(|_| self.session.sender == Sender::Client)
     }
 
     /// Number of splits of shards, as far as this node knows.
@@ -140,53 +156,50 @@ impl Turn<'_> {
 
     /// In a simulation, delays a read after the check of the lease, as a thread may be descheduled.
     #[cfg(feature = "simulated-cluster")]
-    fn delay_read(&self, session: &mut Session, spec: &'static Command, route: Route) -> Route {
+    fn delay_read(&mut self, route: Route) -> Route {
         let Route::Here(needed @ NeededLeadership::Of(..)) = route else { return route };
         let Some(host) = aryavarth_replication::simulation::Host::current() else { return route };
-        if self.needs_lock(spec)
-            || session.transaction.is_some()
+        if self.spec.needs_lock()
+            || self.session.transaction.is_some()
             || !host.random().is_multiple_of(8)
         {
             return route;
         }
-        session.waiting.delayed = Some(needed);
+        self.session.waiting.delayed = Some(needed);
         let longest = if host.random().is_multiple_of(4) { 600 } else { 5 };
         let span = Duration::from_millis(host.random() % longest);
         Route::Later(Wait::Until(clock::monotonic() + span))
     }
 
-    fn slot_of(
-        &self,
-        session: &mut Session,
-        spec: &'static Command,
-        args: Args<'_>,
-    ) -> Result<KeyLocation, CommandError> {
+    fn slot_of(&mut self) -> Result<KeyLocation, CommandError> {
         let Some(cluster) = &self.server.cluster else { return Ok(KeyLocation::Nowhere) };
-        if spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
+        if self.spec.keys(&self.args).any(|key| reserved::is_reserved(&self.args[key])) {
             return Err(RESERVED);
         }
-        if let Some(router) = self.router(session) {
-            return Ok(router.locate(session, spec, args));
+        if let Some(router) = self.router() {
+            return Ok(router.locate(self.session, self.spec, self.args));
         }
         let map = cluster.shards.slots();
         if map.most().is_none() {
-            let has_keys = spec.id != CommandId::EXEC && spec.keys(&args).next().is_some();
+            let has_keys =
+                self.spec.id != CommandId::EXEC && self.spec.keys(&self.args).next().is_some();
             return if has_keys {
                 Err(without_cluster(self.server))
             } else {
                 Ok(KeyLocation::Nowhere)
             };
         }
-        if spec.id == CommandId::EXEC && session.transaction.as_ref().is_none_or(|it| it.has_errors)
+        if self.spec.id == CommandId::EXEC
+            && self.session.transaction.as_ref().is_none_or(|it| it.has_errors)
         {
             // It is refused in any case.
             return Ok(KeyLocation::Nowhere);
         }
-        let (queued, watched) = match spec.id {
-            CommandId::EXEC => (transactions::keys(session), Some(&session.watched)),
+        let (queued, watched) = match self.spec.id {
+            CommandId::EXEC => (self.session.queued_keys(), Some(&self.session.watched)),
             _ => (Vec::new(), None),
         };
-        let keys = spec.key_names(&args).chain(queued);
+        let keys = self.spec.key_names(&self.args).chain(queued);
         let watched =
             || watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::of(key));
         let mut slots = keys.map(Slot::of);
@@ -198,132 +211,115 @@ impl Turn<'_> {
         if watched().any(|slot| map.owner_of(slot) != shard) {
             return Err(CROSS_SLOT);
         }
-        let by_shard = self.forwards(session) || session.sender != Sender::Client;
+        let by_shard = self.forwards() || self.session.sender != Sender::Client;
         if slots.all(|slot| slot == first || (by_shard && map.owner_of(slot) == shard)) {
             return Ok(KeyLocation::Slot(shard, first));
         }
-        let alone = session.transaction.is_none();
-        let parts = (by_shard && alone).then(|| parts(spec, args, map)).flatten();
+        let alone = self.session.transaction.is_none();
+        let parts = (by_shard && alone).then(|| parts(self.spec, self.args, map)).flatten();
         parts.map(KeyLocation::Shards).ok_or(CROSS_SLOT)
     }
 
     /// Whether a command on all keys would miss those of a shard that this node leads but cannot
     /// answer for now.
-    fn misses_keys(&self, session: &Session, spec: &'static Command) -> bool {
-        let is_of_leaders = session.reads == ReadFrom::Leader || spec.flags.contains(Flags::WRITE);
-        let is_about_all = match spec.id {
-            CommandId::EXEC => transactions::is_about_all_keys(session),
-            _ => session.transaction.is_none() && spec.is_about_all_keys,
+    fn misses_keys(&self) -> bool {
+        let is_of_leaders =
+            self.session.reads == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
+        let is_about_all = match self.spec.id {
+            CommandId::EXEC => self.session.queued().any(|(it, _)| it.is_about_all_keys),
+            _ => self.session.transaction.is_none() && self.spec.is_about_all_keys,
         };
         is_about_all && is_of_leaders && Scope::is_hindered(self.server)
     }
 
     /// Whether commands of this session are forwarded.
-    fn forwards(&self, session: &Session) -> bool {
-        (self.server.config.hot().routing() == Routing::Forward || session.is_console)
-            && session.sender == Sender::Client
+    fn forwards(&self) -> bool {
+        (self.server.config.hot().routing() == Routing::Forward || self.session.is_console)
+            && self.session.sender == Sender::Client
             && self.server.replicated.is_none()
     }
 
     /// Whether a command is only queued, as its transaction is forwarded as a whole.
-    fn is_for_later(&self, session: &Session, spec: &'static Command) -> bool {
-        session.transaction.is_some() && !spec.runs_in_multi && self.forwards(session)
+    fn is_for_later(&self) -> bool {
+        self.session.transaction.is_some() && !self.spec.runs_in_multi && self.forwards()
     }
 
     /// Whether this node may answer for the shard.
-    fn admit(
-        &mut self,
-        session: &mut Session,
-        spec: &'static Command,
-        (shard, slot): (ShardId, Slot),
-        splits: u32,
-    ) -> Route {
+    fn admit(&mut self, (shard, slot): (ShardId, Slot), splits: u32) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return wait(session);
+            return wait(self.session);
         }
         let local = cluster.shards.of(shard);
         match local.authority() {
-            Authority::Leads(_) if self.misses_keys(session, spec) => wait(session),
+            Authority::Leads(_) if self.misses_keys() => wait(self.session),
             Authority::Leads(lease) => {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
                 // `EXEC` reads only once, so a majority is asked first.
-                let reads = spec.id == CommandId::EXEC || spec.flags.contains(Flags::READONLY);
+                let reads =
+                    self.spec.id == CommandId::EXEC || self.spec.flags.contains(Flags::READONLY);
                 if reads
                     && self.server.config.hot().reads() == Reads::ReadIndex
-                    && !session.waiting.take_confirmation(shard)
+                    && !self.session.waiting.take_confirmation(shard)
                 {
-                    return self.ask_majority(session, shard);
+                    return self.ask_majority(shard);
                 }
-                if self.needs_lock(spec) {
+                if self.spec.needs_lock() {
                     let queue_id = QueueId::of(shard);
                     if local.is_closed()
-                        || self.queue(queue_id).lead(lease.term) == Readiness::Pending
+                        || self.turn.queue(queue_id).lead(lease.term) == Readiness::Pending
                     {
-                        self.guard.release();
-                        return wait(session);
+                        self.turn.guard.release();
+                        return wait(self.session);
                     }
                 }
                 Route::Here(needed)
             }
-            Authority::Elsewhere(_) | Authority::Unsure if self.may_follow(session, spec) => {
-                self.admit_at_replica(session, spec, (shard, slot))
+            Authority::Elsewhere(_) | Authority::Unsure if self.may_follow() => {
+                self.admit_at_replica((shard, slot))
             }
             // The known leader may be gone, without a majority to elect another one.
             Authority::Elsewhere(_) | Authority::Absent
                 if !cluster.views.newest().may_be_led(shard) =>
             {
-                wait(session)
+                wait(self.session)
             }
-            Authority::Elsewhere(node) => self.moved(session, spec, (shard, slot), node),
-            Authority::Unsure => wait(session),
+            Authority::Elsewhere(node) => self.moved((shard, slot), node),
+            Authority::Unsure => wait(self.session),
             Authority::Absent => {
                 let view = cluster.views.newest();
                 match view.leaders.get(&shard) {
-                    Some(node) if view.myself != Some(*node) => {
-                        self.moved(session, spec, (shard, slot), *node)
-                    }
-                    _ => wait(session),
+                    Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
+                    _ => wait(self.session),
                 }
             }
         }
     }
 
-    /// Whether a command must lock its queue: it may write, or it watches keys or waits for them.
-    pub(crate) fn needs_lock(&self, spec: &'static Command) -> bool {
-        spec.may_write()
-            || spec.waits_for_keys()
-            || matches!(spec.id, CommandId::EXEC | CommandId::WATCH)
-    }
-
     /// Redirects the client to another node, or forwards the command.
-    pub(super) fn moved(
-        &self,
-        session: &mut Session,
-        spec: &'static Command,
-        (shard, slot): (ShardId, Slot),
-        node: NodeId,
-    ) -> Route {
-        if let Some(router) = self.router(session) {
-            return router.pass_on(session, node);
+    pub(super) fn moved(&mut self, (shard, slot): (ShardId, Slot), node: NodeId) -> Route {
+        if let Some(router) = self.router() {
+            return router.pass_on(self.session, node);
         }
-        let Some(cluster) = &self.server.cluster else { return wait(session) };
+        let Some(cluster) = &self.server.cluster else { return wait(self.session) };
         let view = cluster.views.newest();
-        let Some(address) = view.client_address(node) else { return wait(session) };
+        let Some(address) = view.client_address(node) else { return wait(self.session) };
         let (host, port) = (address.host(), address.port());
         // Messages go to the connection that subscribes.
-        if !self.forwards(session) || spec.subscribes {
+        if !self.forwards() || self.spec.subscribes {
             let moved = format!("MOVED {slot} {host}:{port}");
             return Route::Refused(CommandError::Retry(moved.into()));
         }
-        if spec.id == CommandId::WATCH || !session.watched.is_empty() {
+        if self.spec.id == CommandId::WATCH || !self.session.watched.is_empty() {
             return Route::Refused(CommandError::new(format!(
                 "ERR WATCH is not passed on: connect to the node that leads the key's shard, {host}:{port}"
             )));
         }
-        if spec.id == CommandId::EXEC && transactions::changes_session(session) {
+        if self.spec.id == CommandId::EXEC
+            && self.session.queued().any(|(it, _)| it.changes_session())
+        {
             return Route::Refused(CommandError::text(
                 "ERR a transaction with AUTH, HELLO, CLIENT, HIMPORT, READONLY, READWRITE or SELECT is not passed on: \
                  connect to the node that leads the keys' shard",
@@ -333,16 +329,16 @@ impl Turn<'_> {
     }
 
     /// Asks a majority whether this node leads. The command is retried afterwards.
-    pub(super) fn ask_majority(&self, session: &mut Session, shard: ShardId) -> Route {
-        let Some(cluster) = &self.server.cluster else { return wait(session) };
-        let Some(group) = cluster.shards.of(shard).group() else { return wait(session) };
-        let confirmation = session.waiting.request_confirmation(shard);
+    pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
+        let Some(cluster) = &self.server.cluster else { return wait(self.session) };
+        let Some(group) = cluster.shards.of(shard).group() else { return wait(self.session) };
+        let confirmation = self.session.waiting.request_confirmation(shard);
         let work = async move {
             if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
                 confirmation.give();
             }
         };
-        self.server.jobs.retry_after_task(&cluster.runtime, self.worker(), session, work);
+        self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
         Route::Later(Wait::Job)
     }
 }

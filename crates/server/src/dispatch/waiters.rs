@@ -12,7 +12,7 @@ use std::time::Duration;
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_topology::ValueType;
 
-use crate::acl::Denial;
+use crate::acl::LogContext;
 use crate::clients::Receiver;
 use crate::clock;
 use crate::command::{Command, registry};
@@ -22,6 +22,7 @@ use crate::data::turn::{Source, Turn};
 use crate::error::{CommandError, LONG_REPLY};
 use crate::net::{JobDone, Message, has_peer_left};
 use crate::resp::{Args, OwnedRequest, Reply};
+use crate::run::denial;
 use crate::session::key_wait::KeyWait;
 use crate::session::waiting::NeededLeadership;
 use crate::session::{Sender, Session};
@@ -130,7 +131,7 @@ impl Turn<'_> {
         // they must see uncommitted effects.
         let source = std::mem::replace(&mut self.source, Source::Single);
         let records_lock = self.records_lock.take();
-        let interrupted = self.begin();
+        let interrupted = self.begin_part();
         let begun = self.began;
         let until = begun + SERVING_TIME;
         while let Some(mut written) = self.queue(queue_id).waiters().take_written() {
@@ -145,7 +146,7 @@ impl Turn<'_> {
             }
         }
         // The time belongs to the commands that were served.
-        self.resume(interrupted + clock::monotonic().saturating_sub(begun));
+        self.began = interrupted + clock::monotonic().saturating_sub(begun);
         (self.source, self.records_lock) = (source, records_lock);
     }
 
@@ -225,7 +226,10 @@ impl Turn<'_> {
         let Some(spec) = registry::resolve(&args) else { return Served::No };
         let savepoint = self.queue(queue_id).savepoint();
         let mut session = stand_in(waiter);
-        let refusal = self.refusal(&mut session, spec, args);
+        let acl = &self.server.acl;
+        let denial = denial::check_again(acl, &mut session, spec, args).err();
+        let refusal =
+            denial.map(|it| denial::record(acl, &session, (spec, args), it, LogContext::TopLevel));
         let is_of_group = waiter.awaited.is_of_group();
         let mut bytes = Vec::new();
         // In a transaction, no command waits for anything.
@@ -277,20 +281,6 @@ impl Turn<'_> {
             worker.send(Message::Done(done));
         }
         Served::Yes
-    }
-
-    /// Why the client may no longer run its command, if so: permissions may have changed.
-    fn refusal(
-        &self,
-        session: &mut Session,
-        spec: &'static Command,
-        args: Args<'_>,
-    ) -> Option<CommandError> {
-        let denial = match session.login.user(&self.server.acl) {
-            Some(user) => user.permits(spec, &args).err()?,
-            None => Denial::Command,
-        };
-        Some(self.server.deny(session, spec, args, denial))
     }
 }
 

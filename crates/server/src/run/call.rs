@@ -11,6 +11,11 @@ use crate::spec::flags::Flags;
 use crate::spec::{CommandId, Spec};
 use crate::write_path::QueueId;
 
+/// A command: its specification and its function.
+pub(crate) type Entry = (&'static Spec, Handler);
+/// Finds the command of a request. `EXEC` and scripts get it from the registry, which is above this module.
+pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
+
 /// Length of a request from which its copies in the write path count as memory of clients.
 const LONG_WRITE: usize = 1 << 20;
 /// Number of such copies that count. The others exist for one batch at a time.
@@ -22,7 +27,7 @@ impl<'c, 's> Context<'c, 's> {
     pub(crate) fn new(
         turn: &'c mut Turn<'s>,
         session: &'c mut Session,
-        (spec, handler): (&'static Spec, Handler),
+        (spec, handler): Entry,
         queue_id: QueueId,
         (mode, visibility): (Mode, Visibility),
     ) -> Context<'c, 's> {
@@ -43,13 +48,15 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Runs a command as a part of this one, which is `EXEC` or a script. `first_own` is the number of
     /// operations in the open batch before those of the whole.
-    pub(crate) fn run_part(
+    pub(super) fn run_part(
         &mut self,
-        entry: (&'static Spec, Handler),
+        entry: Entry,
         first_own: usize,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
+        // An earlier part may have been `SELECT`.
+        self.turn.select(self.session.database);
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut part = Context::new(&mut *self.turn, &mut *self.session, entry, self.queue_id, how);
         part.first_own = first_own;

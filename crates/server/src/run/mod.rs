@@ -3,15 +3,25 @@
 //! ```text
 //!  call ─┬─ on the worker ─▶ reply ─▶ checked
 //!        ├─ many elements, bytes or arguments ─▶ long_commands: on another thread, with `detached` effects
-//!        └─ nothing to take yet ─▶ waiting: until one of its keys is written
+//!        ├─ nothing to take yet ─▶ waiting: until one of its keys is written
+//!        └─ transaction, script ─▶ a call for each of their commands; all effects in one batch
 //! ```
 //!
-//! `observers` shows the command to `MONITOR`, and remembers the keys that its client caches.
-//! `audit` logs changes of settings, users and the topology.
+//! | module | contents |
+//! |---|---|
+//! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
+//! | `audit` | logs changes of settings, users and the topology |
+//! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 
 mod audit;
 mod call;
-pub(crate) mod detached;
+pub(crate) mod denial;
+mod detached;
 mod long_commands;
 mod observers;
+pub(crate) mod script;
+pub(crate) mod timing;
+pub(crate) mod transaction;
 pub(crate) mod waiting;
+
+pub(crate) use self::call::{Entry, Resolver};

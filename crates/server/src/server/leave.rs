@@ -59,7 +59,7 @@ impl Server {
 
     /// Frees the commands of a transaction.
     pub(crate) fn discard(&self, transaction: Transaction) {
-        if transaction.queue.len() > AT_ONCE {
+        if transaction.commands().len() > AT_ONCE {
             self.jobs.run_in_background(Box::new(move |_| drop(transaction)));
         }
     }

@@ -20,6 +20,11 @@ impl CommandList {
         self.0.len()
     }
 
+    /// The command with this [index](super::CommandId::index).
+    pub fn get(self, index: usize) -> Option<&'static Spec> {
+        self.0.get(index).copied()
+    }
+
     /// The command of that name, in any case: `get`, `config|get`.
     pub fn find(self, full_name: &[u8]) -> Option<&'static Spec> {
         let mut all = self.0.iter().copied();

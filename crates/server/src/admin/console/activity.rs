@@ -17,7 +17,6 @@ use super::browser::Browser;
 use super::json::{self, Answer, Json};
 use crate::clients::Client;
 use crate::clock;
-use crate::command::registry;
 use crate::server::Server;
 use crate::stats::latency::SlowCommand;
 
@@ -65,15 +64,13 @@ fn slow_commands(server: &Server, access: &Access) -> Value {
 fn clients(server: &Server, access: &Access) -> Value {
     let has_details = access.permits(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
-        let last = client.last_command.load(Ordering::Relaxed).checked_sub(1);
-        let last = last.and_then(|index| registry::all().find(|spec| spec.id.index() == index));
         let mut row = json!({
             "id": client.id.0.to_string(),
             "age": clock::monotonic().saturating_sub(client.since).as_secs(),
             "idle": client.idle().as_secs(),
             "received": client.received.load(Ordering::Relaxed),
             "sent": client.sent.load(Ordering::Relaxed),
-            "last_command": last.map(|spec| spec.full_name),
+            "last_command": client.last_command(server.acl.commands),
             "memory": client.memory.load(Ordering::Relaxed),
             "blocked": client.blocked.is_on(),
         });

@@ -7,7 +7,6 @@
 
 mod help;
 mod kill;
-mod line;
 mod tracking;
 
 use std::collections::BTreeSet;
@@ -17,10 +16,10 @@ use std::time::Duration;
 
 use self::help::help;
 use self::kill::kill;
-pub use self::line::client_line;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::clients::{Client, ClientId, UnblockReply};
 use crate::command::definition::Command;
+use crate::command::registry;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
@@ -235,7 +234,7 @@ fn id(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandRe
 
 /// `CLIENT INFO`
 fn info(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.verbatim(&format!("{}\n", client_line(&cx.session.client)));
+    reply.verbatim(&format!("{}\n", cx.session.client.line(registry::specs())));
     Ok(())
 }
 
@@ -279,7 +278,7 @@ const LISTED_AT_ONCE: usize = 100;
 fn client_lines(clients: &[Arc<Client>]) -> String {
     let mut text = String::with_capacity(clients.len() * 320);
     for client in clients {
-        text.push_str(&client_line(client));
+        text.push_str(&client.line(registry::specs()));
         text.push('\n');
     }
     text

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use aryavarth_scripting::Library;
 
-use super::run::Program;
-use super::{FLAGS, check_count, run};
+use super::{FLAGS, check_count};
 use crate::clock;
 use crate::command::definition::Command;
+use crate::command::registry::RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
+use crate::run::script::{Program, run};
 use crate::scripting::functions::{Libraries, Loaded};
 use crate::scripting::running::Kind;
 use crate::server::Server;
@@ -144,7 +145,7 @@ fn call(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let keys = integer::parse_i64(&args[2])
         .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
     let keys = check_count(keys, args)?;
-    run::run(cx, Program::Function(Arc::clone(library), number), (args, keys), reply)
+    run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
 }
 
 fn libraries(cx: &Context<'_, '_>) -> Result<Arc<Libraries>, CommandError> {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::{ELEMENT_OVERHEAD, MAX_BEFORE_LAST, RECORD_OVERHEAD};
 use crate::command::client_for_tests::{Client, run, with_client};
+use crate::command::registry;
 use crate::data::collections::Found;
 use crate::data::context::{Context, Mode};
 use crate::error::CommandError;
@@ -92,9 +93,11 @@ fn a_refused_write_to_a_watched_key_ends_a_large_transaction() {
         client.run(&["SET", "a", "1"]);
         client.run(&["WATCH", "a"]);
         refuses.store(true, Ordering::SeqCst);
-        let queue = vec![OwnedRequest::of([&b"SET"[..], b"b", b"1"])];
-        let memory = MAX_BEFORE_LAST as usize;
-        client.session.set_transaction(Some(Transaction { queue, has_errors: false, memory }));
+        let mut transaction = Transaction::default();
+        let request = OwnedRequest::of([&b"SET"[..], b"b", b"1"]);
+        transaction.push(registry::find(b"set").unwrap(), request.args());
+        transaction.memory = MAX_BEFORE_LAST as usize;
+        client.session.set_transaction(Some(transaction));
         assert_eq!(client.run(&["EXEC"]), "*-1\r\n");
     });
 }

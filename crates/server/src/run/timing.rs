@@ -8,38 +8,31 @@
 
 use std::time::Duration;
 
-use super::{Command, transactions};
 use crate::clock;
 use crate::data::turn::Turn;
 use crate::metrics::Outcome;
 use crate::net::Output;
 use crate::resp::Args;
 use crate::session::{ReplyMode, Sender, Session};
-use crate::spec::CommandId;
 use crate::spec::flags::Flags;
+use crate::spec::{CommandId, Spec};
 use crate::stats::latency::slow_words;
 use crate::stats::{Awaited, Kind, Unfinished};
 
 /// Whether a command reads or writes data; `None` if neither, as `PING`.
-pub(crate) fn kind_of(session: &Session, spec: &Command) -> Option<Kind> {
-    let writes = match spec.id {
-        CommandId::EXEC => transactions::may_write(session),
-        _ if spec.may_write() => true,
-        _ if spec.flags.contains(Flags::READONLY) => false,
-        _ => return None,
-    };
-    Some(if writes { Kind::Write } else { Kind::Read })
+pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {
+    match session.may_write(spec) {
+        true => Some(Kind::Write),
+        false if spec.id == CommandId::EXEC => Some(Kind::Read),
+        false => spec.flags.contains(Flags::READONLY).then_some(Kind::Read),
+    }
 }
 
 impl Turn<'_> {
-    /// Starts to time a command inside a transaction. Returns the start of the transaction.
-    pub(crate) fn begin(&mut self) -> Duration {
+    /// Starts to time a command that runs during another one. Returns the start of that other command,
+    /// which the caller puts back into `began`.
+    pub(crate) fn begin_part(&mut self) -> Duration {
         std::mem::replace(&mut self.began, clock::monotonic())
-    }
-
-    /// Resumes timing the transaction, which began then.
-    pub(crate) fn resume(&mut self, began: Duration) {
-        self.began = began;
     }
 
     /// The request that is evaluated, if a client of this node waits for its reply.
@@ -53,7 +46,7 @@ impl Turn<'_> {
     pub(crate) fn note(
         &mut self,
         session: &Session,
-        spec: &'static Command,
+        spec: &'static Spec,
         args: Args<'_>,
         outcome: Outcome,
     ) {
@@ -65,7 +58,7 @@ impl Turn<'_> {
     }
 
     /// The same for a command that begins to wait for keys. `SLOWLOG` shows it once it has ended.
-    pub(crate) fn note_waiting(&mut self, spec: &'static Command, outcome: Outcome) {
+    pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
         self.server.note_time(took, || None);
@@ -83,7 +76,7 @@ impl Turn<'_> {
     pub(crate) fn note_write(
         &mut self,
         output: &mut Output,
-        spec: &'static Command,
+        spec: &'static Spec,
         args: Args<'_>,
         outcome: Outcome,
     ) {
@@ -99,7 +92,7 @@ impl Turn<'_> {
     pub(crate) fn unfinished(
         &mut self,
         session: &Session,
-        spec: &'static Command,
+        spec: &'static Spec,
         args: Args<'_>,
         outcome: Outcome,
         kind: Option<Kind>,

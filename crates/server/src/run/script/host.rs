@@ -6,10 +6,9 @@ use std::time::Duration;
 use aryavarth_scripting::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_topology::Slot;
 
-use crate::acl::{Denial, LogContext};
+use crate::acl::LogContext;
 use crate::clock;
 use crate::cluster::reserved;
-use crate::command::{Command, registry};
 use crate::data::context::Context;
 use crate::data::turn::Source;
 use crate::error::{
@@ -17,6 +16,7 @@ use crate::error::{
 };
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::detached::lock_records;
+use crate::run::{Entry, Resolver, denial};
 use crate::scripting::running::Running;
 use crate::session::Sender;
 use crate::spec::flags::Flags;
@@ -79,6 +79,7 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     first: usize,
     rights: Rights,
     place: Place,
+    resolver: Resolver,
     has_written: bool,
     /// Whether it has tried to write a locked key. Then it starts again on a thread that can wait.
     is_locked_out: bool,
@@ -95,12 +96,14 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         first: usize,
         rights: Rights,
         place: Place,
+        resolver: Resolver,
     ) -> ScriptHost<'h, 'c, 's> {
         ScriptHost {
             cx,
             first,
             rights,
             place,
+            resolver,
             has_written: false,
             is_locked_out: false,
             charged_notes: None,
@@ -127,16 +130,16 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     }
 
     /// Finds the command, and checks whether the script may run it now.
-    fn admit(&mut self, args: Args<'_>) -> Result<&'static Command, CommandError> {
-        let spec = registry::resolve(&args).ok_or(UNKNOWN)?;
+    fn admit(&mut self, args: Args<'_>) -> Result<Entry, CommandError> {
+        let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
         let checked = self.examine(spec, args);
         if checked.is_err() {
             self.cx.turn.stats.command(spec.id).reject();
         }
-        checked.map(|()| spec)
+        checked.map(|()| (spec, handler))
     }
 
-    fn examine(&mut self, spec: &'static Command, args: Args<'_>) -> CommandResult {
+    fn examine(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
         if !spec.accepts(args.len()) {
             return Err(WRONG_ARGUMENTS);
         }
@@ -185,17 +188,16 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         Ok(())
     }
 
-    fn permit(&mut self, spec: &'static Command, args: Args<'_>) -> CommandResult {
+    fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
         let (session, server) = (&mut *self.cx.session, self.cx.turn.server);
         if session.sender.is_trusted() {
             return Ok(());
         }
-        let denial = match session.login.user(&server.acl) {
-            Some(user) => user.permits(spec, &args).err(),
-            None => Some(Denial::Command),
+        let Err(denial) = denial::check_again(&server.acl, session, spec, args) else {
+            return Ok(());
         };
-        let Some(denial) = denial else { return Ok(()) };
-        let denied = server.deny_in(LogContext::Lua, session, spec, args, denial).to_string();
+        let denied =
+            denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua).to_string();
         let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
         Err(CommandError::because(format!("ACL failure in script: {why}")))
     }
@@ -229,7 +231,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// Runs a command, as a transaction does.
     fn perform(
         &mut self,
-        spec: &'static Command,
+        (spec, handler): Entry,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
@@ -242,24 +244,22 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
         let (first_own, queue_id) = (self.first, self.cx.queue_id);
         let cx = &mut *self.cx;
-        // An earlier command may have been `SELECT`.
-        cx.turn.select(cx.session.database);
         let is_on_own_thread = matches!(self.place, Place::OwnThread(_));
         if is_on_own_thread && cx.turn.source == Source::Follower {
             cx.turn.records_lock = Some(lock_records(cx.turn.server, queue_id)?);
         }
-        let began = cx.turn.begin();
+        let began = cx.turn.begin_part();
         // The script needs the whole reply, however long it is.
         let sender = std::mem::replace(&mut cx.session.sender, Sender::ForwardingNode);
         cx.turn.runs_script = true;
-        let result = cx.run_part(spec.entry(), first_own, args, reply);
+        let result = cx.run_part((spec, handler), first_own, args, reply);
         cx.turn.runs_script = false;
         cx.session.sender = sender;
         if is_on_own_thread {
             cx.turn.records_lock = None;
         }
         cx.turn.note(cx.session, spec, args, (&result).into());
-        cx.turn.resume(began);
+        cx.turn.began = began;
         result
     }
 }
@@ -269,11 +269,11 @@ impl Host for ScriptHost<'_, '_, '_> {
         self.count_error();
         let (args, start) = (words.args(), reply.buffer().len());
         let admitted = self.admit(args);
-        self.is_locked_out |= admitted.as_ref().is_ok_and(|spec| self.meets_lock(spec, args));
+        self.is_locked_out |= admitted.as_ref().is_ok_and(|(spec, _)| self.meets_lock(spec, args));
         if self.is_locked_out {
             return reply.error("ERR The key is locked");
         }
-        let result = admitted.and_then(|spec| self.perform(spec, args, reply));
+        let result = admitted.and_then(|entry| self.perform(entry, args, reply));
         if let Err(error) = result {
             let text = error.to_string();
             reply.buffer().truncate(start);
@@ -284,9 +284,8 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn may_run(&mut self, words: &OwnedRequest) -> Option<bool> {
         let args = words.args();
-        let spec = registry::resolve(&args)?;
-        let user = self.cx.session.login.user(&self.cx.turn.server.acl);
-        Some(user.is_some_and(|user| user.permits(spec, &args).is_ok()))
+        let (spec, _) = (self.resolver)(args)?;
+        Some(denial::check_again(&self.cx.server().acl, self.cx.session, spec, args).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {

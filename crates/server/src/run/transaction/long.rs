@@ -9,47 +9,49 @@
 
 use std::sync::Arc;
 
+use super::are_unchanged;
 use crate::clients::Publication;
-use crate::command::definition::Command;
-use crate::command::transactions::are_unchanged;
 use crate::data::context::{Context, Mode};
 use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
+use crate::run::Resolver;
 use crate::run::detached::Detached;
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
 use crate::session::watched_keys::WatchedKeys;
+use crate::spec::Spec;
 use crate::spec::flags::Flags;
 use crate::write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
 
 struct LongTransaction {
     detached: Detached,
     transaction: Transaction,
+    resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
 }
 
 /// Whether a transaction runs on another thread. Commands that change the state of the connection need
 /// its worker.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
-    let is_movable = |spec: &Command| {
+    let is_movable = |spec: &Spec| {
         !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) && !spec.is_about_all_keys
     };
-    let arguments: usize = transaction.queue.iter().map(|request| request.args().len()).sum();
+    let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
     arguments > MAX_ARGUMENTS_ON_WORKER
-        && super::commands(transaction)
-            .all(|(spec, args)| is_movable(spec) && !super::is_of_session(spec, args))
+        && transaction.commands().all(|(spec, _)| is_movable(spec) && !spec.changes_session())
 }
 
 /// Runs a transaction while the connection waits.
-pub(crate) fn start(
+pub(super) fn start(
     cx: &mut Context<'_, '_>,
     transaction: Transaction,
+    resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (detached, watched) = (Detached::of(cx), cx.session.take_watched());
-    let long = LongTransaction { detached, transaction, watched };
+    let long = LongTransaction { detached, transaction, resolver, watched };
     // The other thread waits for earlier writes.
     cx.depends = None;
     cx.offload(reply, move |server, reply| long.run(server, reply))
@@ -71,15 +73,11 @@ impl LongTransaction {
 
     /// The keys of the commands, and the watched ones.
     fn keys(&self) -> Vec<&[u8]> {
-        let mut keys: Vec<&[u8]> = self.watched.0.iter().map(|(_, key, _)| key).collect();
-        for (spec, args) in super::commands(&self.transaction) {
-            keys.extend(spec.key_names(&args));
-        }
-        keys
+        self.watched.0.iter().map(|(_, key, _)| key).chain(self.transaction.keys()).collect()
     }
 
     fn keys_to_lock(&self) -> Locked {
-        match super::commands(&self.transaction).any(|(spec, _)| spec.may_use_undeclared_keys()) {
+        match self.transaction.commands().any(|(spec, _)| spec.may_use_undeclared_keys()) {
             true => Locked::All,
             false => Locked::keys(self.keys()),
         }
@@ -101,9 +99,9 @@ impl LongTransaction {
             &server.write_queues.of(self.detached.queue_id).lock(),
             &self.transaction,
         )?;
-        let (outcome, mut effects) = self
-            .detached
-            .run(server, Mode::Transaction, |cx| super::run_all(cx, &self.transaction, reply));
+        let (outcome, mut effects) = self.detached.run(server, Mode::Transaction, |cx| {
+            super::run_all(cx, &self.transaction, self.resolver, reply)
+        });
         outcome?;
         let messages = std::mem::take(&mut effects.messages);
         let batch = self.detached.propose(server, &self.keys(), effects)?;

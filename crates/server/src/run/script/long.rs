@@ -13,10 +13,11 @@ use std::sync::Arc;
 use aryavarth_scripting::RunError;
 
 use super::host::{Place, Rights, ScriptHost};
-use super::run::{BEFORE_KEYS, Program};
+use super::{BEFORE_KEYS, Program};
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
 use crate::resp::{Args, OwnedRequest, Reply};
+use crate::run::Resolver;
 use crate::run::detached::{Detached, Effects};
 use crate::scripting::running::Running;
 use crate::server::Server;
@@ -31,6 +32,7 @@ struct Long {
     program: Program,
     request: OwnedRequest,
     keys: usize,
+    resolver: Resolver,
     detached: Detached,
 }
 
@@ -39,10 +41,11 @@ pub(super) fn start(
     cx: &mut Context<'_, '_>,
     program: Program,
     (args, keys): (Args<'_>, usize),
+    resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (request, detached) = (OwnedRequest::copy(args), Detached::of(cx));
-    let long = Long { program, request, keys, detached };
+    let long = Long { program, request, keys, resolver, detached };
     cx.offload(reply, move |server, reply| long.run(server, reply))
 }
 
@@ -87,7 +90,7 @@ impl Long {
         let rights = Rights::new(self.detached.spec, self.program.flags(), first_key);
         let place = Place::OwnThread(Arc::clone(running));
         self.detached.run(server, Mode::Transaction, |cx| {
-            let mut host = ScriptHost::new(cx, 0, rights, place);
+            let mut host = ScriptHost::new(cx, 0, rights, place, self.resolver);
             let outcome = self.program.run(server, (args, self.keys), &mut host, reply);
             if let Ok(outcome) = &outcome {
                 host.finish(outcome);

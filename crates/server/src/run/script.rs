@@ -1,12 +1,27 @@
-//! Starts scripts and functions.
+//! Runs scripts and functions.
+//!
+//! ```text
+//!  EVAL ─▶ run: on the worker, while it holds the queue of the script's keys
+//!            │ ends ─▶ its effects are in the open batch, as those of a transaction
+//!            │ takes too long ─▶ its effects are taken back, and it starts again in
+//!            ▼
+//!          long: on a thread of its own, with a private queue; others go on meanwhile
+//!            │ ends ─▶ its effects are proposed as one batch
+//!            └ SCRIPT KILL ─▶ nothing was written
+//! ```
+//!
+//! The log contains the effects of scripts, never scripts. `host` runs the commands of a script.
+
+mod host;
+mod long;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_scripting::{Flags, Host, Interpreter, RunError, Script};
 
-use super::host::{Place, Rights, ScriptHost};
-use super::long;
+use self::host::{Place, Rights, ScriptHost};
+use super::Resolver;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY};
 use crate::resp::{Args, Reply};
@@ -19,7 +34,7 @@ use crate::spec::flags::Flags as CommandFlags;
 /// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
 const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
 /// Arguments before the keys: the command, the script, the number of keys.
-pub(super) const BEFORE_KEYS: usize = 3;
+const BEFORE_KEYS: usize = 3;
 
 /// A script, or a function of a library.
 #[derive(Clone)]
@@ -53,7 +68,7 @@ impl Program {
     }
 
     /// Loads the library of a function into the interpreter of this thread.
-    pub(super) fn prepare(&self, server: &Server) -> CommandResult {
+    fn prepare(&self, server: &Server) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
         let load =
             |interpreter: &mut Interpreter| functions::load_again(interpreter, &library.library);
@@ -61,7 +76,7 @@ impl Program {
     }
 
     /// Runs it with the arguments of a request, of which the first `keys` are keys.
-    pub(super) fn run(
+    fn run(
         &self,
         server: &Server,
         (args, keys): (Args<'_>, usize),
@@ -106,11 +121,12 @@ pub(crate) fn run(
     cx: &mut Context<'_, '_>,
     program: Program,
     (args, keys): (Args<'_>, usize),
+    resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     program.check(cx)?;
     if cx.mode == Mode::Single && matches!(&program, Program::Script(script) if is_long(script)) {
-        return long::start(cx, program, (args, keys), reply);
+        return long::start(cx, program, (args, keys), resolver, reply);
     }
     program.prepare(cx.server())?;
     // From here on, the queue is locked, so no other write comes between.
@@ -129,7 +145,7 @@ pub(crate) fn run(
     // A transaction cannot wait for another thread.
     let place = Place::worker(cx.mode == Mode::Single, longest);
     let database = cx.session.database;
-    let mut host = ScriptHost::new(cx, savepoint.operations, rights, place);
+    let mut host = ScriptHost::new(cx, savepoint.operations, rights, place, resolver);
     let mut outcome = program.run(server, (args, keys), &mut host, reply);
     if host.is_locked_out() {
         outcome = Ok(Err(RunError::Stopped));
@@ -146,7 +162,11 @@ pub(crate) fn run(
             cx.turn.published.truncate(published);
             cx.depends = earlier;
             reply.buffer().truncate(start);
-            if can_move { long::start(cx, program, (args, keys), reply) } else { Err(TOO_LONG) }
+            if can_move {
+                long::start(cx, program, (args, keys), resolver, reply)
+            } else {
+                Err(TOO_LONG)
+            }
         }
     }
 }

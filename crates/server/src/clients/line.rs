@@ -1,0 +1,75 @@
+//! The description of a client in `CLIENT LIST`, `CLIENT INFO` and `ACL LOG`.
+
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
+
+use super::{Client, Origin};
+use crate::clock;
+use crate::spec::CommandList;
+
+impl Client {
+    /// The fields of Redis 7.2 in its order, without the end of the line. Fields without a meaning here
+    /// are 0.
+    pub fn line(&self, commands: CommandList) -> String {
+        let names = self.names().clone();
+        let count = |number: &std::sync::atomic::AtomicUsize| number.load(Ordering::Relaxed);
+        let (input, output) = (count(&self.input), count(&self.output));
+        let memory = count(&self.memory) + size_of::<Client>();
+        let [channels, patterns, shard_channels] = self.subscriptions.each_ref().map(count);
+        let mut line = String::with_capacity(320);
+        let written = write!(
+            line,
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={channels} \
+         psub={patterns} ssub={shard_channels} multi={} watch={} qbuf={input} qbuf-free=0 argv-mem=0 \
+         multi-mem=0 rbs={output} rbp=0 obl={output} oll=0 omem=0 tot-mem={memory} events={} cmd={} \
+         user={} redir={} resp={} \
+         lib-name={} lib-ver={}",
+            self.id.0,
+            self.origin.peer(),
+            self.origin.local(),
+            self.fd,
+            names.name,
+            clock::monotonic().saturating_sub(self.since).as_secs(),
+            self.idle().as_secs(),
+            flags(self),
+            self.database.load(Ordering::Relaxed),
+            self.queued.load(Ordering::Relaxed),
+            count(&self.watched),
+            if output > 0 { "rw" } else { "r" },
+            self.last_command(commands).unwrap_or("NULL"),
+            names.user,
+            self.redirection.load(Ordering::Relaxed),
+            self.protocol.load(Ordering::Relaxed),
+            names.library,
+            names.library_version,
+        );
+        written.expect("a string takes everything");
+        line
+    }
+
+    /// The name of the command that it has sent last.
+    pub fn last_command(&self, commands: CommandList) -> Option<&'static str> {
+        let index = self.last_command.load(Ordering::Relaxed).checked_sub(1)?;
+        commands.get(index).map(|spec| spec.full_name)
+    }
+}
+
+/// One letter for each property; `N` if there is none.
+fn flags(client: &Client) -> String {
+    let is = |flag: &std::sync::atomic::AtomicBool| flag.load(Ordering::Relaxed);
+    let letters = [
+        ('O', is(&client.is_monitor)),
+        ('P', client.is_subscriber()),
+        ('x', client.queued.load(Ordering::Relaxed) >= 0),
+        ('b', client.blocked.is_on()),
+        ('t', client.redirection.load(Ordering::Relaxed) >= 0),
+        ('R', is(&client.has_broken_redirection)),
+        ('B', is(&client.tracks_prefixes)),
+        ('A', is(&client.killed)),
+        ('U', matches!(client.origin, Origin::File(_))),
+        ('e', is(&client.no_evict)),
+        ('T', is(&client.no_touch)),
+    ];
+    let set: String = letters.iter().filter(|(_, set)| *set).map(|(letter, _)| letter).collect();
+    if set.is_empty() { "N".to_owned() } else { set }
+}

@@ -1,0 +1,47 @@
+//! Requests that access lists deny.
+
+use crate::acl::{AclStore, Denial, LogContext, LogEvent};
+use crate::clock;
+use crate::error::CommandError;
+use crate::resp::Args;
+use crate::session::Session;
+use crate::spec::Spec;
+
+/// Checks a command that runs after its request was checked: a queued or waiting one, or that of a script.
+/// The user may have changed since, or may have been deleted.
+pub(crate) fn check_again(
+    acl: &AclStore,
+    session: &mut Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<(), Denial> {
+    session.login.user(acl).ok_or(Denial::Command)?.permits(spec, &args)
+}
+
+/// Records a denied request in `ACL LOG`. Returns the error reply.
+pub(crate) fn record(
+    acl: &AclStore,
+    session: &Session,
+    (spec, args): (&Spec, Args<'_>),
+    denial: Denial,
+    context: LogContext,
+) -> CommandError {
+    let user = session.login.last_seen();
+    let line = session.client.line(acl.commands);
+    let event = LogEvent {
+        reason: denial.reason(),
+        context,
+        object: denial.object(spec, &args),
+        username: user.name(),
+        client_info: line.as_bytes(),
+    };
+    acl.log().record(&event, clock::wall_millis());
+    tracing::debug!(
+        client = session.client.id.0,
+        user = String::from_utf8_lossy(user.name()).into_owned(),
+        command = spec.full_name,
+        reason = denial.reason().name(),
+        "command refused by ACL"
+    );
+    CommandError::new(denial.message(user, spec))
+}

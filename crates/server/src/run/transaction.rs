@@ -1,0 +1,208 @@
+//! Runs the commands of a transaction as one step, with their effects in one batch.
+//!
+//! ```text
+//!  WATCH k ─▶ flag, raised by any write to k
+//!  MULTI ─▶ commands are queued, checked but not run
+//!  EXEC ─▶ flag raised? nothing happens, the reply is null
+//!          otherwise all commands run while the queue is locked, so no other write comes between,
+//!          and their writes are in one batch
+//! ```
+
+mod long;
+
+pub(crate) use self::long::is_long;
+
+use aryavarth::UnixMillis;
+use aryavarth_topology::Database;
+
+use super::{Entry, Resolver, denial};
+use crate::acl::{Denial, LogContext};
+use crate::data::context::Context;
+use crate::data::turn::Source;
+use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
+use crate::resp::{Args, Reply};
+use crate::server::Server;
+use crate::session::watched_keys::{Watched, WatchedKeys};
+use crate::session::{Sender, Session, Transaction};
+use crate::spec::flags::Flags;
+use crate::spec::{CommandId, Spec};
+use crate::value::integer;
+use crate::write_path::{QueueGuard, State, WatchFlag};
+
+/// The error of an `EXEC` after a queued command was refused.
+const DISCARDED: CommandError =
+    CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+
+/// Runs a transaction on the worker, or on another thread if it is long. Ends the watch of its keys.
+pub(crate) fn run(
+    cx: &mut Context<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    // It was begun before the server became a replica.
+    if cx.server().replica.refuses_writes_of(cx.session.sender) && transaction.has(Flags::WRITE) {
+        forget_watched(cx);
+        return Err(READ_ONLY_REPLICA);
+    }
+    if cx.server().lacks_replicas()
+        && cx.session.sender != Sender::Server
+        && transaction.has(Flags::WRITE)
+    {
+        forget_watched(cx);
+        return Err(aborted(&NO_REPLICAS.to_string()));
+    }
+    if !transaction.has_errors && cx.turn.source != Source::Follower && is_long(&transaction) {
+        return long::start(cx, transaction, resolver, reply);
+    }
+    if !transaction.has_errors && transaction.may_write() {
+        // Before the watched keys are checked: they change if the log refuses earlier writes.
+        cx.limits().make_room_for(transaction.memory);
+    }
+    let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
+    let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.now());
+    forget_watched(cx);
+    if transaction.has_errors {
+        return Err(DISCARDED);
+    }
+    if !are_unchanged {
+        reply.null_array();
+        return Ok(());
+    }
+    check_log(cx.queue(), &transaction)?;
+    run_all(cx, &transaction, resolver, reply)
+}
+
+/// Runs all commands of a transaction.
+///
+/// # Errors
+/// If it writes, and a key has a corrupt record. Nothing has run then.
+fn run_all(
+    cx: &mut Context<'_, '_>,
+    transaction: &Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    check_keys(cx, transaction)?;
+    cx.first_own = cx.queue().gathered().0;
+    let start = reply.buffer().len();
+    reply.array(transaction.commands().len());
+    for (spec, args) in transaction.commands() {
+        // All writes are done, and the replies to reads would be dropped.
+        if !cx.overflows(reply, start) || !spec.flags.contains(Flags::READONLY) {
+            run_queued(cx, resolver(args).expect("only known commands are queued"), args, reply);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise only
+/// part of the transaction would take effect.
+fn check_log(state: &State, transaction: &Transaction) -> CommandResult {
+    let refusal = match (transaction.has(Flags::DENYOOM), transaction.may_write()) {
+        (true, _) => state.refusal(),
+        (false, true) => state.fence(),
+        (false, false) => None,
+    };
+    refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
+}
+
+/// The same if it writes, and one of its keys has a corrupt record.
+fn check_keys(cx: &mut Context<'_, '_>, transaction: &Transaction) -> CommandResult {
+    if !transaction.may_write() {
+        return Ok(());
+    }
+    let mut database = cx.session.database;
+    for (spec, args) in transaction.commands() {
+        if spec.id == CommandId::SELECT {
+            // A wrong number changes nothing.
+            let number = integer::parse_i64(&args[1]);
+            database = number.and_then(|it| cx.server().databases.find(it)).unwrap_or(database);
+        }
+        let keys = spec.key_names(&args);
+        let probed = cx.in_database(database, |cx| cx.probe(keys));
+        probed.map_err(|error| aborted(&error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// The error of an `EXEC` that was itself refused. It ends the transaction.
+pub(crate) fn aborted(why: &str) -> CommandError {
+    let why = why.strip_prefix("ERR ").unwrap_or(why);
+    CommandError::new(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
+/// Ends a transaction whose `EXEC` was refused.
+pub(crate) fn abort(session: &mut Session, server: &Server) {
+    session.set_transaction(None);
+    let mut guard = QueueGuard::new(&server.write_queues);
+    server.unwatch(&mut guard, session.take_watched());
+}
+
+/// Whether no watched key was written to or has expired meanwhile.
+fn are_unchanged(
+    server: &Server,
+    watched: &WatchedKeys,
+    flag: &WatchFlag,
+    now: UnixMillis,
+) -> bool {
+    if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
+        return false;
+    }
+    // After a split of the shard, the old queue does not detect writes to the key.
+    let has_moved = |(_, key, watched): (Database, &[u8], Watched)| {
+        server.write_queues.queue_of(key) != watched.queue_id
+    };
+    !server.write_queues.are_several() || !watched.iter().any(has_moved)
+}
+
+/// Runs a command of the transaction and writes its reply or its error.
+fn run_queued(cx: &mut Context<'_, '_>, entry: Entry, args: Args<'_>, reply: &mut Reply<'_>) {
+    let start = reply.buffer().len();
+    let (spec, began) = (entry.0, cx.turn.begin_part());
+    let result =
+        permit(cx, spec, args).and_then(|()| cx.run_part(entry, cx.first_own, args, reply));
+    cx.turn.note(cx.session, spec, args, (&result).into());
+    cx.turn.began = began;
+    if let Err(error) = result {
+        let text = error.to_string();
+        cx.turn.stats.error(&text);
+        reply.buffer().truncate(start);
+        reply.error(&text);
+    }
+}
+
+/// Checks permissions again: they may have changed since the command was queued.
+fn permit(cx: &mut Context<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResult {
+    if cx.session.sender.is_trusted() {
+        return Ok(());
+    }
+    let acl = &cx.server().acl;
+    let Err(denial) = denial::check_again(acl, cx.session, spec, args) else { return Ok(()) };
+    denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
+    // The words are those of Redis for this occasion.
+    let reason = match denial {
+        Denial::Command => "no permission to execute the command or subcommand",
+        Denial::Key(_) => "no permission to touch the specified keys",
+        Denial::Channel(_) => {
+            "no permission to access one of the channels used as arguments to the command"
+        }
+    };
+    Err(CommandError::new(format!(
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC \
+         call. This command is no longer allowed for the following reason: {reason}"
+    )))
+}
+
+pub(crate) fn forget_watched(cx: &mut Context<'_, '_>) {
+    if !cx.session.watched.is_empty() {
+        let watched = cx.session.take_watched();
+        cx.server().unwatch(&mut cx.turn.guard, watched);
+    }
+}
+
+/// Discards the transaction and the watched keys of a session that `RESET` resets.
+pub(crate) fn abandon(cx: &mut Context<'_, '_>) {
+    cx.session.set_transaction(None);
+    forget_watched(cx);
+}
