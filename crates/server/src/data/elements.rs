@@ -23,7 +23,7 @@ mod log_for_tests;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod model_tests;
-mod random;
+pub(super) mod random;
 mod ranks;
 mod stored;
 #[cfg(test)]

@@ -5,13 +5,14 @@
 //! ```
 
 mod items;
+mod large;
 mod search;
 mod transfer;
 
 pub(crate) use self::search::Search;
 pub(crate) use self::transfer::{Amount, Order, Transfer};
 
-use self::items::Inserted;
+use self::large::{Inserted, LargeList};
 use super::changes::Change;
 use super::collections::Found;
 use super::context::Context;
@@ -101,7 +102,7 @@ impl ListAt<'_, '_, '_> {
             Found::Missing => reply.null(),
             Found::Small(()) => {}
             Found::Large(root) => {
-                let item = Elements::of::<List>(self.cx, root.id).item(index)?;
+                let item = LargeList::of(self.cx, root).item(index)?;
                 reply.bulk_or_null(item.as_ref().map(|item| item.value.as_slice()));
             }
         }
@@ -164,7 +165,7 @@ impl ListAt<'_, '_, '_> {
                     cx.collections().store(key, &value, expires_at, event)
                 }
                 Found::Large(root) => {
-                    let old = Elements::of::<List>(cx, root.id).item(index)?.ok_or(OUT_OF_RANGE)?;
+                    let old = LargeList::of(cx, root).item(index)?.ok_or(OUT_OF_RANGE)?;
                     cx.limits().check_elements(2, key.len() + item.len())?;
                     Elements::of::<List>(cx, root.id).replace(Part::Items, old.suffix(), item)?;
                     cx.note_change(key, root.id, event);
@@ -188,13 +189,13 @@ impl ListAt<'_, '_, '_> {
                     Ok(removed)
                 }
                 Found::Large(root) => {
-                    let found = Elements::of::<List>(cx, root.id).equal(item, end, most)?;
+                    let found = LargeList::of(cx, root).equal(item, end, most)?;
                     if found.is_empty() {
                         // Nothing changes, which needs no room in the batch.
                         return Ok(0);
                     }
                     if cx.limits().has_room_for_elements(found.len() + 2, key.len())? {
-                        Elements::of::<List>(cx, root.id).remove_items(&found)?;
+                        LargeList::of(cx, root).remove_items(&found)?;
                         cx.collections().changed::<List>(key, root.id, event)?;
                     } else {
                         items::rewrite(cx, key, root, event, |list| {
@@ -247,18 +248,21 @@ impl ListAt<'_, '_, '_> {
             Found::Missing => return Ok(Insertion::NoList),
             Found::Small(list) => list,
             Found::Large(root) => {
-                let mut list = Elements::of::<List>(cx, root.id);
+                let mut list = LargeList::of(cx, root);
                 let Some(pivot) = list.equal(pivot, End::Left, 1)?.pop() else {
                     return Ok(Insertion::NoPivot);
                 };
                 cx.limits().check_elements(2, key.len() + item.len())?;
-                let mut list = Elements::of::<List>(cx, root.id);
+                let mut list = LargeList::of(cx, root);
                 if list.insert(&pivot, side, item)? == Inserted::Yes {
-                    let length = list.len()? as usize;
+                    let length = list.len()?;
                     cx.note_change(key, root.id, event);
                     return Ok(Insertion::Done(length));
                 }
-                Stored { value: list.gather()?, expires_at: root.expires_at }
+                Stored {
+                    value: Elements::of::<List>(cx, root.id).gather()?,
+                    expires_at: root.expires_at,
+                }
             }
         };
         let Some(pivot) = value.items().position(|item| item == pivot) else {

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::collections::MALFORMED;
-use super::elements::Elements;
+use super::context::Context;
+use super::elements::{Elements, Root};
 use crate::error::CommandError;
 use crate::value::elements::{
     Element, Part, name_suffix, pack_score, score_and_member, score_suffix, unpack_score,
@@ -57,32 +58,42 @@ impl Ranked for SortedSet {
     }
 }
 
-impl Elements<'_, '_, '_> {
+/// A sorted set with records for each member.
+pub(super) struct LargeSortedSet<'e, 'c, 's> {
+    pub elements: Elements<'e, 'c, 's>,
+}
+
+impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
+    pub fn of(cx: &'e mut Context<'c, 's>, root: Root) -> Self {
+        LargeSortedSet { elements: Elements::of::<SortedSet>(cx, root.id) }
+    }
+
     /// The places of the members with these suffixes.
     fn places(&mut self, suffixes: Option<Suffixes>) -> Result<Range<usize>, CommandError> {
         let Some((from, to)) = suffixes else { return Ok(0..0) };
-        let start = self.rank(Part::Scores, &from)? as usize;
-        let length = self.count_between(Part::Scores, &from, to.as_deref())? as usize;
+        let start = self.elements.rank(Part::Scores, &from)? as usize;
+        let length = self.elements.count_between(Part::Scores, &from, to.as_deref())? as usize;
         Ok(start..start + length)
     }
 
     /// The members at `places`, which must exist.
     pub fn members_at(&mut self, places: Range<usize>) -> Result<SortedSet, CommandError> {
-        let is_last = places.start > 0 && places.end == self.len()? as usize;
+        let is_last = places.start > 0 && places.end == self.elements.len()? as usize;
         let end = if is_last { End::Right } else { End::Left };
-        let mut walk = self.walk_places(Part::Scores, &places, end)?;
+        let mut walk = self.elements.walk_places(Part::Scores, &places, end)?;
         let (mut found, mut outermost) = (Vec::with_capacity(places.len()), None);
         for _ in places.clone() {
-            let element = walk.next(self)?.ok_or(MALFORMED)?;
+            let element = walk.next(&mut self.elements)?.ok_or(MALFORMED)?;
             let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
-            let (key, value) = (self.key(Part::Names, &name_suffix(member)), pack_score(score));
+            let (key, value) =
+                (self.elements.key(Part::Names, &name_suffix(member)), pack_score(score));
             found.push(Element { key, value: value.to_vec() });
             outermost = outermost.or(Some(u64::from_be_bytes(value)));
         }
-        let (first, last) = self.summary()?.ends.unwrap_or((0, u64::MAX));
+        let (first, last) = self.elements.summary()?.ends.unwrap_or((0, u64::MAX));
         match outermost {
-            Some(score) if end == End::Right => self.cache_ends(Some((first, score)))?,
-            Some(score) if places.start == 0 => self.cache_ends(Some((score, last)))?,
+            Some(score) if end == End::Right => self.elements.cache_ends(Some((first, score)))?,
+            Some(score) if places.start == 0 => self.elements.cache_ends(Some((score, last)))?,
             _ => {}
         }
         SortedSet::gather(&mut found.into_iter()).ok_or(MALFORMED)
@@ -124,9 +135,9 @@ fn suffixes<T: Copy>(
     Some((from, to))
 }
 
-impl Ranked for Elements<'_, '_, '_> {
+impl Ranked for LargeSortedSet<'_, '_, '_> {
     fn count(&mut self) -> Result<usize, CommandError> {
-        Ok(self.len()? as usize)
+        Ok(self.elements.len()? as usize)
     }
 
     fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
@@ -137,7 +148,9 @@ impl Ranked for Elements<'_, '_, '_> {
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
-        let Some(first) = self.outermost(Part::Scores, End::Left)? else { return Ok(0..0) };
+        let Some(first) = self.elements.outermost(Part::Scores, End::Left)? else {
+            return Ok(0..0);
+        };
         let (score, _) = score_and_member(first.suffix()).ok_or(MALFORMED)?;
         let behind = |member: &[u8]| [&score_suffix(score, member)[..], &[0]].concat();
         let suffixes = suffixes(interval, |member| score_suffix(score, member), behind);
@@ -145,9 +158,11 @@ impl Ranked for Elements<'_, '_, '_> {
     }
 
     fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
-        let Some(score) = self.get(Part::Names, &name_suffix(member))? else { return Ok(None) };
+        let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
+            return Ok(None);
+        };
         let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
-        let place = self.rank(Part::Scores, &score_suffix(score, member))?;
+        let place = self.elements.rank(Part::Scores, &score_suffix(score, member))?;
         Ok(Some((place as usize, score)))
     }
 }

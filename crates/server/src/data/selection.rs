@@ -20,8 +20,8 @@ pub use self::named::NamedElements;
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::difference::{Difference, ElementList, scatter};
-use super::elements::{Elements, Root};
-use super::ranked::Ranked;
+use super::elements::{Elements, Root, random};
+use super::ranked::{LargeSortedSet, Ranked};
 use super::write::{DEL, Event};
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, MAX_NAME, name, name_suffix, split_deadline, suffix};
@@ -120,7 +120,7 @@ impl Selections<'_, '_, '_> {
                 elements.with_suffixes(possible.map(|name| name_suffix(name)))
             }
             Needed::Random(count) => {
-                C::gather(&mut elements.random(count)?.into_iter()).ok_or(MALFORMED)
+                C::gather(&mut random::sample(&mut elements, count)?.into_iter()).ok_or(MALFORMED)
             }
         }
     }
@@ -259,9 +259,9 @@ impl Selections<'_, '_, '_> {
                 Found::Missing => Stored::default(),
                 Found::Small(stored) => stored,
                 Found::Large(root) => {
-                    let mut elements = Elements::of::<SortedSet>(self.cx, root.id);
-                    let places = places(&mut elements)?;
-                    let value = elements.members_at(places)?;
+                    let mut set = LargeSortedSet::of(self.cx, root);
+                    let places = places(&mut set)?;
+                    let value = set.members_at(places)?;
                     let places = 0..value.len();
                     return Ok((Selection::of_large(root, value)?, places));
                 }

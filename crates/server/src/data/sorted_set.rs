@@ -14,8 +14,7 @@ use super::changes::Change;
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::draws::Draws;
-use super::elements::Elements;
-use super::ranked::Ranked;
+use super::ranked::{LargeSortedSet, Ranked};
 use super::selection::{Needed, Selection};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
@@ -109,8 +108,8 @@ impl SortedSetAt<'_, '_, '_> {
             Found::Missing => return Ok(None),
             Found::Small(found) => found,
             Found::Large(root) => {
-                let mut set = Elements::of::<SortedSet>(self.cx, root.id);
-                (Ranked::count(&mut set)?, set.place_of(member)?)
+                let mut set = LargeSortedSet::of(self.cx, root);
+                (set.count()?, set.place_of(member)?)
             }
         };
         Ok(found.map(|(rank, score)| match direction {
@@ -138,9 +137,7 @@ impl SortedSetAt<'_, '_, '_> {
         match found {
             Found::Missing => Ok(0),
             Found::Small(count) => Ok(count),
-            Found::Large(root) => {
-                Ok(span.places(&mut Elements::of::<SortedSet>(self.cx, root.id))?.len())
-            }
+            Found::Large(root) => Ok(span.places(&mut LargeSortedSet::of(self.cx, root))?.len()),
         }
     }
 
@@ -156,14 +153,14 @@ impl SortedSetAt<'_, '_, '_> {
             Found::Missing => SortedSet::default(),
             Found::Small(stored) => stored.value,
             Found::Large(root) => {
-                let mut set = Elements::of::<SortedSet>(self.cx, root.id);
+                let mut set = LargeSortedSet::of(self.cx, root);
                 let places = slice.places(&mut set)?;
                 header(places.len(), reply);
                 let first = match slice.direction {
                     Direction::Forward => list::End::Left,
                     Direction::Reverse => list::End::Right,
                 };
-                return set.each_at(Part::Scores, places, first, |element| {
+                return set.elements.each_at(Part::Scores, places, first, |element| {
                     let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
                     show((member, score), reply);
                     Ok(())

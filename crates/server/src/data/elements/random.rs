@@ -32,106 +32,113 @@ pub(super) const AT_ONCE: usize = 1024;
 /// still be read.
 type Drawn = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-impl Elements<'_, '_, '_> {
-    /// `count` different elements, each with the same chance. All of them if there are fewer.
-    pub fn random(&mut self, count: usize) -> Result<Vec<Element>, CommandError> {
-        let length = self.len()? as usize;
-        if count >= length {
-            return self.all();
-        }
-        self.cx.work().expect_elements(count as u64)?;
-        let mut random = generator();
-        // If more are wanted, most of the last draws would hit elements that were drawn before.
-        if count <= length / 2
-            && let Some(drawn) = self.draw(count, &mut random)?
-        {
-            return self.with_values(drawn);
-        }
-        let places = picks::distinct(count, length, &mut random);
-        let places: Vec<u64> = places.into_iter().map(|place| place as u64).collect();
-        self.at_places(&places)
+/// `count` different elements, each with the same chance. All of them if there are fewer.
+pub fn sample(
+    elements: &mut Elements<'_, '_, '_>,
+    count: usize,
+) -> Result<Vec<Element>, CommandError> {
+    let length = elements.len()? as usize;
+    if count >= length {
+        return elements.all();
     }
-
-    /// The drawn elements. Reads the values that are missing.
-    fn with_values(&mut self, drawn: Drawn) -> Result<Vec<Element>, CommandError> {
-        let mut found = Vec::with_capacity(drawn.len());
-        for (key, value) in drawn {
-            if let Some(value) = value {
-                self.cx.work().count_element()?;
-                found.push(Element { key, value });
-            } else {
-                found.extend(self.with_keys([key])?);
-            }
-        }
-        Ok(found)
+    elements.cx.work().expect_elements(count as u64)?;
+    let mut random = generator();
+    // If more are wanted, most of the last draws would hit elements that were drawn before.
+    if count <= length / 2
+        && let Some(drawn) = draw(elements, count, &mut random)?
+    {
+        return with_values(elements, drawn);
     }
+    let places = picks::distinct(count, length, &mut random);
+    let places: Vec<u64> = places.into_iter().map(|place| place as u64).collect();
+    elements.at_places(&places)
+}
 
-    /// Draws `count` different elements. `None` if too many numbers did not count.
-    fn draw(&mut self, count: usize, random: &mut Rng) -> Result<Option<Drawn>, CommandError> {
-        let mut drawn = Drawn::new();
-        loop {
-            let wanted = count.min(drawn.len() + AT_ONCE);
-            if !self.draw_some(wanted, &mut drawn, random)? {
-                return Ok(None);
-            }
-            if drawn.len() == count {
-                return Ok(Some(drawn));
-            }
-            self.cx.turn.reader.interrupted(|| ());
+/// The drawn elements. Reads the values that are missing.
+fn with_values(
+    elements: &mut Elements<'_, '_, '_>,
+    drawn: Drawn,
+) -> Result<Vec<Element>, CommandError> {
+    let mut found = Vec::with_capacity(drawn.len());
+    for (key, value) in drawn {
+        if let Some(value) = value {
+            elements.cx.work().count_element()?;
+            found.push(Element { key, value });
+        } else {
+            found.extend(elements.with_keys([key])?);
         }
     }
+    Ok(found)
+}
 
-    /// Adds different elements until there are `wanted`. Returns `false` if too many numbers did
-    /// not count.
-    fn draw_some(
-        &mut self,
-        wanted: usize,
-        drawn: &mut Drawn,
-        random: &mut Rng,
-    ) -> Result<bool, CommandError> {
-        let ranges = self.ranges();
-        let elements = self.stored();
-        let mut known = std::mem::take(&mut self.cx.turn.known_ranks);
-        let mut state = self.queue();
-        let is_complete = elements.in_order(|view| {
-            let ranks = known.find(view, &ranges)?;
-            let stored: u64 = ranks.iter().map(|ranks| ranks.end - ranks.start).sum();
-            let effects = state.as_deref().map_or(0, State::uncommitted_len) as u64;
-            let mut misses = 0;
-            while drawn.len() < wanted {
-                if misses == MAX_MISSES || stored + effects == 0 {
-                    return Ok(false);
+/// Draws `count` different elements. `None` if too many numbers did not count.
+fn draw(
+    elements: &mut Elements<'_, '_, '_>,
+    count: usize,
+    random: &mut Rng,
+) -> Result<Option<Drawn>, CommandError> {
+    let mut drawn = Drawn::new();
+    loop {
+        let wanted = count.min(drawn.len() + AT_ONCE);
+        if !draw_some(elements, wanted, &mut drawn, random)? {
+            return Ok(None);
+        }
+        if drawn.len() == count {
+            return Ok(Some(drawn));
+        }
+        elements.cx.turn.reader.interrupted(|| ());
+    }
+}
+
+/// Adds different elements until there are `wanted`. Returns `false` if too many numbers did
+/// not count.
+fn draw_some(
+    elements: &mut Elements<'_, '_, '_>,
+    wanted: usize,
+    drawn: &mut Drawn,
+    random: &mut Rng,
+) -> Result<bool, CommandError> {
+    let ranges = elements.ranges();
+    let committed = elements.stored();
+    let mut known = std::mem::take(&mut elements.cx.turn.known_ranks);
+    let mut state = elements.queue();
+    let is_complete = committed.in_order(|view| {
+        let ranks = known.find(view, &ranges)?;
+        let stored: u64 = ranks.iter().map(|ranks| ranks.end - ranks.start).sum();
+        let effects = state.as_deref().map_or(0, State::uncommitted_len) as u64;
+        let mut misses = 0;
+        while drawn.len() < wanted {
+            if misses == MAX_MISSES || stored + effects == 0 {
+                return Ok(false);
+            }
+            let mut number = random.u64(..stored + effects);
+            let rank = ranks.iter().find_map(|ranks| {
+                let length = ranks.end - ranks.start;
+                let rank = (number < length).then(|| ranks.start + number);
+                number = number.saturating_sub(length);
+                rank
+            });
+            let state = state.as_deref_mut();
+            let element = match (rank, state) {
+                (Some(rank), None) => view.entry_at(rank, copy)?,
+                (Some(rank), Some(state)) => {
+                    let element = view.entry_at(rank, copy)?;
+                    element.filter(|(key, _)| state.find_element(key).is_none())
                 }
-                let mut number = random.u64(..stored + effects);
-                let rank = ranks.iter().find_map(|ranks| {
-                    let length = ranks.end - ranks.start;
-                    let rank = (number < length).then(|| ranks.start + number);
-                    number = number.saturating_sub(length);
-                    rank
-                });
-                let state = state.as_deref_mut();
-                let element = match (rank, state) {
-                    (Some(rank), None) => view.entry_at(rank, copy)?,
-                    (Some(rank), Some(state)) => {
-                        let element = view.entry_at(rank, copy)?;
-                        element.filter(|(key, _)| state.find_element(key).is_none())
-                    }
-                    (None, state) => {
-                        let key = state.and_then(|state| state.element_set_at(number as usize));
-                        let is_in = |key: &Vec<u8>| {
-                            ranges.iter().any(|(from, to)| (from..to).contains(&key))
-                        };
-                        key.filter(is_in).map(|key| (key, None))
-                    }
-                };
-                let is_new = element.is_some_and(|(key, value)| drawn.insert(key, value).is_none());
-                misses = if is_new { 0 } else { misses + 1 };
-            }
-            Ok(true)
-        });
-        self.cx.turn.known_ranks = known;
-        is_complete.map_err(|error| self.cx.unreadable_element(error))
-    }
+                (None, state) => {
+                    let key = state.and_then(|state| state.element_set_at(number as usize));
+                    let is_in =
+                        |key: &Vec<u8>| ranges.iter().any(|(from, to)| (from..to).contains(&key));
+                    key.filter(is_in).map(|key| (key, None))
+                }
+            };
+            let is_new = element.is_some_and(|(key, value)| drawn.insert(key, value).is_none());
+            misses = if is_new { 0 } else { misses + 1 };
+        }
+        Ok(true)
+    });
+    elements.cx.turn.known_ranks = known;
+    is_complete.map_err(|error| elements.cx.unreadable_element(error))
 }
 
 /// Copies the key and the value. A field that expires has its value at another key.

@@ -8,6 +8,7 @@ use crate::command::client_for_tests::{Client, run, with_client, with_log};
 use crate::data::collections::Found;
 use crate::data::context::{After, Visibility};
 use crate::data::elements::Elements;
+use crate::data::ranked::LargeSortedSet;
 use crate::resp::{Protocol, Reply};
 use crate::value::elements::Part;
 use crate::value::list::{End, List};
@@ -197,7 +198,7 @@ fn a_missing_element_is_an_error() {
         client.during(&["ZPOPMIN", "set", "4"], |cx, _| {
             let found = cx.collections().find_decoded::<SortedSet>(b"set").unwrap();
             let Found::Large(root) = found else { panic!("the set is small") };
-            let mut set = Elements::of::<SortedSet>(cx, root.id);
+            let mut set = LargeSortedSet::of(cx, root);
             assert_eq!(set.members_at(0..3).unwrap().len(), 3);
             assert!(set.members_at(0..4).is_err());
         });

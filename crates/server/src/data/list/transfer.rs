@@ -8,11 +8,11 @@
 //! ```
 
 use super::items::{self, FoundList};
+use super::large::LargeList;
 use super::{popped, pushed};
 use crate::data::changes::Change;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::context::Context;
-use crate::data::elements::Elements;
 use crate::error::{CommandError, CommandResult};
 use crate::value::list::{End, List};
 use crate::value::types::Stored;
@@ -132,7 +132,7 @@ impl Transfer {
                 if !is_unchanged {
                     let bytes = items.iter().map(|item| item.len()).sum::<usize>();
                     cx.limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
-                    Elements::of::<List>(cx, root.id).rotate((from, to), items)?;
+                    LargeList::of(cx, root).rotate((from, to), items)?;
                 }
                 cx.note_change(key, root.id, pushed(to));
             }
@@ -147,10 +147,10 @@ fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandE
     match found {
         Found::Missing => Ok(0),
         Found::Small(list) => Ok(list.value.count()),
-        Found::Large(root) => match Elements::of::<List>(cx, root.id).len()? {
+        Found::Large(root) => match LargeList::of(cx, *root).len()? {
             // Its items may be missing while a backup is restored.
             0 => Err(MALFORMED),
-            length => Ok(length as usize),
+            length => Ok(length),
         },
     }
 }
