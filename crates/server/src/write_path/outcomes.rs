@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 /// Number of later batches after which a failure is forgotten. A worker checks each batch within
 /// its next round, which never takes that long.
@@ -105,6 +106,7 @@ pub struct Outcomes {
     completed: AtomicU64,
     any_failed: AtomicBool,
     failures: RwLock<BTreeMap<BatchNumber, BatchError>>,
+    progress: Notify,
 }
 
 impl Outcomes {
@@ -117,6 +119,19 @@ impl Outcomes {
     /// Completes all batches up to `number`.
     pub fn complete(&self, number: BatchNumber) {
         self.completed.fetch_max(number.0, Ordering::AcqRel);
+        self.progress.notify_waiters();
+    }
+
+    /// Waits until a batch has completed.
+    pub async fn wait_for(&self, number: BatchNumber) {
+        loop {
+            // Created before the check, so that no completion is missed.
+            let progress = self.progress.notified();
+            if self.completed() >= number {
+                return;
+            }
+            progress.await;
+        }
     }
 
     /// Records a failure, except for batches that have one already. The batches complete
@@ -145,7 +160,21 @@ impl Outcomes {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
     use super::*;
+
+    #[test]
+    fn a_task_waits_until_its_batch_has_completed() {
+        let (outcomes, mut context) = (Outcomes::default(), Context::from_waker(Waker::noop()));
+        let mut wait = pin!(outcomes.wait_for(BatchNumber(2)));
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        outcomes.complete(BatchNumber(1));
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        outcomes.complete(BatchNumber(3));
+        assert!(wait.as_mut().poll(&mut context).is_ready());
+    }
 
     #[test]
     fn a_failure_is_that_of_its_batches_alone() {

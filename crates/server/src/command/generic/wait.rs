@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Interval between checks of the followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The interval after the first checks.
-const SLOW_GLANCE: Duration = Duration::from_millis(20);
+const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes. A
 /// single server whose feed is off replies 0 at once; Redis would wait for the timeout.
@@ -205,10 +205,19 @@ impl Awaited {
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
+    /// The time until the next check whether the wait [is over](Awaited::is_over).
+    fn pause(&self) -> Duration {
+        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
+        left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
+    }
+
     /// Waits until all earlier writes have completed, at most until the timeout.
     async fn completed(&self) {
-        while !self.is_complete() && !self.is_over() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+        for batch in &self.written {
+            let outcomes = self.server.write_queues.of(batch.queue_id).outcomes();
+            while outcomes.completed() < batch.number && !self.is_over() {
+                let _ = tokio::time::timeout(self.pause(), outcomes.wait_for(batch.number)).await;
+            }
         }
     }
 
@@ -249,7 +258,7 @@ impl Awaited {
                 return reached;
             }
             let waited = clock::monotonic().saturating_sub(begun);
-            let pause = if waited < SLOW_GLANCE * 5 { POLL_INTERVAL } else { SLOW_GLANCE };
+            let pause = if waited < SLOW_INTERVAL * 5 { POLL_INTERVAL } else { self.pause() };
             tokio::time::sleep(pause).await;
         }
     }
