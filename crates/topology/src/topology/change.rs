@@ -19,7 +19,7 @@ use crate::shards::ShardId;
 use crate::topology::validate::check_setting;
 use crate::topology::{
     Epoch, MAX_NODES, MAX_SETTINGS, MAX_VOTERS, Move, Replicas, ReplicationFactor, Topology,
-    corrupt_nodes, leaving_nodes,
+    departures,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,8 +179,8 @@ impl Topology {
             return Err(Error::NodeInUse { node, shard });
         }
         self.nodes.remove(&node);
-        self.settings.remove(&leaving_nodes::setting(node));
-        self.settings.remove(&corrupt_nodes::setting(node));
+        self.settings.remove(&departures::leaving_setting(node));
+        self.settings.remove(&departures::corruption_setting(node));
         Ok(Applied::Changed)
     }
 

@@ -18,16 +18,14 @@
 //! | `mod.rs` | the data |
 //! | `change.rs` | all changes |
 //! | `validate.rs` | the invariants |
-//! | `leaving_nodes.rs` | nodes that an operator wants removed |
-//! | `corrupt_nodes.rs` | nodes with corrupt stores, which are replaced one after the other |
+//! | `departures.rs` | nodes that an operator wants removed, and corrupt nodes that are replaced |
 //!
 //! # Invariants
 //! Those of [`Topology::validate`]. They hold for every topology that was founded, changed by
 //! `apply` or decoded.
 
 mod change;
-mod corrupt_nodes;
-mod leaving_nodes;
+mod departures;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -43,7 +41,7 @@ use crate::shards::{META_GROUP, ShardId};
 use crate::version::{ClusterVersion, VERSION_SETTING};
 
 pub use change::{Applied, Change, NewNode};
-pub use corrupt_nodes::Corruption;
+pub use departures::Corruption;
 
 pub const MAX_NODES: usize = 1024;
 pub const MAX_SETTINGS: usize = 256;

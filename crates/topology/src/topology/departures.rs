@@ -1,11 +1,14 @@
-//! Nodes whose stores hide keys because of corruption. They are replaced one after the other.
+//! Nodes that are to leave the cluster, because an operator wants it or because they are corrupt.
+//!
+//! A node that an operator wants removed leaves once it has no replicas. Nodes whose stores hide
+//! keys because of corruption are replaced one after the other:
 //!
 //! ```text
 //!  (none) ─▶ waits: serves, but leads only if no other node can ─▶ may leave: counts as gone ─▶ removed
 //!     ▲────────────────────────────────────────────────────────────┘ it stays after all
 //! ```
 //!
-//! Stored as a shared setting, which is removed with the node. Its name and values never change.
+//! Each reason is a shared setting, which is removed with the node. Names and values never change.
 
 use crate::node::NodeId;
 use crate::topology::{Change, Topology};
@@ -28,25 +31,43 @@ impl Corruption {
     }
 }
 
-/// The name of the setting.
-pub(super) fn setting(node: NodeId) -> String {
+pub(super) fn leaving_setting(node: NodeId) -> String {
+    format!("remove-node-{node}")
+}
+
+pub(super) fn corruption_setting(node: NodeId) -> String {
     format!("damaged-node-{node}")
 }
 
 impl Topology {
+    /// Whether an operator wants a node removed.
+    pub fn leaves(&self, node: NodeId) -> bool {
+        self.settings().contains_key(&leaving_setting(node))
+    }
+
     /// The progress of the replacement of a node; `None` if its store is intact.
     pub fn corruption(&self, node: NodeId) -> Option<Corruption> {
-        let text = self.settings().get(&setting(node))?;
+        let text = self.settings().get(&corruption_setting(node))?;
         // An unknown value of a newer release means that the node may leave.
         Some(if text == Corruption::Waits.text() { Corruption::Waits } else { Corruption::Goes })
     }
 }
 
 impl Change {
+    /// Requests the removal of a node.
+    pub fn note_leaving(node: NodeId) -> Change {
+        Change::SetSetting { name: leaving_setting(node), value: Some("yes".to_owned()) }
+    }
+
+    /// Cancels the removal of a node.
+    pub fn forget_leaving(node: NodeId) -> Change {
+        Change::SetSetting { name: leaving_setting(node), value: None }
+    }
+
     /// `None`: the store is intact.
     pub fn note_corruption(node: NodeId, damage: Option<Corruption>) -> Change {
         let value = damage.map(|damage| damage.text().to_owned());
-        Change::SetSetting { name: setting(node), value }
+        Change::SetSetting { name: corruption_setting(node), value }
     }
 }
 
