@@ -97,7 +97,6 @@ pub struct Workload {
     pub expiring: u64,
     /// Of a thousand reads of other keys, so many may be answered by any replica.
     pub following: u64,
-    /// The type of the values.
     pub content: Content,
 }
 
@@ -111,25 +110,15 @@ pub enum Content {
 /// How many subjects of each shard expire.
 pub const EXPIRING: u8 = 2;
 
-/// A client.
 pub struct Client {
-    /// Its number.
     pub number: u64,
-    /// What it does.
     pub habits: Workload,
-    /// Whom it asks.
     pub directory: Directory,
-    /// Where it writes down the replies.
     pub history: History,
-    /// The same for queues.
     pub queues: Queues,
-    /// The same for streams.
     pub streams: Streams,
-    /// What happens.
     pub trace: Trace,
-    /// What it does next.
     pub random: Random,
-    /// Its connections.
     pub connections: BTreeMap<MachineId, Connection>,
     /// Becomes true when it is to end.
     pub stop: Arc<AtomicBool>,
