@@ -4,7 +4,7 @@
 
 use aryavarth::disk::sim::Random;
 
-use super::world::World;
+use super::cluster::Cluster;
 
 /// One of so many seeds has such a world.
 const WORLDS: u64 = 4;
@@ -35,13 +35,11 @@ impl BackgroundWork {
     pub fn evicts(&self) -> bool {
         self.random.is_some()
     }
-}
 
-impl World {
-    /// Has some of the machines do them.
-    pub(super) fn do_chores(&mut self) {
-        let Some(random) = &mut self.background_work.random else { return };
-        for machine in self.machines.values() {
+    /// Does the work of one tick on random machines.
+    pub fn tick(&mut self, cluster: &Cluster) {
+        let Some(random) = &mut self.random else { return };
+        for machine in cluster.machines.values() {
             let Some(process) = machine.process() else { continue };
             let (compacts, writes) = (random.chance(COMPACTION), random.chance(CHECKPOINT));
             if random.chance(LIMIT) {
@@ -56,11 +54,11 @@ impl World {
             });
         }
     }
+}
 
-    /// Sets the limit of all machines so many bytes below the size of their data, or ends it.
-    pub(super) fn limit_data(&self, excess: Option<u64>) {
-        for process in self.machines.values().filter_map(|machine| machine.process()) {
-            process.running.server.limit_data(excess);
-        }
+/// Sets the limit of all machines so many bytes below the size of their data, or ends it.
+pub fn limit_data(cluster: &Cluster, excess: Option<u64>) {
+    for process in cluster.machines.values().filter_map(|machine| machine.process()) {
+        process.running.server.limit_data(excess);
     }
 }

@@ -17,16 +17,13 @@ use aryavarth::disk::sim::Random;
 use aryavarth_check::{Answer, Request};
 use aryavarth_replication::ShardId;
 use aryavarth_script::Reply;
-use tokio::time::{Instant, timeout};
 
-use super::client_protocol::{
-    Command, Connection, Refused, Style, Subject, command, in_one_transaction,
-};
+use super::client_protocol::{Command, Refused, Style, Subject, command, in_one_transaction};
 use super::clients::Client;
+use super::judge::Judge;
 use super::machine::MachineId;
 use super::queues::Queues;
 use super::stream_history::Streams;
-use super::world::{TICK, TIMEOUT, World};
 
 /// The distance between two seeds whose clients use collections.
 const WORLDS: u64 = 5;
@@ -37,8 +34,6 @@ const PADS: usize = 60;
 const PAD_LENGTH: usize = 80;
 /// A deadline of fields that no clock reaches, in milliseconds since 1970.
 const FAR: &[u8] = b"4102444800000";
-/// Time between two searches for elements without a root.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Collections {
     /// A generator of its own, so that all other random decisions of a seed remain the same.
@@ -52,6 +47,20 @@ impl Collections {
     pub fn new(seed: u64) -> Collections {
         let random = (seed % WORLDS == WORLDS - 1).then(|| Random::new(!seed ^ 0xC011));
         Collections { random, queues: Queues::default(), streams: Streams::default() }
+    }
+
+    /// Checks the collections of all shards.
+    pub async fn judge(&self, judge: &Judge<'_>) -> Result<(), String> {
+        if self.random.is_none() {
+            return Ok(());
+        }
+        for &shard in &judge.cluster.shards {
+            let subject = Subject::hash(judge.cluster.environment.sharding.most(), shard);
+            judge.insist(shard, &subject, Request::Read, Style::Plain).await?;
+            self.queues.judge(judge, shard).await?;
+            self.streams.judge(judge, shard).await?;
+        }
+        Ok(())
     }
 }
 
@@ -140,84 +149,4 @@ fn value(fields: &[Reply]) -> Option<Option<u64>> {
     let is_intact = is_same && is_whole && found.values().all(|pad| pad.len() == PAD_LENGTH);
     let number = std::str::from_utf8(value).ok()?.parse().ok()?;
     is_intact.then_some(Some(number))
-}
-
-impl World {
-    /// Checks the collections of all shards.
-    ///
-    /// # Errors
-    /// Describes the first collection that is wrong.
-    pub(super) async fn judge_collections(&mut self) -> Result<(), String> {
-        if self.collections.random.is_none() {
-            return Ok(());
-        }
-        for shard in self.shards.clone() {
-            let subject = Subject::hash(self.environment.sharding.most(), shard);
-            self.insist(shard, &subject, Request::Read, Style::Plain).await?;
-            self.judge_queue(shard).await?;
-            self.judge_stream(shard).await?;
-        }
-        Ok(())
-    }
-
-    /// The replies to reads in one transaction, from the leader of a shard.
-    ///
-    /// # Errors
-    /// If no leader answers all of them.
-    pub(super) async fn read_together(
-        &mut self,
-        shard: ShardId,
-        reads: Vec<Command>,
-    ) -> Result<Vec<Reply>, String> {
-        let commands = in_one_transaction(reads);
-        let (deadline, mut last) = (Instant::now() + self.elections(), None);
-        while Instant::now() < deadline {
-            let carrier = self.carrier(shard);
-            let leader = self.machines.values().find(|machine| machine.leads_any(&[carrier]));
-            if let Some(process) = leader.and_then(|machine| machine.process()) {
-                let mut connection = Connection::new(&process.running.server);
-                let asking = connection.decide(Request::Read, &commands);
-                match timeout(deadline - Instant::now(), asking).await {
-                    Ok(Ok(Reply::Array(replies)))
-                        if !replies.iter().any(|reply| matches!(reply, Reply::Error(_))) =>
-                    {
-                        return Ok(replies);
-                    }
-                    answer => last = Some(answer),
-                }
-            }
-            tokio::time::sleep(TICK).await;
-            self.check()?;
-        }
-        Err(format!("collections of shard {shard} are unavailable, without any fault: {last:?}"))
-    }
-
-    /// Waits until no machine has elements of deleted collections.
-    ///
-    /// # Errors
-    /// Names an element that remains.
-    pub(super) async fn await_removed_elements(&mut self) -> Result<(), String> {
-        if self.collections.random.is_none() {
-            return Ok(());
-        }
-        let deadline = Instant::now() + TIMEOUT;
-        while let Some(why) = self.element_without_root()? {
-            if Instant::now() > deadline {
-                return Err(why);
-            }
-            tokio::time::sleep(SEARCH_INTERVAL).await;
-            self.check()?;
-        }
-        Ok(())
-    }
-
-    fn element_without_root(&self) -> Result<Option<String>, String> {
-        for machine in self.machines.values() {
-            if let Some(element) = machine.element_without_root()? {
-                let (id, element) = (machine.id, element.escape_ascii());
-                return Ok(Some(format!("machine {id} has the element {element} without a root")));
-            }
-        }
-        Ok(None)
-    }
 }

@@ -16,8 +16,10 @@ use aryavarth::SEGMENTS;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use tokio::time::Instant;
 
+use super::cluster::{Cluster, LONG, TICK};
 use super::machine::{MachineId, home};
-use super::world::{LONG, TICK, World};
+use super::operator::Operator;
+use super::supervisor::Supervisor;
 
 /// Size of a sector: it becomes corrupt as a whole.
 const SECTOR: u64 = 512;
@@ -39,94 +41,90 @@ enum Corruption {
 const CORRUPTIONS: [Corruption; 4] =
     [Corruption::Flipped, Corruption::Zeroed, Corruption::Misplaced, Corruption::Unreadable];
 
-impl World {
-    /// Corrupts a place on a disk that the cluster can do without.
-    pub(super) fn corrupt_disk(&mut self) {
-        let whole = self.members.iter().copied().filter(|id| !self.rotten.contains_key(id));
-        let whole: Vec<MachineId> = whole.collect();
-        let spared = usize::from(self.factor.get() - 1) / 2;
-        if self.is_replacing() || self.members.len() - whole.len() >= spared {
-            return;
-        }
-        // The replacement of a lost node may still lack entries that only the victim has.
-        if self.takes_for_lost() && self.unsettled().is_some() {
-            return;
-        }
-        let victim = *self.random.pick(&whole);
-        let Some(machine) = self.machines.get(&victim) else { return };
-        let Some(node) = self.environment.node_locations.newest(victim) else { return };
-        let times = 1 + self.random.below(3);
-        for _ in 0..times {
-            if let Some(told) = corrupt(machine.disk(), &mut self.random) {
-                self.trace.note(format_args!("m{victim} {told}"));
-                self.rotten.insert(victim, node);
-            }
+/// Corrupts a place on a disk that the cluster can do without.
+pub fn corrupt_disk(cluster: &mut Cluster) {
+    let whole = cluster.members.iter().copied().filter(|id| !cluster.corrupt.contains_key(id));
+    let whole: Vec<MachineId> = whole.collect();
+    let spared = usize::from(cluster.factor.get() - 1) / 2;
+    if cluster.members.len() - whole.len() >= spared {
+        return;
+    }
+    // The replacement of a lost node may still lack entries that only the victim has.
+    if cluster.takes_for_lost() && cluster.unsettled().is_some() {
+        return;
+    }
+    let victim = *cluster.random.pick(&whole);
+    let Some(machine) = cluster.machines.get(&victim) else { return };
+    let Some(node) = cluster.environment.node_locations.newest(victim) else { return };
+    let times = 1 + cluster.random.below(3);
+    for _ in 0..times {
+        if let Some(told) = corrupt(machine.disk(), &mut cluster.random) {
+            cluster.trace.note(format_args!("m{victim} {told}"));
+            cluster.corrupt.insert(victim, node);
         }
     }
+}
 
-    /// Removes all corruption: corrupt machines are replaced, or replace themselves.
-    pub(super) async fn end_rot(&mut self) -> Result<(), String> {
-        match self.replaces_itself() {
-            true => self.await_mended().await,
-            false => self.give_up_rotten().await,
+/// Turns off corrupt machines, and replaces them.
+pub async fn replace_corrupt(
+    cluster: &mut Cluster,
+    supervisor: &mut Supervisor,
+    operator: &mut Operator,
+) -> Result<(), String> {
+    let corrupt: Vec<MachineId> = cluster.corrupt.keys().copied().collect();
+    for victim in &corrupt {
+        cluster.crash(*victim, CrashPlan::LoseUnsynced).await;
+    }
+    let last = cluster.members.iter().rev().find(|member| !corrupt.contains(member)).copied();
+    if let Some(machine) = last {
+        supervisor.await_joined(cluster, machine).await?;
+    }
+    for victim in corrupt {
+        // One of them may be on its way out already.
+        if cluster.members.contains(&victim) {
+            operator.replace_machine(cluster, supervisor, victim).await;
+            let newest = cluster.members.last().copied();
+            supervisor.await_joined(cluster, newest.unwrap_or(victim)).await?;
         }
     }
+    operator.end_replacements(cluster, supervisor).await
+}
 
-    /// Turns off corrupt machines, and replaces them.
-    async fn give_up_rotten(&mut self) -> Result<(), String> {
-        let rotten: Vec<MachineId> = self.rotten.keys().copied().collect();
-        for victim in &rotten {
-            self.crash(*victim, CrashPlan::LoseUnsynced).await;
+/// Waits until each corrupt machine is another node, or is repaired and survives a restart.
+pub async fn await_repaired(
+    cluster: &mut Cluster,
+    supervisor: &mut Supervisor,
+) -> Result<(), String> {
+    let scrub = Duration::from_secs(2 * cluster.environment.settings.scrub_period);
+    let mut look = Instant::now() + scrub;
+    let deadline = Instant::now() + LONG;
+    let mut restarted = BTreeSet::new();
+    while let Some((machine, node)) = cluster.corrupt.first_key_value().map(|(m, n)| (*m, *n)) {
+        if Instant::now() > deadline {
+            let standing = cluster.standing();
+            return Err(format!(
+                "machine {machine} is corrupt still, though all is well: {standing}"
+            ));
         }
-        let last = self.members.iter().rev().find(|member| !rotten.contains(member)).copied();
-        if let Some(machine) = last {
-            self.await_joined(machine).await?;
-        }
-        for victim in rotten {
-            // One of them may be on its way out already.
-            if self.members.contains(&victim) {
-                self.replace_machine(victim).await;
-                let newest = self.members.last().copied();
-                self.await_joined(newest.unwrap_or(victim)).await?;
+        tokio::time::sleep(TICK).await;
+        supervisor.look_after(cluster).await;
+        cluster.check()?;
+        if cluster.machines[&machine].joined().is_some_and(|now| now != node) {
+            cluster.corrupt.remove(&machine);
+        } else if Instant::now() > look
+            && cluster.machines[&machine].joined().is_some()
+            && !cluster.machines[&machine].is_damaged()
+        {
+            if restarted.insert(machine) {
+                cluster.crash(machine, CrashPlan::LoseUnsynced).await;
+                supervisor.start(cluster, machine).await;
+            } else {
+                cluster.corrupt.remove(&machine);
             }
+            look = Instant::now() + scrub;
         }
-        self.end_replacements().await
     }
-
-    /// Waits until each machine with a corrupt disk is another node, or has repaired all that it needs; that its store
-    /// opens then, too, is tried.
-    async fn await_mended(&mut self) -> Result<(), String> {
-        let scrub = Duration::from_secs(2 * self.environment.settings.scrub_period);
-        let mut look = Instant::now() + scrub;
-        let deadline = Instant::now() + LONG;
-        let mut restarted = BTreeSet::new();
-        while let Some((machine, node)) = self.rotten.first_key_value().map(|(m, n)| (*m, *n)) {
-            if Instant::now() > deadline {
-                let standing = self.standing();
-                return Err(format!(
-                    "machine {machine} is corrupt still, though all is well: {standing}"
-                ));
-            }
-            tokio::time::sleep(TICK).await;
-            self.look_after_machines().await;
-            self.check()?;
-            if self.machines[&machine].joined().is_some_and(|now| now != node) {
-                self.rotten.remove(&machine);
-            } else if Instant::now() > look
-                && self.machines[&machine].joined().is_some()
-                && !self.machines[&machine].is_damaged()
-            {
-                if restarted.insert(machine) {
-                    self.crash(machine, CrashPlan::LoseUnsynced).await;
-                    self.start(machine).await;
-                } else {
-                    self.rotten.remove(&machine);
-                }
-                look = Instant::now() + scrub;
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Corrupts a place in a segment. More was written after it: the last bytes of a log that was not

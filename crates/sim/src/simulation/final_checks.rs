@@ -3,53 +3,54 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aryavarth_check::{Answer, Request};
+use aryavarth_check::Request;
 use aryavarth_replication::ShardId;
 use tokio::time::Instant;
 
-use super::client_protocol::{Connection, Refused, Response, Style, Subject, unknown_outcome};
-use super::clients::EXPIRING;
+use super::background_work::limit_data;
+use super::client_protocol::{Style, Subject};
+use super::cluster::{self, Cluster, TICK, TIMEOUT};
 use super::expiry::{Deadline, Terms};
-use super::history::{answered, begin};
+use super::judge::Judge;
 use super::machine::{MachineId, Records};
 use super::world::World;
-
-/// The client that looks at the end.
-const JUDGE: u64 = u64::MAX;
-const SUBJECTS: u8 = 8;
 
 /// How far the clocks are put behind all deadlines in the end, in milliseconds.
 const LONG: u64 = 60_000;
 /// How long it takes a healthy leader to take note of that.
 const SOON: Duration = Duration::from_millis(1_000);
+/// Time between two searches for elements without a root.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 impl World {
-    /// Checks the run.
-    ///
-    /// # Errors
-    /// What does not hold.
-    pub(super) async fn judge(&mut self) -> Result<(), String> {
-        self.check()?;
-        self.limit_data(None);
-        self.await_leaders(self.elections()).await?;
-        for shard in self.shards.clone() {
-            self.serve_each(shard).await?;
+    fn judge(&self) -> Judge<'_> {
+        Judge { cluster: &self.cluster, history: &self.history }
+    }
+
+    pub(super) async fn check_end(&mut self) -> Result<(), String> {
+        self.cluster.check()?;
+        limit_data(&self.cluster, None);
+        self.cluster.await_leaders(self.cluster.elections()).await?;
+        for &shard in &self.cluster.shards {
+            self.judge().serve_each(shard).await?;
         }
-        self.judge_collections().await?;
-        self.end_replacements().await?;
-        self.settle(super::world::LONG).await?;
-        self.agree().await?;
+        self.collections.judge(&self.judge()).await?;
+        self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
+        self.supervisor.await_none(&mut self.cluster, cluster::LONG, Cluster::unsettled).await?;
+        agree(&self.cluster).await?;
         self.expire_all().await?;
-        self.await_removed_elements().await?;
+        if self.collections.random.is_some() {
+            poll(&self.cluster, SEARCH_INTERVAL, element_without_root).await?;
+        }
         if self.background_work.evicts() {
             self.evict_all().await?;
         }
-        self.agree().await?;
-        self.check()?;
+        agree(&self.cluster).await?;
+        self.cluster.check()?;
         let mut calls = self.history.seen();
         calls.extend(self.history.deadlines().expiries(
             &calls,
-            &self.clocks,
+            &self.cluster.clocks,
             self.background_work.evicts(),
         )?);
         aryavarth_check::check(&calls)
@@ -57,12 +58,13 @@ impl World {
 
     /// All keys with a deadline have expired once all clocks are past it.
     async fn expire_all(&mut self) -> Result<(), String> {
-        let mut latest = self.history.deadlines().latest().max(self.clocks.latest());
+        let mut latest = self.history.deadlines().latest().max(self.cluster.clocks.latest());
         loop {
             let shown = latest + LONG;
-            self.let_time_pass(Duration::from_millis(shown.saturating_sub(self.today.0)));
+            self.cluster
+                .let_time_pass(Duration::from_millis(shown.saturating_sub(self.cluster.today.0)));
             tokio::time::sleep(SOON).await;
-            match self.still_there().await? {
+            match self.judge().still_there().await? {
                 None => return Ok(()),
                 // It was written since: an abandoned request had waited for a handover.
                 Some((_, Some(Deadline::At(until)))) if until > shown => latest = until,
@@ -79,18 +81,19 @@ impl World {
     /// exceeds the limit.
     async fn evict_all(&mut self) -> Result<(), String> {
         let mut keys = Vec::new();
-        for shard in self.shards.clone() {
-            let subject = Subject::expiring(self.environment.sharding.most(), shard, 0);
+        for &shard in &self.cluster.shards {
+            let subject = Subject::expiring(self.cluster.environment.sharding.most(), shard, 0);
             let request = Request::Set(self.history.new_value());
-            self.insist(shard, &subject, request, Style::Until(Terms::Milliseconds(LONG))).await?;
+            let style = Style::Until(Terms::Milliseconds(LONG));
+            self.judge().insist(shard, &subject, request, style).await?;
             keys.push(subject.name);
         }
-        self.agree().await?;
-        self.limit_data(Some(u64::MAX));
-        self.await_none(super::world::TIMEOUT, |world| {
-            let mut machines = world.machines.values();
+        agree(&self.cluster).await?;
+        limit_data(&self.cluster, Some(u64::MAX));
+        let kept = |cluster: &Cluster| {
+            let mut machines = cluster.machines.values();
             machines.find_map(|machine| {
-                let records = match machine.records(world.clocks.horizon()) {
+                let records = match machine.records(cluster.clocks.horizon()) {
                     Ok(records) => records,
                     Err(why) => return Some(why),
                 };
@@ -98,138 +101,88 @@ impl World {
                 let key = keys.iter().find(is_kept)?.escape_ascii();
                 Some(format!("machine {} keeps {key}, which must be evicted", machine.id))
             })
-        })
-        .await?;
-        self.limit_data(None);
+        };
+        self.supervisor.await_none(&mut self.cluster, TIMEOUT, kept).await?;
+        limit_data(&self.cluster, None);
         Ok(())
     }
+}
 
-    /// A value that can expire, and has not.
-    async fn still_there(&mut self) -> Result<Option<(u64, Option<Deadline>)>, String> {
-        for shard in self.shards.clone() {
-            for number in 0..EXPIRING {
-                let subject = Subject::expiring(self.environment.sharding.most(), shard, number);
-                let words = Style::Until(Terms::Forever);
-                let told = self.insist(shard, &subject, Request::Read, words).await?;
-                if let Answer::Value(Some(value)) = told.answer
-                    && told.deadline != Some(Deadline::Never)
-                {
-                    return Ok(Some((value, told.deadline)));
-                }
-            }
+/// Waits until `wrong` finds nothing. Unlike the supervisor, it leaves clocks and machines alone.
+async fn poll(
+    cluster: &Cluster,
+    interval: Duration,
+    wrong: fn(&Cluster) -> Result<Option<String>, String>,
+) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
+    while let Some(why) = wrong(cluster)? {
+        if Instant::now() > deadline {
+            return Err(why);
         }
-        Ok(None)
+        cluster.sleep(interval).await?;
     }
+    Ok(())
+}
 
-    /// Each shard is available: a write, then a read of every key.
-    async fn serve_each(&mut self, shard: ShardId) -> Result<(), String> {
-        let subject =
-            |world: &World, number| Subject::new(world.environment.sharding.most(), shard, number);
-        self.insist(shard, &subject(self, 0), Request::Add(1), Style::Plain).await?;
-        for number in 0..SUBJECTS {
-            self.insist(shard, &subject(self, number), Request::Read, Style::Plain).await?;
+/// All replicas have the same records, and nodes without a replica have none.
+async fn agree(cluster: &Cluster) -> Result<(), String> {
+    poll(cluster, TICK, lagging).await?;
+    let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
+    for machine in cluster.machines.values() {
+        let mut here = machine.records(cluster.clocks.horizon())?;
+        for shard in cluster.groups() {
+            if machine.group(shard).is_none() {
+                continue;
+            }
+            let (machine, records) = (machine.id, here.remove(&shard).unwrap_or_default());
+            let (id, known) = all.entry(shard).or_insert_with(|| (machine, records.clone()));
+            if *known != records {
+                let differs = known
+                    .iter()
+                    .chain(&records)
+                    .find(|(key, _)| known.get(*key) != records.get(*key));
+                return Err(format!(
+                    "machines {id} and {machine} differ in shard {shard}: {} and {} records, e.g. {differs:?}",
+                    known.len(),
+                    records.len()
+                ));
+            }
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Asks the leaders until there is an answer.
-    pub(super) async fn insist(
-        &mut self,
-        shard: ShardId,
-        subject: &Subject,
-        request: Request,
-        words: Style,
-    ) -> Result<Response, String> {
-        let deadline = Instant::now() + self.elections();
-        while Instant::now() < deadline {
-            let call = begin(JUDGE, &subject.name, request, self.trace.now());
-            let carrier = self.carrier(shard);
-            let leader = self.machines.values().find(|machine| machine.leads_any(&[carrier]));
-            if let Some(process) = leader.and_then(|machine| machine.process()) {
-                let mut connection = Connection::new(&process.running.server);
-                let asking = connection.request(subject, request, words);
-                let patience = deadline - Instant::now();
-                match tokio::time::timeout(patience, asking)
-                    .await
-                    .unwrap_or(Err(unknown_outcome(request)))
-                {
-                    Ok(told) => {
-                        let call = answered(call, told.answer, self.trace.now());
-                        match words {
-                            Style::Until(_) => self.history.add_until(call, told.deadline)?,
-                            _ => self.history.add(call),
-                        }
-                        return Ok(told);
-                    }
-                    Err(Refused::Unknown) => self.history.add(call),
-                    Err(Refused::Wrong(why)) => return Err(format!("a wrong answer: {why}")),
-                    Err(Refused::Elsewhere(_) | Refused::NotNow) => {}
-                }
-            }
-            tokio::time::sleep(super::world::TICK).await;
-            self.check()?;
-        }
-        Err(format!("shard {shard} is unavailable, without any fault"))
-    }
-
-    /// All replicas have the same records, and nodes without a replica have none.
-    async fn agree(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + super::world::TIMEOUT;
-        while let Some(why) = self.lagging()? {
-            if Instant::now() > deadline {
-                return Err(why);
-            }
-            tokio::time::sleep(super::world::TICK).await;
-            self.check()?;
-        }
-        let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
-        for machine in self.machines.values() {
-            let mut here = machine.records(self.clocks.horizon())?;
-            for shard in self.groups() {
-                if machine.group(shard).is_none() {
-                    continue;
-                }
-                let (machine, records) = (machine.id, here.remove(&shard).unwrap_or_default());
-                let (id, known) = all.entry(shard).or_insert_with(|| (machine, records.clone()));
-                if *known != records {
-                    let differs = known
-                        .iter()
-                        .chain(&records)
-                        .find(|(key, _)| known.get(*key) != records.get(*key));
-                    return Err(format!(
-                        "machines {id} and {machine} differ in shard {shard}: {} and {} records, e.g. {differs:?}",
-                        known.len(),
-                        records.len()
-                    ));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// A replica that has not applied all that was committed, or one that was dropped and has left something behind.
-    fn lagging(&self) -> Result<Option<String>, String> {
-        let groups = self.groups().into_iter();
-        for (shard, chosen) in groups.map(|shard| (shard, self.raft_checker.chosen(shard))) {
-            for machine in self.machines.values() {
-                let Some(group) = machine.group(shard) else { continue };
-                if group.applied().map_or(0, |applied| applied.index.0 + 1) < chosen {
-                    let machine = machine.id;
-                    return Ok(Some(format!(
-                        "machine {machine} does not catch up with shard {shard}"
-                    )));
-                }
-            }
-        }
-        for machine in self.machines.values() {
-            let records = machine.records(self.clocks.horizon())?;
-            if let Some(shard) = records.keys().find(|shard| machine.group(**shard).is_none()) {
+/// A replica that has not applied all that was committed, or one that was dropped and has left something behind.
+fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
+    for shard in cluster.groups() {
+        let chosen = cluster.environment.raft_checker.chosen(shard);
+        for machine in cluster.machines.values() {
+            let Some(group) = machine.group(shard) else { continue };
+            if group.applied().map_or(0, |applied| applied.index.0 + 1) < chosen {
                 let machine = machine.id;
-                return Ok(Some(format!(
-                    "machine {machine} has records of shard {shard} and no replica"
-                )));
+                return Ok(Some(format!("machine {machine} does not catch up with shard {shard}")));
             }
         }
-        Ok(None)
     }
+    for machine in cluster.machines.values() {
+        let records = machine.records(cluster.clocks.horizon())?;
+        if let Some(shard) = records.keys().find(|shard| machine.group(**shard).is_none()) {
+            let machine = machine.id;
+            return Ok(Some(format!(
+                "machine {machine} has records of shard {shard} and no replica"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// An element of a deleted collection that a machine still has.
+fn element_without_root(cluster: &Cluster) -> Result<Option<String>, String> {
+    for machine in cluster.machines.values() {
+        if let Some(element) = machine.element_without_root()? {
+            let (id, element) = (machine.id, element.escape_ascii());
+            return Ok(Some(format!("machine {id} has the element {element} without a root")));
+        }
+    }
+    Ok(None)
 }

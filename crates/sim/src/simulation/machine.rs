@@ -23,8 +23,9 @@ use tokio::task::JoinHandle;
 
 use super::client_protocol::host_name;
 use super::clients::Running;
+use super::network_faults::FaultyNetwork;
 use super::raft_checker::RaftChecker;
-use super::trace::Trace;
+use super::trace::{Events, Trace};
 use super::watched_store::LogWatcher;
 
 /// A machine. The cluster decides which node it is, and that can change.
@@ -72,20 +73,33 @@ impl NodeLocations {
 /// What all machines of a run share.
 #[derive(Clone)]
 pub struct Environment {
-    /// What happens.
     pub trace: Trace,
-    /// What Raft promises.
     pub raft_checker: RaftChecker,
-    /// How nodes reach one another.
     pub network: SimNetwork,
-    /// On which machines they are.
+    /// The faults of `network`.
+    pub faulty_network: FaultyNetwork,
     pub node_locations: NodeLocations,
-    /// The cluster's times.
     pub timing: Timing,
-    /// How the cluster comes to its shards.
     pub sharding: Sharding,
-    /// How nodes are set.
     pub settings: Settings,
+}
+
+impl Environment {
+    /// `random` decides the faults of the network.
+    pub fn new(events: Events, random: Random, sharding: Sharding, settings: Settings) -> Self {
+        let (trace, node_locations) = (Trace::new(events), NodeLocations::default());
+        let faulty_network = FaultyNetwork::new(random, trace.clone(), node_locations.clone());
+        Environment {
+            raft_checker: RaftChecker::new(trace.clone(), sharding.most()),
+            trace,
+            network: SimNetwork::new(Arc::new(faulty_network.clone())),
+            faulty_network,
+            node_locations,
+            timing: Timing::quick(),
+            sharding,
+            settings,
+        }
+    }
 }
 
 /// The configuration of the nodes.

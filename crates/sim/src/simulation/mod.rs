@@ -15,26 +15,28 @@
 //! | file | content |
 //! |---|---|
 //! | `world.rs` | one run: founds a cluster, injects faults, heals, checks |
-//! | `placement.rs` | where replicas and leaders are, and whether they should be there |
+//! | `cluster.rs`, `placement.rs` | the machines of a run; where replicas and leaders are, and should be |
 //! | `machine.rs`, `clients.rs` | a machine with its node; clients |
 //! | `client_protocol.rs`, `expiry.rs`, `history.rs` | requests and replies; keys that expire; what clients saw |
 //! | `collections.rs`, `queues.rs`, `streams.rs` | clients of large collections, and what must hold for them |
 //! | `stream_history.rs` | what clients saw of streams |
-//! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs` | faults |
+//! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs`, `recovery.rs` | faults, and their ends |
 //! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
 //! | `raft_checker.rs`, `watched_store.rs` | checks what the groups do to their logs |
-//! | `final_checks.rs` | what must hold after healing |
+//! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
 //! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
 //! | `trace.rs` | hash of all events |
 
 mod background_work;
 mod client_protocol;
 mod clients;
+mod cluster;
 mod collections;
 mod disk_corruption;
 mod expiry;
 mod final_checks;
 mod history;
+mod judge;
 mod machine;
 mod nemesis;
 mod network_faults;
@@ -42,6 +44,7 @@ mod operator;
 mod placement;
 mod queues;
 mod raft_checker;
+mod recovery;
 mod scripted_cluster;
 mod stream_history;
 mod streams;
@@ -55,11 +58,12 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 use aryavarth::planted::{Planted, plant};
+use tokio::runtime::{Builder, Runtime};
 
+pub use cluster::FIRST_REPLICATED_SEED;
 pub use machine::MachineId;
 pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
 pub use trace::Events;
-pub use world::FIRST_REPLICATED_SEED;
 use world::World;
 
 /// The result of a seed.
@@ -110,6 +114,12 @@ fn caught<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     panic::catch_unwind(AssertUnwindSafe(act)).map_err(|_| "a panic".into())
 }
 
+/// A runtime with one thread, whose clock advances only while all tasks wait.
+fn paused_runtime() -> Runtime {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime without I/O can be created")
+}
+
 /// Runs a seed, with a planted bug if given.
 ///
 /// # Panics
@@ -120,25 +130,21 @@ pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
     plant(bug);
     // The generator of this thread, with which servers choose keys to evict and random elements.
     fastrand::seed(seed);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("the machine gives what a runtime needs");
+    let runtime = paused_runtime();
     let mut world = runtime.block_on(async { World::new(seed, events) });
     let judged = caught(|| runtime.block_on(world.run())).flatten();
     let ended = caught(|| drop(runtime));
-    let (count, hash) = world.trace.sum();
+    let (trace, checker) = (world.cluster.trace.clone(), &world.cluster.environment.raft_checker);
+    let (count, hash) = trace.sum();
     let mut outcome = Outcome {
         seed,
         trace: hash,
         events: count,
-        committed: world.shards.iter().map(|shard| world.raft_checker.chosen(*shard)).sum(),
-        leaders: world.raft_checker.leaders(),
+        committed: world.cluster.shards.iter().map(|shard| checker.chosen(*shard)).sum(),
+        leaders: checker.leaders(),
         calls: world.history.counts(),
         violation: None,
     };
-    let trace = world.trace.clone();
     let dropped = caught(|| drop(world)).and(trace.end());
     plant(None);
     let panicked =

@@ -16,9 +16,10 @@ use aryavarth_topology::{Node, NodeState, Topology};
 use tokio::time::Instant;
 
 use super::clients::{Directory, Running};
+use super::cluster::{Cluster, LONG, TICK};
 use super::machine::{MachineId, address};
+use super::supervisor::Supervisor;
 use super::trace::Trace;
-use super::world::{LONG, TICK, World};
 
 /// How long one answer may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -26,18 +27,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The replacement of a machine.
 #[derive(Clone)]
-pub struct Replacement {
-    /// Which leaves.
-    pub from: MachineId,
-    /// Which comes.
-    pub to: MachineId,
-    /// Whether it is done.
-    pub done: Arc<AtomicBool>,
+struct Replacement {
+    from: MachineId,
+    to: MachineId,
+    done: Arc<AtomicBool>,
 }
 
 impl Replacement {
     /// Goes on until it is done, whatever happens meanwhile.
-    pub async fn run(self, directory: Directory, trace: Trace) {
+    async fn run(self, directory: Directory, trace: Trace) {
         while !self.is_done(&directory) {
             for machine in directory.machines() {
                 let Some(running) = directory.get(machine) else { continue };
@@ -76,72 +74,89 @@ impl Replacement {
     }
 }
 
-impl World {
+pub struct Operator {
+    /// The highest number of a machine so far.
+    newest: u64,
+    replacing: Vec<Replacement>,
+}
+
+impl Operator {
+    pub fn new(cluster: &Cluster) -> Operator {
+        Operator { newest: cluster.members.len() as u64, replacing: Vec::new() }
+    }
+
     /// Begins to replace a machine by a new one, unless that is under way.
-    pub(super) async fn replace(&mut self) {
+    pub async fn replace(&mut self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
         if self.is_replacing() {
             return;
         }
-        let leaves = |id: &MachineId| match self.rotten.contains_key(id) {
+        let leaves = |id: &MachineId| match cluster.corrupt.contains_key(id) {
             // A node with a corrupt store may join again by itself.
-            true => !self.replaces_itself(),
+            true => !cluster.replaces_itself(),
             // One that is not in the cluster yet cannot leave it.
-            false => self.machines[id].joined().is_some() || !self.takes_for_lost(),
+            false => cluster.machines[id].joined().is_some() || !cluster.takes_for_lost(),
         };
-        let mut members: Vec<MachineId> = self.members.iter().copied().filter(leaves).collect();
-        if let Some(rotten) = members.iter().find(|id| self.rotten.contains_key(id)).copied() {
-            members = vec![rotten];
+        let mut members: Vec<MachineId> = cluster.members.iter().copied().filter(leaves).collect();
+        if let Some(corrupt) = members.iter().find(|id| cluster.corrupt.contains_key(id)).copied() {
+            members = vec![corrupt];
         }
         if !members.is_empty() {
-            let from = *self.random.pick(&members);
-            self.replace_machine(from).await;
+            let from = *cluster.random.pick(&members);
+            self.replace_machine(cluster, supervisor, from).await;
         }
     }
 
-    /// Whether a machine is being replaced.
-    pub(super) fn is_replacing(&self) -> bool {
+    pub fn is_replacing(&self) -> bool {
         !self.replacing.is_empty()
     }
 
     /// Begins to replace this machine by a new one.
-    pub(super) async fn replace_machine(&mut self, from: MachineId) {
+    pub async fn replace_machine(
+        &mut self,
+        cluster: &mut Cluster,
+        supervisor: &mut Supervisor,
+        from: MachineId,
+    ) {
         self.newest += 1;
         let to = MachineId(self.newest);
-        if let Err(error) = self.add_machine(to).await {
-            return self.trace.violation(format_args!("{error}"));
+        if let Err(error) = supervisor.add_machine(cluster, to).await {
+            return cluster.trace.violation(format_args!("{error}"));
         }
-        self.members.remove(&from);
-        self.members.insert(to);
+        cluster.members.remove(&from);
+        cluster.members.insert(to);
         let replacement = Replacement { from, to, done: Arc::default() };
-        let task = replacement.clone().run(self.directory.clone(), self.trace.clone());
-        self.replacing.push((replacement, tokio::spawn(task)));
+        tokio::spawn(replacement.clone().run(cluster.directory.clone(), cluster.trace.clone()));
+        self.replacing.push(replacement);
     }
 
     /// Turns off machines that were replaced.
-    pub(super) async fn finish_replacements(&mut self) {
-        let is_done = |replacement: &Replacement| replacement.done.load(Ordering::SeqCst);
-        let done = self.replacing.extract_if(.., |(replacement, _)| is_done(replacement));
-        for machine in done.map(|(replacement, _)| replacement.from).collect::<Vec<_>>() {
-            self.crash(machine, CrashPlan::LoseUnsynced).await;
-            self.machines.remove(&machine);
-            self.rotten.remove(&machine);
+    pub async fn finish_replacements(&mut self, cluster: &mut Cluster) {
+        let done = self.replacing.extract_if(.., |it| it.done.load(Ordering::SeqCst));
+        for Replacement { from: machine, .. } in done.collect::<Vec<_>>() {
+            cluster.crash(machine, CrashPlan::LoseUnsynced).await;
+            cluster.machines.remove(&machine);
+            cluster.corrupt.remove(&machine);
         }
     }
 
     /// Waits until all replacements that have begun are done.
-    pub(super) async fn end_replacements(&mut self) -> Result<(), String> {
+    pub async fn end_replacements(
+        &mut self,
+        cluster: &mut Cluster,
+        supervisor: &mut Supervisor,
+    ) -> Result<(), String> {
         let deadline = Instant::now() + LONG;
         while self.is_replacing() {
             if Instant::now() > deadline {
                 return Err(format!(
                     "a node is not replaced though all is well: {}",
-                    self.standing()
+                    cluster.standing()
                 ));
             }
             tokio::time::sleep(TICK).await;
-            self.look_after_machines().await;
-            self.finish_replacements().await;
-            self.check()?;
+            supervisor.look_after(cluster).await;
+            self.finish_replacements(cluster).await;
+            cluster.check()?;
         }
         Ok(())
     }

@@ -6,15 +6,15 @@ use aryavarth_replication::{NodeId, ShardId};
 use aryavarth_topology::{NodeState, ShardMap, group_size};
 use tokio::time::Instant;
 
+use super::cluster::{Cluster, TICK};
 use super::machine::MachineId;
-use super::world::{TICK, World};
 
 /// Number of election timeouts after which each shard must be available again.
 const ELECTIONS: u32 = 12;
 
-impl World {
+impl Cluster {
     /// A group that is on too few nodes.
-    pub(super) fn without_copies(&self) -> Option<String> {
+    pub fn without_copies(&self) -> Option<String> {
         let copies = usize::from(self.factor.get());
         let newest = self.directory.newest();
         let mut groups = newest.iter().flat_map(|topology| topology.groups());
@@ -22,13 +22,8 @@ impl World {
         alone.map(|(shard, group)| format!("shard {shard} is on {:?} only", group.voters))
     }
 
-    /// Waits until every group is where it is to be, and nowhere else.
-    pub(super) async fn settle(&mut self, within: Duration) -> Result<(), String> {
-        self.await_none(within, World::unsettled).await
-    }
-
     /// What differs from the wanted placement.
-    pub(super) fn unsettled(&self) -> Option<String> {
+    pub fn unsettled(&self) -> Option<String> {
         let Some(topology) = self.directory.newest() else {
             return Some("no node knows the cluster".to_owned());
         };
@@ -77,17 +72,17 @@ impl World {
     }
 
     /// All Raft groups, likewise.
-    pub(super) fn groups(&self) -> Vec<ShardId> {
+    pub fn groups(&self) -> Vec<ShardId> {
         self.map().groups().collect()
     }
 
     /// The shard that has what is to be a shard's own, if it is not there yet.
-    pub(super) fn carrier(&self, shard: ShardId) -> ShardId {
+    pub fn carrier(&self, shard: ShardId) -> ShardId {
         self.map().shards().rfind(|open| *open <= shard).unwrap_or(shard)
     }
 
     /// The state of the groups, as reported by their leaders.
-    pub(super) fn standing(&self) -> String {
+    pub fn standing(&self) -> String {
         let groups = self.machines.values().flat_map(|machine| {
             self.groups().into_iter().filter_map(|shard| Some((machine.id, machine.group(shard)?)))
         });
@@ -99,22 +94,21 @@ impl World {
     }
 
     /// Waits until each shard has a leader that serves.
-    pub(super) async fn await_leaders(&self, within: Duration) -> Result<(), String> {
+    pub async fn await_leaders(&self, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
         for shard in self.groups() {
             while !self.machines.values().any(|machine| machine.leads_any(&[shard])) {
                 if Instant::now() > deadline {
                     return Err(format!("shard {shard} has no leader, without any fault"));
                 }
-                tokio::time::sleep(TICK).await;
-                self.check()?;
+                self.sleep(TICK).await?;
             }
         }
         Ok(())
     }
 
     /// How long a healthy cluster has to serve again.
-    pub(super) fn elections(&self) -> Duration {
+    pub fn elections(&self) -> Duration {
         Duration::from_millis(self.environment.timing.election_max) * ELECTIONS
     }
 }

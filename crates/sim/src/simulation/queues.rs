@@ -23,8 +23,8 @@ use tokio::time::timeout;
 
 use super::client_protocol::{Command, Refused, command, tag_of};
 use super::clients::{ATTEMPTS, Client, TIMEOUT};
+use super::judge::Judge;
 use super::machine::MachineId;
-use super::world::World;
 
 /// Number of items of a push.
 const ITEMS: u64 = 32;
@@ -79,14 +79,23 @@ impl Queues {
         change(self.0.lock().queues.entry(shard).or_default());
     }
 
-    /// Checks the queue of a shard, which has the items `left` at the end.
-    ///
-    /// # Errors
-    /// Describes what is wrong.
-    pub fn check(&self, shard: ShardId, left: &[Item]) -> Result<(), String> {
+    /// Checks the queue of a shard after the last request.
+    pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
+        let key = key(judge.cluster.environment.sharding.most(), shard);
+        let reads = vec![command(&[b"LLEN", &key]), command(&[b"LRANGE", &key, b"0", b"-1"])];
+        let replies = judge.read_together(shard, reads).await?;
+        let items = match replies.as_slice() {
+            [Reply::Integer(length), Reply::Array(items)]
+                if usize::try_from(*length) == Ok(items.len()) =>
+            {
+                decode_all(items)
+            }
+            _ => None,
+        };
+        let left = items.ok_or_else(|| format!("wrong length or items of a queue: {replies:?}"))?;
         let state = self.0.lock();
         let Some(queue) = state.queues.get(&shard) else { return Ok(()) };
-        queue.check(left).map_err(|why| format!("queue of shard {shard}: {why}"))
+        queue.check(&left).map_err(|why| format!("queue of shard {shard}: {why}"))
     }
 }
 
@@ -303,28 +312,6 @@ impl Client {
             self.connections.insert(machine, connection);
         }
         answer
-    }
-}
-
-impl World {
-    /// Checks the queue of a shard after the last request.
-    ///
-    /// # Errors
-    /// Describes what is wrong.
-    pub(super) async fn judge_queue(&mut self, shard: ShardId) -> Result<(), String> {
-        let key = key(self.environment.sharding.most(), shard);
-        let reads = vec![command(&[b"LLEN", &key]), command(&[b"LRANGE", &key, b"0", b"-1"])];
-        let replies = self.read_together(shard, reads).await?;
-        let items = match replies.as_slice() {
-            [Reply::Integer(length), Reply::Array(items)]
-                if usize::try_from(*length) == Ok(items.len()) =>
-            {
-                decode_all(items)
-            }
-            _ => None,
-        };
-        let left = items.ok_or_else(|| format!("wrong length or items of a queue: {replies:?}"))?;
-        self.collections.queues.check(shard, &left)
     }
 }
 

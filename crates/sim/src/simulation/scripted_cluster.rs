@@ -10,8 +10,6 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
-use aryavarth_replication::Timing;
-use aryavarth_replication::simulation::SimNetwork;
 use aryavarth_server::cluster::{AdminRequest, Start};
 use aryavarth_server::config::Routing;
 use aryavarth_server::simulation::ClientEnd;
@@ -21,10 +19,8 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use super::clients::Running;
-use super::machine::{Environment, Machine, MachineId, NodeLocations, Settings, address};
-use super::network_faults::FaultyNetwork;
-use super::raft_checker::RaftChecker;
-use super::trace::{Events, Trace};
+use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
+use super::trace::Events;
 
 /// The machine whose node founds the cluster.
 const FIRST: MachineId = MachineId(1);
@@ -52,7 +48,6 @@ pub struct ScriptedCluster {
     factor: ReplicationFactor,
     /// The cluster version of the release that machines start from now on.
     pub release: ClusterVersion,
-    faulty_network: FaultyNetwork,
     random: Random,
 }
 
@@ -95,26 +90,11 @@ impl ScriptedCluster {
     /// # Panics
     /// If there is no runtime to be had.
     pub fn new(plan: Plan) -> ScriptedCluster {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build()
-            .expect("the machine gives what a runtime needs");
+        let runtime = super::paused_runtime();
         let entered = runtime.enter();
         let mut random = Random::new(0);
-        let trace = Trace::new(Events::Hashed);
-        let node_locations = NodeLocations::default();
-        let faulty_network =
-            FaultyNetwork::new(random.fork(), trace.clone(), node_locations.clone());
-        let environment = Environment {
-            raft_checker: RaftChecker::new(trace.clone(), plan.sharding.most()),
-            network: SimNetwork::new(Arc::new(faulty_network.clone())),
-            node_locations,
-            timing: Timing::quick(),
-            sharding: plan.sharding,
-            settings: Settings { routing: plan.routing, ..Settings::quiet() },
-            trace,
-        };
+        let settings = Settings { routing: plan.routing, ..Settings::quiet() };
+        let environment = Environment::new(Events::Hashed, random.fork(), plan.sharding, settings);
         drop(entered);
         let clocks = Clocks { right: SimDisk::new(), machines: Arc::default() };
         runtime.spawn(clocks.clone().run());
@@ -125,7 +105,6 @@ impl ScriptedCluster {
             environment,
             factor: plan.factor,
             release: ClusterVersion::NEWEST,
-            faulty_network,
             random,
         }
     }
@@ -168,6 +147,11 @@ impl ScriptedCluster {
             self.wait(TICK);
         }
         Err(format!("machine {id} is not admitted"))
+    }
+
+    fn process(&self, id: MachineId) -> Result<&Process, String> {
+        let process = self.machines.get(&id).and_then(Machine::process);
+        process.ok_or_else(|| format!("machine {id} does not run"))
     }
 
     /// Crashes a node. `plan` decides what remains on its disk.
@@ -213,8 +197,7 @@ impl ScriptedCluster {
     /// # Errors
     /// The store's.
     pub fn compact(&self, machine: MachineId) -> Result<(), String> {
-        let process = self.machines.get(&machine).and_then(Machine::process);
-        let process = process.ok_or_else(|| format!("machine {machine} does not run"))?;
+        let process = self.process(machine)?;
         let compacted = process.running.host.enter(|| process.store.compact());
         compacted.map(drop).map_err(|error| error.to_string())
     }
@@ -227,7 +210,8 @@ impl ScriptedCluster {
         };
         let all = || self.machines.keys().copied();
         let pairs = all().flat_map(|from| all().map(move |to| (from, to)));
-        self.faulty_network.cut(pairs.filter(|(from, to)| apart(from, to)).collect());
+        let cut = pairs.filter(|(from, to)| apart(from, to)).collect();
+        self.environment.faulty_network.cut(cut);
     }
 
     /// Lets time pass.
@@ -238,8 +222,7 @@ impl ScriptedCluster {
     /// A connection to a node; none if it does not run.
     pub fn connect(&self, machine: MachineId) -> Option<ClientEnd> {
         let _entered = self.runtime.enter();
-        let process = self.machines.get(&machine)?.process()?;
-        Some(process.running.server.connect())
+        Some(self.process(machine).ok()?.running.server.connect())
     }
 
     /// Waits for bytes.
@@ -259,10 +242,7 @@ impl ScriptedCluster {
     /// # Errors
     /// Why it is not done.
     pub fn request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
-        let process = self.machines.get(&of).and_then(Machine::process);
-        let running = process.map(|process| process.running.clone());
-        let Running { host, server } =
-            running.ok_or_else(|| format!("machine {of} does not run"))?;
+        let Running { host, server } = self.process(of)?.running.clone();
         self.runtime.block_on(async {
             let asked = host.spawn(async move { server.request(request).await });
             match timeout(ANSWER, asked).await {
@@ -309,7 +289,6 @@ impl ScriptedCluster {
 
     /// Why a node wants its process to end, if it does.
     pub fn ended(&self, machine: MachineId) -> Option<String> {
-        let process = self.machines.get(&machine)?.process()?;
-        process.running.server.ended_because().map(ToString::to_string)
+        self.process(machine).ok()?.running.server.ended_because().map(ToString::to_string)
     }
 }

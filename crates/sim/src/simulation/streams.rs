@@ -11,9 +11,9 @@ use aryavarth_topology::ShardCount;
 
 use super::client_protocol::{Command, Refused, command, in_one_transaction, refusal, tag_of};
 use super::clients::{ATTEMPTS, Client};
+use super::judge::Judge;
 use super::machine::MachineId;
-use super::stream_history::{Entry, StreamHistory, StreamId};
-use super::world::World;
+use super::stream_history::{Entry, StreamHistory, StreamId, Streams};
 
 /// Length of the text in each entry. A stream with 7 entries is large.
 const TEXT_LENGTH: usize = 600;
@@ -265,20 +265,16 @@ impl Client {
     }
 }
 
-impl World {
+impl Streams {
     /// Checks the stream of a shard after the last request.
-    ///
-    /// # Errors
-    /// Describes what is wrong.
-    pub(super) async fn judge_stream(&mut self, shard: ShardId) -> Result<(), String> {
-        let streams = self.collections.streams.clone();
-        if !streams.with(shard, |stream| stream.has_group) {
+    pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
+        if !self.with(shard, |stream| stream.has_group) {
             return Ok(());
         }
-        let key = key(self.environment.sharding.most(), shard);
+        let key = key(judge.cluster.environment.sharding.most(), shard);
         let mut reads = look(&key);
         reads.push(command(&[b"XPENDING", &key, b"g", b"-", b"+", b"1000000"]));
-        let replies = self.read_together(shard, reads).await?;
+        let replies = judge.read_together(shard, reads).await?;
         let wrong = || format!("a wrong answer about the stream of shard {shard}: {replies:?}");
         let [Reply::Integer(length), Reply::Array(entries), Reply::Array(pending)] =
             replies.as_slice()
@@ -287,7 +283,7 @@ impl World {
         };
         let entries = decode_entries(entries).ok_or_else(wrong)?;
         let pending = decode_pending(pending).ok_or_else(wrong)?;
-        let checked = streams.with(shard, |stream| stream.check_end(*length, &entries, &pending));
+        let checked = self.with(shard, |stream| stream.check_end(*length, &entries, &pending));
         checked.map_err(|why| format!("the stream of shard {shard}: {why}"))
     }
 }

@@ -1,4 +1,4 @@
-//! What supervisors and operators do with machines whose node has stopped or is useless.
+//! The supervisor starts nodes, ends faults on schedule, and handles nodes that have stopped.
 //!
 //! ```text
 //!  stops because corruption hides keys ──▶ restarted: it replaces itself
@@ -9,163 +9,269 @@
 //!
 //! A lost node that returns continues with its data, as long as any group may need it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_replication::NodeId;
-use aryavarth_server::cluster::NodeError;
-use aryavarth_server::config::OnDamage;
+use aryavarth_server::cluster::{NodeError, Start};
 use aryavarth_topology::{NodeState, Topology};
 use tokio::time::Instant;
 
-use super::machine::{Machine, MachineId};
-use super::nemesis::Recovery;
+use super::cluster::{Cluster, TICK, TIMEOUT};
+use super::machine::{Machine, MachineId, address};
 use super::operator::holds_places_only;
-use super::world::World;
+use super::recovery::Recovery;
 
 /// How long a machine asks one member to admit it, before it asks another.
 const PERSISTENCE: Duration = Duration::from_secs(3);
 /// How long it takes to start a process again that has ended, in milliseconds.
 const RESTART_DELAY: u64 = 500;
 
-impl World {
-    /// Whether nodes with corruption that cannot be repaired replace themselves.
-    pub(super) fn replaces_itself(&self) -> bool {
-        self.environment.settings.on_damage == OnDamage::Replace
+#[derive(Default)]
+pub struct Supervisor {
+    /// Whether there is a cluster to join.
+    is_founded: bool,
+    /// Since when machines wait to be admitted.
+    joining: BTreeMap<MachineId, Instant>,
+    recoveries: Vec<(Instant, Recovery)>,
+}
+
+impl Supervisor {
+    /// Adds a machine with an empty disk. It joins the cluster, or founds it if there is none.
+    pub async fn add_machine(
+        &mut self,
+        cluster: &mut Cluster,
+        machine: MachineId,
+    ) -> Result<(), String> {
+        cluster.add_machine(machine);
+        self.joining.insert(machine, Instant::now());
+        self.start(cluster, machine).await;
+        match cluster.machines[&machine].is_off() {
+            false => Ok(()),
+            true => Err(format!("machine {machine} does not start")),
+        }
     }
 
-    /// Whether offline nodes count as lost.
-    pub(super) fn takes_for_lost(&self) -> bool {
-        self.environment.settings.lost_after > 0
+    /// Adds machines one after the other. The first one of a run founds the cluster.
+    pub async fn join(&mut self, cluster: &mut Cluster, ids: &[MachineId]) -> Result<(), String> {
+        for &machine in ids {
+            self.add_machine(cluster, machine).await?;
+            self.await_joined(cluster, machine).await?;
+            self.is_founded = true;
+        }
+        Ok(())
     }
 
-    /// Sees to machines whose time has come to be started, or of which the processes have ended, and to those that ask
-    /// somebody who is not there.
-    pub(super) async fn look_after_machines(&mut self) {
-        self.relieve_due(Instant::now()).await;
-        for id in self.machines.keys().copied().collect::<Vec<_>>() {
-            let Some(machine) = self.machines.get_mut(&id) else { continue };
+    pub async fn await_joined(
+        &mut self,
+        cluster: &mut Cluster,
+        machine: MachineId,
+    ) -> Result<(), String> {
+        self.await_none(cluster, TIMEOUT, |cluster| {
+            let is_out = cluster.machines[&machine].joined().is_none();
+            is_out.then(|| format!("machine {machine} is not admitted"))
+        })
+        .await
+    }
+
+    /// Waits until `wrong` returns `None`.
+    pub async fn await_none(
+        &mut self,
+        cluster: &mut Cluster,
+        within: Duration,
+        wrong: impl Fn(&Cluster) -> Option<String>,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + within;
+        while let Some(why) = wrong(cluster) {
+            if Instant::now() > deadline {
+                let standing = cluster.standing();
+                return Err(format!("{why}, without any fault: {standing}"));
+            }
+            tokio::time::sleep(TICK).await;
+            cluster.let_time_pass(TICK);
+            self.look_after(cluster).await;
+            cluster.check()?;
+        }
+        Ok(())
+    }
+
+    /// How a machine joins the cluster: through any running member.
+    fn way_in(&self, cluster: &mut Cluster, machine: MachineId) -> Start {
+        if !self.is_founded {
+            return Start::Found { shards: cluster.environment.sharding, factor: cluster.factor };
+        }
+        let others = cluster.machines.keys().copied().filter(|id| *id != machine);
+        let others: Vec<MachineId> = others.collect();
+        let running = |id: &MachineId| cluster.machines[id].joined().is_some();
+        let there: Vec<MachineId> = others.iter().copied().filter(running).collect();
+        let from = if there.is_empty() { others } else { there };
+        match from.is_empty() {
+            true => Start::Resume,
+            false => Start::Join { member: address(*cluster.random.pick(&from)).to_string() },
+        }
+    }
+
+    /// Starts a node, if it does not run.
+    pub async fn start(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let way_in = self.way_in(cluster, id);
+        let Some(machine) = cluster.machines.get_mut(&id) else { return };
+        let started = machine.start(way_in).await;
+        self.note_start(cluster, id, started);
+    }
+
+    /// Records the result of a start, if it is complete.
+    fn note_start(&mut self, cluster: &mut Cluster, id: MachineId, started: Result<(), String>) {
+        match started {
+            Ok(()) => {}
+            Err(error) if cluster.corrupt.contains_key(&id) => {
+                cluster.trace.note(format_args!("m{id} does not start: {error}"));
+                self.start_again(cluster, id);
+            }
+            Err(error) => {
+                cluster.trace.violation(format_args!("machine {id} does not start: {error}"));
+            }
+        }
+        if let Some(process) = cluster.machines.get(&id).and_then(Machine::process) {
+            cluster.directory.add(id, process.running.clone());
+        }
+    }
+
+    pub fn recover_in(&mut self, span: Duration, recovery: Recovery) {
+        self.recoveries.push((Instant::now() + span, recovery));
+    }
+
+    /// Applies the recoveries that are due by `until`, or all of them, in the order of their times.
+    pub async fn recover(&mut self, cluster: &mut Cluster, until: Option<Instant>) {
+        let due = self.recoveries.extract_if(.., |(at, _)| until.is_none_or(|until| *at <= until));
+        let mut due: Vec<_> = due.collect();
+        due.sort_by_key(|(at, _)| *at);
+        for (_, recovery) in due {
+            recovery.apply(cluster, self).await;
+        }
+    }
+
+    /// Applies due recoveries, and handles nodes that have started, stopped, or cannot join.
+    pub async fn look_after(&mut self, cluster: &mut Cluster) {
+        self.recover(cluster, Some(Instant::now())).await;
+        for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
+            let Some(machine) = cluster.machines.get_mut(&id) else { continue };
             let finished = machine.finish_start().await;
             if finished != Ok(false) {
-                self.note_start(id, finished.map(|_| ()));
+                self.note_start(cluster, id, finished.map(|_| ()));
             }
-            let ended = self.machines[&id].process();
+            let ended = cluster.machines[&id].process();
             let ended = ended.and_then(|process| process.running.server.ended_because());
             if let Some(why) = ended.cloned() {
-                self.trace.note(format_args!("m{id} ends: {why}"));
-                self.crash(id, CrashPlan::KillProcess).await;
-                self.see_to_end(id, &why).await;
+                cluster.trace.note(format_args!("m{id} ends: {why}"));
+                cluster.crash(id, CrashPlan::KillProcess).await;
+                self.see_to_end(cluster, id, &why).await;
             }
         }
-        self.see_to_joining().await;
-        self.see_to_gone().await;
-        // Where nothing is left to be done for it, it is as good as new.
-        if self.rotten.iter().any(|(id, node)| self.is_another(*id, *node))
-            && self.unsettled().is_none()
+        self.see_to_joining(cluster).await;
+        self.see_to_gone(cluster).await;
+        // A machine that has become another node is intact once the placement is complete.
+        let locations = &cluster.environment.node_locations;
+        let is_same = |id: &MachineId, node: &NodeId| locations.newest(*id) == Some(*node);
+        if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
+            && cluster.unsettled().is_none()
         {
-            let node_locations = self.environment.node_locations.clone();
-            self.rotten.retain(|id, node| node_locations.newest(*id) == Some(*node));
+            cluster.corrupt.retain(|id, node| is_same(id, node));
         }
-    }
-
-    fn is_another(&self, id: MachineId, node: NodeId) -> bool {
-        self.environment.node_locations.newest(id) != Some(node)
     }
 
     /// Restarts a process that was corrupt or did not start, if that is to help.
-    pub(super) fn start_again(&mut self, id: MachineId) {
-        if self.replaces_itself() {
-            self.start_soon(id);
+    fn start_again(&mut self, cluster: &mut Cluster, id: MachineId) {
+        if cluster.replaces_itself() {
+            self.start_soon(cluster, id);
         }
     }
 
-    fn start_soon(&mut self, id: MachineId) {
-        let off = self.random.millis(10..=RESTART_DELAY);
+    fn start_soon(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let off = cluster.random.millis(10..=RESTART_DELAY);
         self.recover_in(off, Recovery::Start(id));
     }
 
-    /// Whether the data of a stopped machine is no longer needed.
-    fn is_spared(&self, id: MachineId) -> bool {
-        let known = self.directory.newest().zip(self.environment.node_locations.newest(id));
-        known.is_some_and(|(topology, node)| self.does_without(&topology, node))
-    }
-
-    async fn see_to_end(&mut self, id: MachineId, why: &NodeError) {
-        if !self.members.contains(&id) {
+    async fn see_to_end(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
+        if !cluster.members.contains(&id) {
             // It was replaced.
             return;
         }
         if matches!(why, NodeError::DiskFailed(_)) {
-            return self.start_soon(id);
+            return self.start_soon(cluster, id);
         }
         let text = why.to_string();
         let was_lost = text.contains("was removed from the cluster");
-        if self.takes_for_lost() && was_lost {
-            match self.is_spared(id) {
-                true => self.begin_anew(id).await,
+        if cluster.takes_for_lost() && was_lost {
+            match is_spared(cluster, id) {
+                true => self.begin_anew(cluster, id).await,
                 // What it has may be needed, as another disk is corrupt, which the cluster may not know.
-                false => self.start_soon(id),
+                false => self.start_soon(cluster, id),
             }
-        } else if self.rotten.contains_key(&id) && text.contains("corruption hides keys") {
-            self.start_again(id);
+        } else if cluster.corrupt.contains_key(&id) && text.contains("corruption hides keys") {
+            self.start_again(cluster, id);
         } else {
-            self.trace.violation(format_args!("machine {id} ends: {why}"));
+            cluster.trace.violation(format_args!("machine {id} ends: {why}"));
         }
     }
 
     /// Empties the disk of a machine, and has it join as a new node.
-    async fn begin_anew(&mut self, id: MachineId) {
-        let Some(machine) = self.machines.get_mut(&id) else { return };
-        self.trace.note(format_args!("m{id} is emptied"));
+    async fn begin_anew(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let Some(machine) = cluster.machines.get_mut(&id) else { return };
+        cluster.trace.note(format_args!("m{id} is emptied"));
         machine.wipe();
         self.joining.insert(id, Instant::now());
-        self.start(id).await;
+        self.start(cluster, id).await;
     }
 
-    async fn see_to_joining(&mut self) {
+    async fn see_to_joining(&mut self, cluster: &mut Cluster) {
         for (id, since) in self.joining.clone() {
-            let machine = self.machines.get(&id);
+            let machine = cluster.machines.get(&id);
             if machine.is_none_or(|machine| machine.joined().is_some()) {
                 self.joining.remove(&id);
             } else if since.elapsed() > PERSISTENCE && machine.is_some_and(|it| !it.is_off()) {
                 self.joining.insert(id, Instant::now());
-                self.crash(id, CrashPlan::LoseUnsynced).await;
-                self.start(id).await;
+                cluster.crash(id, CrashPlan::LoseUnsynced).await;
+                self.start(cluster, id).await;
             }
         }
     }
 
     /// Empties machines of removed nodes, where those only hold places that no other node can take.
-    async fn see_to_gone(&mut self) {
-        if !self.takes_for_lost() {
+    async fn see_to_gone(&mut self, cluster: &mut Cluster) {
+        if !cluster.takes_for_lost() {
             return;
         }
-        let Some(topology) = self.directory.newest() else { return };
+        let Some(topology) = cluster.directory.newest() else { return };
         for node in topology.nodes_in(NodeState::Gone) {
-            let Some(id) = self.environment.node_locations.of(node) else { continue };
-            let is_here = self.machines.get(&id).is_some_and(|it| it.joined() == Some(node));
+            let Some(id) = cluster.environment.node_locations.of(node) else { continue };
+            let is_here = cluster.machines.get(&id).is_some_and(|it| it.joined() == Some(node));
             if is_here
-                && self.members.contains(&id)
+                && cluster.members.contains(&id)
                 && holds_places_only(&topology, node)
-                && self.does_without(&topology, node)
+                && does_without(cluster, &topology, node)
             {
-                self.crash(id, CrashPlan::LoseUnsynced).await;
-                self.begin_anew(id).await;
+                cluster.crash(id, CrashPlan::LoseUnsynced).await;
+                self.begin_anew(cluster, id).await;
             }
         }
     }
+}
 
-    /// Whether a majority of each group of a node is there and intact without it.
-    fn does_without(&self, topology: &Topology, node: NodeId) -> bool {
-        let is_there = |machine: &Machine, voter: NodeId| {
-            machine.joined() == Some(voter) && !self.rotten.contains_key(&machine.id)
-        };
-        let stays = |voter: &&NodeId| {
-            **voter != node && self.machines.values().any(|machine| is_there(machine, **voter))
-        };
-        let groups = topology.groups_of(node).filter_map(|shard| topology.replicas(shard));
-        groups
-            .into_iter()
-            .all(|group| 2 * group.voters.iter().filter(stays).count() > group.voters.len())
-    }
+/// Whether the data of a stopped machine is no longer needed.
+fn is_spared(cluster: &Cluster, id: MachineId) -> bool {
+    let known = cluster.directory.newest().zip(cluster.environment.node_locations.newest(id));
+    known.is_some_and(|(topology, node)| does_without(cluster, &topology, node))
+}
+
+/// Whether a majority of each group of a node is there and intact without it.
+fn does_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> bool {
+    let is_there = |machine: &Machine, voter: NodeId| {
+        machine.joined() == Some(voter) && !cluster.corrupt.contains_key(&machine.id)
+    };
+    let stays = |voter: &&NodeId| {
+        **voter != node && cluster.machines.values().any(|machine| is_there(machine, **voter))
+    };
+    let mut groups = topology.groups_of(node).filter_map(|shard| topology.replicas(shard));
+    groups.all(|group| 2 * group.voters.iter().filter(stays).count() > group.voters.len())
 }

@@ -1,0 +1,119 @@
+//! The client of the final checks. It asks the leaders until it gets an answer.
+
+use aryavarth_check::{Answer, Request};
+use aryavarth_replication::ShardId;
+use aryavarth_script::Reply;
+use tokio::time::{Instant, timeout};
+
+use super::client_protocol::{
+    Command, Connection, Refused, Response, Style, Subject, in_one_transaction, unknown_outcome,
+};
+use super::clients::EXPIRING;
+use super::cluster::{Cluster, TICK};
+use super::expiry::{Deadline, Terms};
+use super::history::{History, answered, begin};
+
+/// The number of this client in the history.
+const JUDGE: u64 = u64::MAX;
+const SUBJECTS: u8 = 8;
+
+pub struct Judge<'a> {
+    pub cluster: &'a Cluster,
+    pub history: &'a History,
+}
+
+impl Judge<'_> {
+    fn connect_to_leader(&self, shard: ShardId) -> Option<Connection> {
+        let carrier = self.cluster.carrier(shard);
+        let leader =
+            self.cluster.machines.values().find(|machine| machine.leads_any(&[carrier]))?;
+        Some(Connection::new(&leader.process()?.running.server))
+    }
+
+    /// Asks the leaders until there is an answer.
+    pub async fn insist(
+        &self,
+        shard: ShardId,
+        subject: &Subject,
+        request: Request,
+        words: Style,
+    ) -> Result<Response, String> {
+        let deadline = Instant::now() + self.cluster.elections();
+        while Instant::now() < deadline {
+            let call = begin(JUDGE, &subject.name, request, self.cluster.trace.now());
+            if let Some(mut connection) = self.connect_to_leader(shard) {
+                let asking = connection.request(subject, request, words);
+                let answer = timeout(deadline - Instant::now(), asking).await;
+                match answer.unwrap_or(Err(unknown_outcome(request))) {
+                    Ok(told) => {
+                        let call = answered(call, told.answer, self.cluster.trace.now());
+                        match words {
+                            Style::Until(_) => self.history.add_until(call, told.deadline)?,
+                            _ => self.history.add(call),
+                        }
+                        return Ok(told);
+                    }
+                    Err(Refused::Unknown) => self.history.add(call),
+                    Err(Refused::Wrong(why)) => return Err(format!("a wrong answer: {why}")),
+                    Err(Refused::Elsewhere(_) | Refused::NotNow) => {}
+                }
+            }
+            self.cluster.sleep(TICK).await?;
+        }
+        Err(format!("shard {shard} is unavailable, without any fault"))
+    }
+
+    /// The replies to reads in one transaction, from the leader of a shard.
+    pub async fn read_together(
+        &self,
+        shard: ShardId,
+        reads: Vec<Command>,
+    ) -> Result<Vec<Reply>, String> {
+        let commands = in_one_transaction(reads);
+        let (deadline, mut last) = (Instant::now() + self.cluster.elections(), None);
+        while Instant::now() < deadline {
+            if let Some(mut connection) = self.connect_to_leader(shard) {
+                let asking = connection.decide(Request::Read, &commands);
+                match timeout(deadline - Instant::now(), asking).await {
+                    Ok(Ok(Reply::Array(replies)))
+                        if !replies.iter().any(|reply| matches!(reply, Reply::Error(_))) =>
+                    {
+                        return Ok(replies);
+                    }
+                    answer => last = Some(answer),
+                }
+            }
+            self.cluster.sleep(TICK).await?;
+        }
+        Err(format!("collections of shard {shard} are unavailable, without any fault: {last:?}"))
+    }
+
+    /// Each shard is available: a write, then a read of every key.
+    pub async fn serve_each(&self, shard: ShardId) -> Result<(), String> {
+        let subject =
+            |number| Subject::new(self.cluster.environment.sharding.most(), shard, number);
+        self.insist(shard, &subject(0), Request::Add(1), Style::Plain).await?;
+        for number in 0..SUBJECTS {
+            self.insist(shard, &subject(number), Request::Read, Style::Plain).await?;
+        }
+        Ok(())
+    }
+
+    /// A value that can expire, and has not.
+    pub async fn still_there(&self) -> Result<Option<(u64, Option<Deadline>)>, String> {
+        for &shard in &self.cluster.shards {
+            for number in 0..EXPIRING {
+                let subject =
+                    Subject::expiring(self.cluster.environment.sharding.most(), shard, number);
+                let words = Style::Until(Terms::Forever);
+                let told = self.insist(shard, &subject, Request::Read, words).await?;
+                if let Answer::Value(Some(value)) = told.answer
+                    && told.deadline != Some(Deadline::Never)
+                {
+                    return Ok(Some((value, told.deadline)));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,78 @@
+//! The ends of faults. The nemesis schedules them, and the supervisor applies them.
+
+use std::collections::BTreeSet;
+
+use aryavarth::UnixMillis;
+use aryavarth::disk::sim::{CrashPlan, Random};
+use aryavarth_replication::simulation::Pace;
+
+use super::cluster::Cluster;
+use super::machine::{MAX_SKEW, MachineId};
+use super::supervisor::Supervisor;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Recovery {
+    Start(MachineId),
+    /// The machine crashes, and starts again.
+    Restart(MachineId),
+    Resume(MachineId),
+    HealNetwork,
+    RestoreDiskSpeed(MachineId),
+    FreeDisk(MachineId),
+    /// The wall clock is right again.
+    SetClock(MachineId),
+}
+
+impl Recovery {
+    pub async fn apply(self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
+        cluster.trace.note(format_args!("recovery: {self:?}"));
+        match self {
+            Recovery::Start(node) => supervisor.start(cluster, node).await,
+            Recovery::Restart(node) => {
+                crash_randomly(cluster, node).await;
+                supervisor.start(cluster, node).await;
+            }
+            Recovery::Resume(node) => {
+                if let Some(machine) = cluster.machines.get(&node) {
+                    machine.resume();
+                }
+            }
+            Recovery::HealNetwork => cluster.environment.faulty_network.cut(BTreeSet::new()),
+            Recovery::FreeDisk(node) => {
+                if let Some(machine) = cluster.machines.get(&node) {
+                    machine.disk().set_capacity(u64::MAX);
+                }
+            }
+            Recovery::SetClock(node) => {
+                cluster.wrong_clocks.remove(&node);
+                if let Some(machine) = cluster.machines.get(&node) {
+                    let skew = cluster.random.below(MAX_SKEW);
+                    machine.disk().set_wall_clock(UnixMillis(cluster.today.0 + skew));
+                }
+            }
+            Recovery::RestoreDiskSpeed(node) => {
+                if let Some(machine) = cluster.machines.get_mut(&node) {
+                    machine.set_pace(Pace { sync: 1..=4, work: 0..=5 });
+                }
+            }
+        }
+    }
+}
+
+/// Crashes a node. A random part of its unsynced writes survives.
+pub async fn crash_randomly(cluster: &mut Cluster, machine: MachineId) {
+    let plan = plan(&mut cluster.random);
+    cluster.crash(machine, plan).await;
+}
+
+fn plan(random: &mut Random) -> CrashPlan {
+    match random.below(8) {
+        0 => CrashPlan::KillProcess,
+        1 => CrashPlan::KeepAll,
+        2 => CrashPlan::KeepSubset(random.u64()),
+        3 => CrashPlan::TearEach(random.u64()),
+        4 => CrashPlan::TearSectors(random.u64()),
+        5 => CrashPlan::LoseNames,
+        _ => CrashPlan::LoseUnsynced,
+    }
+}
