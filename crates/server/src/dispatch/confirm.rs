@@ -2,7 +2,7 @@
 //! Only then may the reply be sent.
 
 use super::evaluate::Wait;
-use super::route::{Request, Route, wait};
+use super::route::{Route, RoutedRequest, wait};
 use crate::cluster::Authority;
 use crate::config::Reads;
 use crate::error::{CommandError, LOST};
@@ -22,7 +22,7 @@ pub(crate) enum Confirmed {
     No,
 }
 
-impl Request<'_, '_> {
+impl RoutedRequest<'_, '_> {
     /// Whether the reply of a command that has written nothing may be sent.
     pub(crate) fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
         let NeededLeadership::Of(leading @ Leading { shard, .. }) = needed else {

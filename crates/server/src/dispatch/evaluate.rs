@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::confirm::{Confirmed, still_leading};
 use super::locked_keys::is_locked_out;
 use super::permit::takes_memory;
-use super::route::{Request, Route};
+use super::route::{Route, RoutedRequest};
 use crate::clock;
 use crate::command::lookup::resolve;
 use crate::command::{Command, pubsub};
@@ -244,7 +244,7 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &error);
             return Err(Flow::Next);
         }
-        let needed = match Request::new(self, session, spec, args).route() {
+        let needed = match RoutedRequest::new(self, session, spec, args).route() {
             Route::Here(needed) => needed,
             Route::Later(wait) => return Err(Flow::Retry(wait)),
             Route::Forward(shard) => {
@@ -252,10 +252,10 @@ impl Turn<'_> {
                     self.reject(session, output, Some(spec), &error);
                     return Err(Flow::Next);
                 }
-                return Err(Request::new(self, session, spec, args).forward(shard));
+                return Err(RoutedRequest::new(self, session, spec, args).forward(shard));
             }
             Route::Scatter(parts) => {
-                return Err(Request::new(self, session, spec, args).scatter(parts));
+                return Err(RoutedRequest::new(self, session, spec, args).scatter(parts));
             }
             Route::Refused(error) => {
                 self.reject_misplaced(session, output, spec, &error);
@@ -353,7 +353,7 @@ impl Turn<'_> {
             self.published.clear();
             return Flow::Retry(Wait::Until(clock::monotonic()));
         }
-        let mut request = Request::new(self, session, spec, args);
+        let mut request = RoutedRequest::new(self, session, spec, args);
         let confirmed = match depends {
             // It cannot be undone. The subscription ends if another node leads now.
             None if spec.subscribes => Confirmed::Yes,

@@ -3,13 +3,13 @@
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::Wait;
-use super::route::{POLL_INTERVAL, Request, Route, wait};
+use super::route::{POLL_INTERVAL, Route, RoutedRequest, wait};
 use crate::cluster::Authority;
 use crate::session::ReadFrom;
 use crate::session::waiting::NeededLeadership;
 use crate::spec::flags::Flags;
 
-impl Request<'_, '_> {
+impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.
     pub(super) fn may_follow(&self) -> bool {
         self.session.reads != ReadFrom::Leader

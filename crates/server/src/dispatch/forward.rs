@@ -14,7 +14,7 @@ use std::time::Duration;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::{Flow, Wait};
-use super::route::Request;
+use super::route::RoutedRequest;
 use crate::clients::Client;
 use crate::cluster::Slots;
 use crate::command::Command;
@@ -69,7 +69,7 @@ pub(crate) fn parts(spec: &'static Command, args: Args<'_>, slots: &Slots) -> Op
     Some(parts)
 }
 
-impl Request<'_, '_> {
+impl RoutedRequest<'_, '_> {
     /// Forwards a command to the leader of a shard. The client gets the reply once the leader has
     /// answered.
     pub(crate) fn forward(&mut self, shard: ShardId) -> Flow {

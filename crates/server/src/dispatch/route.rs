@@ -63,7 +63,7 @@ pub(super) enum KeyLocation {
 }
 
 /// A request for a known command, while this node decides which node answers it.
-pub(super) struct Request<'r, 's> {
+pub(super) struct RoutedRequest<'r, 's> {
     pub turn: &'r mut Turn<'s>,
     pub server: &'s Arc<Server>,
     pub session: &'r mut Session,
@@ -71,7 +71,7 @@ pub(super) struct Request<'r, 's> {
     pub args: Args<'r>,
 }
 
-impl<'r, 's> Request<'r, 's> {
+impl<'r, 's> RoutedRequest<'r, 's> {
     #[inline]
     pub fn new(
         turn: &'r mut Turn<'s>,
@@ -79,7 +79,7 @@ impl<'r, 's> Request<'r, 's> {
         spec: &'static Command,
         args: Args<'r>,
     ) -> Self {
-        Request { server: turn.server, turn, session, spec, args }
+        RoutedRequest { server: turn.server, turn, session, spec, args }
     }
 
     /// Decides where a command runs.
