@@ -21,6 +21,7 @@
 mod accept;
 mod checks;
 mod connection;
+mod connections;
 mod deliver;
 mod eviction;
 mod key_waits;
@@ -43,22 +44,22 @@ pub(crate) use manual::{IdleState, ManualWorker};
 #[cfg(feature = "simulated-cluster")]
 pub(crate) use simulated::serve_simulated;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mio::event::Event;
 use mio::{Events, Poll, Token};
-use slab::Slab;
 
+use self::accept::Acceptor;
 use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
-use self::ready::{Ready, Weight};
-use self::requests::{evaluate, pause_above};
+use self::connections::Connections;
+use self::deliver::Deliveries;
+use self::ready::Weight;
+use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
-use crate::clients::{ClientId, Delivery};
 use crate::clock;
 use crate::data::turn::Turn;
 use crate::error::{Error, Result};
@@ -78,40 +79,20 @@ const FIRST_LISTENER: usize = usize::MAX - 1024;
 const TICK: Duration = Duration::from_millis(100);
 /// Longest time for one kind of work in a round, if it can be interrupted.
 const STEP: Duration = Duration::from_millis(1);
-/// Time for clients to read their last replies at shutdown.
-const GRACE: Duration = Duration::from_secs(10);
-/// Idle time after which a client that has closed its side counts as gone, even if replies are due.
-const GONE: Duration = Duration::from_secs(60);
-/// The same, while a job runs for the client.
-const JOB_GONE: Duration = Duration::from_secs(10);
 
 pub struct Worker {
     number: usize,
     server: Arc<Server>,
-    handle: Arc<WorkerHandle>,
-    poll: Poll,
-    listeners: Vec<Listener>,
-    connections: Slab<Connection>,
-    tokens: HashMap<ClientId, usize>,
-    /// Connections to serve in this round.
-    ready: Ready,
-    /// Connections whose replies wait for batches.
-    awaiting: Vec<usize>,
+    acceptor: Acceptor,
+    connections: Connections,
     /// Messages of other threads that were received and not handled yet.
     inbox: VecDeque<Message>,
-    /// Messages for clients that were received and not delivered yet.
-    deliveries: VecDeque<Delivery>,
-    /// Number of recipients that have the first of them already.
-    recipients: usize,
-    /// Connections with messages to send at the end of the round.
-    receivers: Vec<usize>,
+    deliveries: Deliveries,
     subscription_check: SubscriptionCheck,
     /// Connections that wait for a moment, or for the release of a write lock.
     blocked: Vec<usize>,
     /// The last seen number of [`released_locks`](Server::released_locks).
     released_locks: u64,
-    /// Connections whose commands wait for keys until a moment of the monotonic clock.
-    key_deadlines: BTreeSet<(Duration, usize)>,
     scratch: Vec<u8>,
     ahead: Ahead,
     cold_reads: ColdReads,
@@ -120,11 +101,6 @@ pub struct Worker {
     last_check: Duration,
     /// Whether clients have yet to be notified of keys that have expired.
     has_expired_keys: bool,
-    /// Listeners with waiting connections that could not be accepted. No further event reports
-    /// them.
-    accepts_later: BTreeSet<usize>,
-    /// When the shutdown began.
-    stopping: Option<Duration>,
 }
 
 /// Who commits the writes of a round.
@@ -145,8 +121,13 @@ pub fn start(worker: Worker) -> io::Result<JoinHandle<()>> {
 pub(crate) fn prepare_workers(
     server: &Arc<Server>,
     count: usize,
-) -> Result<Vec<(mio::Poll, Arc<WorkerHandle>)>> {
-    let prepared = (0..count).map(|_| Worker::prepare()).collect::<std::io::Result<Vec<_>>>();
+) -> Result<Vec<(Poll, Arc<WorkerHandle>)>> {
+    let prepare = |_| {
+        let poll = Poll::new()?;
+        let waker = mio::Waker::new(poll.registry(), WAKER)?;
+        Ok((poll, Arc::new(WorkerHandle::new(Waker::Event(waker)))))
+    };
+    let prepared = (0..count).map(prepare).collect::<io::Result<Vec<_>>>();
     let prepared = prepared.map_err(Error::io("create an event loop"))?;
     let handles = prepared.iter().map(|(_, handle)| Arc::clone(handle)).collect();
     server.set_workers(handles);
@@ -160,71 +141,51 @@ impl Worker {
         server: Arc<Server>,
         poll: Poll,
         handle: Arc<WorkerHandle>,
-        mut listeners: Vec<Listener>,
+        listeners: Vec<Listener>,
     ) -> io::Result<Worker> {
-        for (at, listener) in listeners.iter_mut().enumerate() {
-            listener.register(poll.registry(), Token(FIRST_LISTENER + at))?;
-        }
         Ok(Worker {
             number,
+            acceptor: Acceptor::new(listeners, poll.registry())?,
+            connections: Connections::new(number, Arc::clone(&server), poll, handle),
             server,
-            handle,
-            poll,
-            listeners,
-            connections: Slab::new(),
-            tokens: HashMap::new(),
-            ready: Ready::default(),
-            awaiting: Vec::new(),
             inbox: VecDeque::new(),
-            deliveries: VecDeque::new(),
-            recipients: 0,
-            receivers: Vec::new(),
+            deliveries: Deliveries::default(),
             subscription_check: SubscriptionCheck::default(),
             blocked: Vec::new(),
             released_locks: 0,
-            key_deadlines: BTreeSet::new(),
             scratch: vec![0; READ],
             ahead: Ahead::default(),
             cold_reads: ColdReads::default(),
             touched: TouchedQueues::default(),
             last_check: Duration::ZERO,
             has_expired_keys: false,
-            accepts_later: BTreeSet::new(),
-            stopping: None,
         })
-    }
-
-    /// The event loop of a new worker, and its handle.
-    pub fn prepare() -> io::Result<(Poll, Arc<WorkerHandle>)> {
-        let poll = Poll::new()?;
-        let waker = mio::Waker::new(poll.registry(), WAKER)?;
-        Ok((poll, Arc::new(WorkerHandle::new(Waker::Event(waker)))))
     }
 
     fn run(mut self) {
         let mut events = Events::with_capacity(1024);
-        while !(self.stopping.is_some() && self.connections.is_empty()) {
+        while !(self.connections.stopping.is_some() && self.connections.slab.is_empty()) {
             let timeout = self.timeout();
             if let Err(error) = self.poll_once(&mut events, timeout) {
                 tracing::error!(%error, "cannot wait for events");
                 break;
             }
         }
-        self.handle.end();
+        self.connections.handle.end();
     }
 
     /// Waits for events, at most for `longest`, and handles them.
     fn poll_once(&mut self, events: &mut Events, longest: Duration) -> io::Result<()> {
-        match self.poll.poll(events, Some(longest)) {
+        match self.connections.poll.poll(events, Some(longest)) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             Err(error) => return Err(error),
         }
         for event in &*events {
             match event.token() {
-                WAKER => self.inbox.extend(self.handle.take()),
-                Token(token) if token >= FIRST_LISTENER => self.accept(token - FIRST_LISTENER),
-                Token(token) => self.note_event(token, event),
+                WAKER => self.inbox.extend(self.connections.handle.take()),
+                Token(token @ ..FIRST_LISTENER) => self.connections.note_event(token, event),
+                Token(token) => self.acceptor.accept(token - FIRST_LISTENER, &mut self.connections),
             }
         }
         self.handle_messages();
@@ -234,45 +195,26 @@ impl Worker {
 
     /// Maximum time to wait for events.
     fn timeout(&self) -> Duration {
-        let is_busy = !self.ready.is_empty()
+        let Connections { slab, ready, receivers, key_deadlines, .. } = &self.connections;
+        let is_busy = !ready.is_empty()
             || !self.inbox.is_empty()
-            || !self.deliveries.is_empty()
-            || !self.receivers.is_empty()
+            || !self.deliveries.queue.is_empty()
+            || !receivers.is_empty()
             || self.has_expired_keys
             || !self.subscription_check.is_finished();
         if is_busy {
             return Duration::ZERO;
         }
         let now = clock::monotonic();
-        let until = |token: &usize| match self.connections.get(*token).map(|c| c.blocked_on) {
+        let until = |token: &usize| match slab.get(*token).map(|c| c.blocked_on) {
             Some(BlockedOn::Until(moment) | BlockedOn::Pause(moment)) => {
                 Some(moment.saturating_sub(now))
             }
             _ => None,
         };
-        let key_deadline = self.key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));
+        let key_deadline = key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));
         let waits = self.blocked.iter().filter_map(until).chain(key_deadline);
         waits.min().unwrap_or(TICK).min(TICK)
-    }
-
-    fn note_event(&mut self, token: usize, event: &Event) {
-        let Some(connection) = self.connections.get_mut(token) else { return };
-        let readable = event.is_readable() || event.is_read_closed();
-        connection.readable |= readable;
-        connection.peer_closed |= event.is_read_closed();
-        if event.is_writable() && !connection.writable {
-            connection.writable = true;
-        } else if !readable {
-            return;
-        }
-        self.list(token);
-    }
-
-    fn list(&mut self, token: usize) {
-        let connection = &mut self.connections[token];
-        if !std::mem::replace(&mut connection.listed, true) {
-            self.ready.queue(connection.recent_turns.weight()).push(token);
-        }
     }
 
     /// Evaluates requests, proposes their writes, sends replies.
@@ -285,19 +227,20 @@ impl Worker {
         let commit = self.propose(&ready);
         if !ready.is_empty() {
             let evaluated = clock::monotonic();
-            ready.iter().for_each(|token| self.send(*token, evaluated));
+            ready.iter().for_each(|token| self.connections.send(*token, evaluated));
         }
         if commit == Commit::Here {
             self.commit();
         }
-        self.send_completed();
+        self.connections.send_completed();
         self.publish_expired_keys();
-        self.check_subscriptions();
-        self.send_messages();
+        self.subscription_check.advance(&self.server, &mut self.connections);
+        self.connections.send_messages();
         if now.saturating_sub(self.last_check) >= TICK {
             self.last_check = now;
-            self.check_connections(now);
-            self.begin_subscription_check();
+            self.connections.check(now);
+            self.acceptor.retry(&mut self.connections);
+            self.subscription_check.begin(&self.server, &self.connections);
             self.check_key_waits();
             if self.number == 0 {
                 self.check_awaited_streams();
@@ -308,7 +251,7 @@ impl Worker {
                 self.server.tls.expiries.warn(now);
             }
         }
-        self.ready.queue(Weight::Light).reuse(ready);
+        self.connections.ready.queue(Weight::Light).reuse(ready);
     }
 
     /// Proposes the writes of this round. Returns who commits them.
@@ -323,8 +266,8 @@ impl Worker {
             return Commit::Elsewhere;
         }
         let is_held =
-            |token: &usize| self.connections.get(*token).is_some_and(|c| c.output.is_held());
-        if self.ready.is_empty() && served.iter().all(is_held) {
+            |token: &usize| self.connections.slab.get(*token).is_some_and(|c| c.output.is_held());
+        if self.connections.ready.is_empty() && served.iter().all(is_held) {
             return Commit::Here;
         }
         server.sync_queue.wake();
@@ -334,7 +277,7 @@ impl Worker {
     /// Commits the proposed writes, unless the committer's thread should do it.
     fn commit(&self) {
         // The worker checks the replies right afterwards.
-        self.handle.ignore_completion();
+        self.connections.handle.ignore_completion();
         if !self.server.committer.get().is_some_and(|committer| committer.commit_here()) {
             self.server.sync_queue.wake();
         }
@@ -343,7 +286,7 @@ impl Worker {
     /// Serves the connections of a queue for about a millisecond, and returns them. Leaves the others
     /// for the next round.
     fn serve_some(&mut self, weight: Weight, now: Duration) -> Vec<usize> {
-        let mut ready = self.ready.queue(weight).take();
+        let mut ready = self.connections.ready.queue(weight).take();
         if ready.is_empty() {
             return ready;
         }
@@ -351,28 +294,38 @@ impl Worker {
         let mut turn_begun = begun;
         for served in 0..ready.len() {
             if turn_begun.saturating_sub(begun) >= STEP {
-                self.ready.queue(weight).leave(ready.split_off(served));
+                self.connections.ready.queue(weight).leave(ready.split_off(served));
                 break;
             }
             let token = ready[served];
             // An earlier connection with this token may have been closed.
-            let Some(connection) = self.connections.get_mut(token) else { continue };
+            let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             connection.listed = false;
             let received = self.serve(token, now);
             let ended = clock::monotonic();
             let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
             if received > 0 || turn >= STEP {
-                self.connections[token].recent_turns.add(turn);
+                self.connections.slab[token].recent_turns.add(turn);
             }
         }
         ready
+    }
+
+    /// Publishes the events of keys that have expired, for about a [`STEP`].
+    fn publish_expired_keys(&mut self) {
+        if self.has_expired_keys && !self.server.notifier.is_congested() {
+            let begun = clock::monotonic();
+            while self.has_expired_keys && clock::monotonic().saturating_sub(begun) < STEP {
+                self.has_expired_keys = self.server.notifier.publish_expired();
+            }
+        }
     }
 
     // --- evaluating ---
 
     /// Reads requests, and evaluates those that are complete. Returns how many bytes it has read.
     fn serve(&mut self, token: usize, now: Duration) -> usize {
-        let connection = &mut self.connections[token];
+        let connection = &mut self.connections.slab[token];
         if connection.blocked_on == BlockedOn::Tunnel {
             let received = connection.pass_requests(&mut self.scratch);
             self.note_received(token, received, now);
@@ -383,10 +336,10 @@ impl Worker {
         }
         if let Some(received) = connection.read_while_blocked() {
             self.note_received(token, received, now);
-            self.update_memory(token);
+            self.connections.update_memory(token);
             self.after_serving(token);
-            if self.connections[token].readable {
-                self.list(token);
+            if self.connections.slab[token].readable {
+                self.connections.list(token);
             }
             return received;
         }
@@ -398,7 +351,7 @@ impl Worker {
         }
         // After `CLIENT KILL`, no further request of the client may run.
         if connection.client().killed.load(Ordering::Relaxed) {
-            self.abandon(token);
+            self.connections.abandon(token);
             return 0;
         }
         let mut received = 0;
@@ -430,14 +383,14 @@ impl Worker {
             connection.input = input;
         }
         self.note_received(token, received, now);
-        self.update_memory(token);
+        self.connections.update_memory(token);
         self.after_serving(token);
         received
     }
 
     /// Counts the bytes that were read from a connection.
     fn note_received(&self, token: usize, received: usize, now: Duration) {
-        let connection = &self.connections[token];
+        let connection = &self.connections.slab[token];
         let client = connection.client();
         if received > 0 {
             client.touch(now);
@@ -449,8 +402,7 @@ impl Worker {
 
     /// Adds the connection to the lists on which it belongs.
     fn after_serving(&mut self, token: usize) {
-        let server = Arc::clone(&self.server);
-        let connection = &mut self.connections[token];
+        let (server, connection) = (&self.server, &mut self.connections.slab[token]);
         let limit = server.config.hot().query_buffer_limit();
         let limit = if connection.is_unknown() { limit.min(MAX_UNKNOWN_INPUT) } else { limit };
         if connection.input.len() + connection.session.memory() > limit {
@@ -464,13 +416,15 @@ impl Worker {
             BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::WriteLock => {
                 self.blocked.push(token)
             }
-            BlockedOn::Keys(Some(moment)) => _ = self.key_deadlines.insert((moment, token)),
-            BlockedOn::Tunnel => self.list(token),
+            BlockedOn::Keys(Some(moment)) => {
+                _ = self.connections.key_deadlines.insert((moment, token))
+            }
+            BlockedOn::Tunnel => self.connections.list(token),
             // An incomplete request waits for an event.
             BlockedOn::Nothing
                 if connection.readable && !connection.session.closing && !connection.ended =>
             {
-                self.list(token);
+                self.connections.list(token);
             }
             _ => {}
         }
@@ -487,7 +441,7 @@ impl Worker {
         let paused = self.server.pause.is_on();
         let blocked = std::mem::take(&mut self.blocked);
         for token in blocked {
-            let Some(connection) = self.connections.get_mut(token) else { continue };
+            let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             let over = match connection.blocked_on {
                 BlockedOn::Until(moment) => moment <= now,
                 BlockedOn::Pause(moment) => moment <= now || !paused,
@@ -499,116 +453,12 @@ impl Worker {
                     connection.blocked_on = BlockedOn::Nothing;
                 }
                 connection.readable = true;
-                self.list(token);
+                self.connections.list(token);
             } else {
                 self.blocked.push(token);
             }
         }
     }
-
-    // --- sending ---
-
-    /// Sends the replies that may be sent `now`.
-    fn send(&mut self, token: usize, now: Duration) {
-        let Some(connection) = self.connections.get_mut(token) else { return };
-        connection.output.release(&self.server.write_queues, connection.session.protocol);
-        self.connections[token].note_waits(&self.server, self.number, now);
-        let connection = &mut self.connections[token];
-        while let Some(publication) = connection.output.next_publication() {
-            self.server.publish(publication);
-        }
-        connection.refill();
-        if connection.may_send() {
-            let before = connection.output.pending();
-            connection.flush();
-            let left = connection.output.pending();
-            let sent = before.saturating_sub(left);
-            if sent > 0 {
-                // A client that receives a large reply is not idle.
-                connection.client().touch(now);
-            }
-            connection.client().sent.fetch_add(sent as u64, Ordering::Relaxed);
-            self.server.stats.worker(self.number).sent(sent as u64);
-            // The next round sends it.
-            connection.refill();
-        }
-        for error in connection.output.take_lost() {
-            self.server.stats.worker(self.number).error(&error);
-        }
-        self.update_memory(token);
-        let connection = &mut self.connections[token];
-        let pending = connection.output.pending();
-        connection.client().output.store(pending, Ordering::Relaxed);
-        if connection.output.is_held() && !std::mem::replace(&mut connection.awaits, true) {
-            self.awaiting.push(token);
-            self.handle.wake_on_completion();
-        }
-        let connection = &mut self.connections[token];
-        let limits = connection.output_limit(self.server.config.hot());
-        let overflows = limits.hard > 0 && pending as u64 > limits.hard;
-        if (overflows || connection.session.overflows) && !connection.ended {
-            note_output_limit(&self.server, connection, "hard limit");
-            connection.end("output buffer limit");
-        }
-        if connection.blocked_on == BlockedOn::Output
-            && connection.output.waiting() <= pause_above(&self.server) / 2
-        {
-            connection.blocked_on = BlockedOn::Nothing;
-            connection.readable = true;
-            self.list(token);
-        }
-        if self.connections[token].sends_more() {
-            self.list(token);
-        }
-        let connection = &mut self.connections[token];
-        let finished = connection.is_finished();
-        if finished {
-            connection.socket.finish(connection.output.may_retry());
-        }
-        if finished || (connection.ended && connection.blocked_on != BlockedOn::Job) {
-            self.close(token);
-        }
-    }
-
-    /// Sends the replies whose batches have completed.
-    fn send_completed(&mut self) {
-        if self.awaiting.is_empty() {
-            return;
-        }
-        // Must precede the check: batches that complete later then wake the worker.
-        self.handle.wake_on_completion();
-        let now = clock::monotonic();
-        let awaiting = std::mem::take(&mut self.awaiting);
-        for token in awaiting {
-            let Some(connection) = self.connections.get_mut(token) else { continue };
-            if std::mem::replace(&mut connection.awaits, false) {
-                self.send(token, now);
-            }
-        }
-    }
-
-    fn close(&mut self, token: usize) {
-        self.connections[token].client().blocked.end();
-        self.end_key_wait(token);
-        let mut connection = self.connections.remove(token);
-        connection.log_end();
-        // This also ends a job that runs for the client.
-        connection.client().killed.store(true, Ordering::Relaxed);
-        self.tokens.remove(&connection.client().id);
-        connection.socket.close();
-        self.server.leave(&mut connection.session);
-        self.server.clients.remove(connection.client().id);
-        self.server.memory.change(connection.counted, 0);
-        // Lists of the worker may still contain the token.
-        self.handle.connections().fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Logs and counts a client that is disconnected because it reads its replies too slowly.
-fn note_output_limit(server: &Server, connection: &Connection, why: &str) {
-    let (client, pending) = (connection.client().id.0, connection.output.pending());
-    tracing::warn!(client, pending, "closed: output buffer limit ({why})");
-    server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Whether the input is not a complete request, as far as is known.

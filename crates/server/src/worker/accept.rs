@@ -1,16 +1,20 @@
 //! New connections: a worker accepts them, and gives each to the worker with the fewest.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mio::Token;
+use mio::{Registry, Token};
 
-use super::Worker;
+use super::FIRST_LISTENER;
 use super::connection::Connection;
+use super::connections::Connections;
 use crate::acl::Login;
 use crate::clients::{ClientId, IdChoice, Origin};
 use crate::config::ReplicaReads;
 use crate::net::handle::{Message, WorkerHandle};
+use crate::net::listener::Listener;
 use crate::net::socket::Socket;
 use crate::net::tunnel::{Owner, Tunnel};
 use crate::resp::Reply;
@@ -20,24 +24,38 @@ use crate::session::{ReadFrom, Session, Tie};
 /// Maximum number of connections accepted at once.
 const ACCEPTED_AT_ONCE: usize = 256;
 
-impl Worker {
-    pub(super) fn accept(&mut self, number: usize) {
-        if self.server.shared.holds_clients() {
+/// The listeners of a worker.
+pub(super) struct Acceptor {
+    listeners: Vec<Listener>,
+    /// Listeners whose waiting connections could not be accepted. No further event reports them.
+    failed: BTreeSet<usize>,
+}
+
+impl Acceptor {
+    pub fn new(mut listeners: Vec<Listener>, registry: &Registry) -> io::Result<Acceptor> {
+        for (at, listener) in listeners.iter_mut().enumerate() {
+            listener.register(registry, Token(FIRST_LISTENER + at))?;
+        }
+        Ok(Acceptor { listeners, failed: BTreeSet::new() })
+    }
+
+    pub fn accept(&mut self, number: usize, connections: &mut Connections) {
+        if connections.server.shared.holds_clients() {
             return;
         }
         for _ in 0..ACCEPTED_AT_ONCE {
-            let keepalive = self.server.config.hot().keepalive();
+            let keepalive = connections.server.config.hot().keepalive();
             // The event may be older than the end of the listeners.
             let Some(listener) = self.listeners.get_mut(number) else { return };
             match listener.accept(keepalive) {
-                Ok(Some((socket, origin))) => self.place(socket, origin),
+                Ok(Some((socket, origin))) => connections.place(socket, origin),
                 Ok(None) => {
-                    self.accepts_later.remove(&number);
+                    self.failed.remove(&number);
                     return;
                 }
                 Err(error) => {
                     // For example, there are too many open files. Existing connections go on.
-                    if self.accepts_later.insert(number) {
+                    if self.failed.insert(number) {
                         tracing::warn!(%error, "cannot accept connections for now");
                     }
                     return;
@@ -45,9 +63,24 @@ impl Worker {
             }
         }
         // There may be more connections, which no event reports.
-        self.handle.send(Message::Resume);
+        connections.handle.send(Message::Resume);
     }
 
+    pub fn accept_all(&mut self, connections: &mut Connections) {
+        (0..self.listeners.len()).for_each(|number| self.accept(number, connections));
+    }
+
+    pub fn retry(&mut self, connections: &mut Connections) {
+        self.failed.clone().into_iter().for_each(|number| self.accept(number, connections));
+    }
+
+    pub fn stop(&mut self, registry: &Registry) {
+        self.listeners.iter_mut().for_each(|listener| listener.deregister(registry));
+        self.listeners.clear();
+    }
+}
+
+impl Connections {
     /// Gives a new connection to the worker with the fewest.
     pub(super) fn place(&mut self, mut socket: Socket, origin: Origin) {
         if let Err(refusal) = self.server.admit(&origin) {
@@ -58,7 +91,7 @@ impl Worker {
         let chosen = (0..workers.len()).min_by_key(|n| count(&workers[*n])).unwrap_or(self.number);
         workers[chosen].connections().fetch_add(1, Ordering::Relaxed);
         if chosen == self.number {
-            let _ = self.adopt(socket, origin);
+            let _ = self.adopt(None, socket, origin);
         } else {
             workers[chosen].send(Message::Connection(socket, origin));
         }
@@ -77,10 +110,10 @@ impl Worker {
             self.handle.connections().fetch_sub(1, Ordering::Relaxed);
             return;
         };
-        let Some(token) = self.adopt_as(Some(handover.id), socket, handover.origin.clone()) else {
+        let Some(token) = self.adopt(Some(handover.id), socket, handover.origin.clone()) else {
             return;
         };
-        let Connection { socket, session, .. } = &mut self.connections[token];
+        let Connection { socket, session, .. } = &mut self.slab[token];
         handover.apply(session, login);
         (session.tie, session.reads) = (Tie::Served(term), ReadFrom::Leader);
         let owner = Owner::of(&session.client);
@@ -98,17 +131,14 @@ impl Worker {
         Ok(handover.log_in(&self.server.acl)?)
     }
 
-    pub(super) fn adopt(&mut self, socket: Socket, origin: Origin) -> Option<usize> {
-        self.adopt_as(None, socket, origin)
-    }
-
-    fn adopt_as(
+    /// Serves a new connection. `kept` is its id, if another node has given it one.
+    pub(super) fn adopt(
         &mut self,
         kept: Option<ClientId>,
         mut socket: Socket,
         origin: Origin,
     ) -> Option<usize> {
-        let token = self.connections.vacant_key();
+        let token = self.slab.vacant_key();
         if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
             tracing::warn!(%error, "cannot watch a connection");
             self.handle.connections().fetch_sub(1, Ordering::Relaxed);
@@ -131,9 +161,9 @@ impl Worker {
             session.reads = ReadFrom::Local;
         }
         self.tokens.insert(session.client.id, token);
-        let entry = self.connections.insert(Connection::new(socket, session));
+        let entry = self.slab.insert(Connection::new(socket, session));
         assert_eq!(entry, token, "nothing was inserted in between");
-        self.connections[token].log_begin();
+        self.slab[token].log_begin();
         self.list(token);
         Some(token)
     }

@@ -4,23 +4,30 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::connection::BlockedOn;
-use super::{GONE, GRACE, JOB_GONE, Worker, note_output_limit};
+use super::connections::{Connections, note_output_limit};
 
-impl Worker {
+/// Time for clients to read their last replies at shutdown.
+const GRACE: Duration = Duration::from_secs(10);
+/// Idle time after which a client that has closed its side counts as gone, even if replies are due.
+const GONE: Duration = Duration::from_secs(60);
+/// The same, while a job runs for the client.
+const JOB_GONE: Duration = Duration::from_secs(10);
+
+impl Connections {
     /// Closes connections that are idle, exceed a limit, or were killed.
-    pub(super) fn check_connections(&mut self, now: Duration) {
-        let tokens: Vec<usize> = self.connections.iter().map(|(token, _)| token).collect();
+    pub(super) fn check(&mut self, now: Duration) {
+        let tokens: Vec<usize> = self.slab.iter().map(|(token, _)| token).collect();
         let timeout = self.server.config.hot().timeout();
         let auth_timeout = self.server.config.current().auth_timeout.above_zero();
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         for token in tokens {
-            if self.connections[token].session.tie.term().is_some_and(|tied| Some(tied) != term) {
-                self.connections[token].leave_leader();
+            if self.slab[token].session.tie.term().is_some_and(|tied| Some(tied) != term) {
+                self.slab[token].leave_leader();
                 self.list(token);
             }
-            self.connections[token].output.shrink_if_idle();
+            self.slab[token].output.shrink_if_idle();
             self.update_memory(token);
-            let connection = &mut self.connections[token];
+            let connection = &mut self.slab[token];
             let limits = connection.output_limit(self.server.config.hot());
             let takes_too_much = connection.beyond_output_limit(&limits, now);
             let silent = !connection.output.is_held()
@@ -60,13 +67,10 @@ impl Worker {
                 (silent && is_idle, "timeout"),
             ];
             if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {
-                connection.end(reason);
-                connection.blocked_on = BlockedOn::Nothing;
-                self.list(token);
+                self.end(token, reason);
             }
         }
         // The limit may have been lowered.
         self.evict();
-        self.accepts_later.clone().into_iter().for_each(|listener| self.accept(listener));
     }
 }

@@ -15,13 +15,13 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Worker;
+use super::connections::Connections;
 use crate::net::Message;
 
-impl Worker {
+impl Connections {
     /// Updates the memory of a connection. Evicts clients if the total grew beyond the limit.
     pub(super) fn update_memory(&mut self, token: usize) {
-        let connection = &mut self.connections[token];
+        let connection = &mut self.slab[token];
         let memory = connection.memory();
         let counted = std::mem::replace(&mut connection.counted, memory);
         if memory == counted {
@@ -58,7 +58,7 @@ impl Worker {
 
     /// Frees the buffers of a connection that was killed.
     pub(super) fn abandon(&mut self, token: usize) {
-        self.connections[token].abandon();
+        self.slab[token].abandon();
         // The total shrinks, so this evicts no other client.
         self.update_memory(token);
         self.list(token);

@@ -22,12 +22,12 @@ const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 impl Worker {
     /// Answers the clients whose time has passed, or runs their commands again, for about a [`STEP`].
     pub(super) fn end_late_key_waits(&mut self, now: Duration) {
-        while let Some((moment, token)) = self.key_deadlines.first().copied()
+        while let Some((moment, token)) = self.connections.key_deadlines.first().copied()
             && moment <= now
             && clock::monotonic().saturating_sub(now) < STEP
         {
-            self.key_deadlines.pop_first();
-            let Some(connection) = self.connections.get(token) else { continue };
+            self.connections.key_deadlines.pop_first();
+            let Some(connection) = self.connections.slab.get(token) else { continue };
             if !connection.client().blocked.end() {
                 // The reply is on the way.
                 continue;
@@ -55,7 +55,7 @@ impl Worker {
 
     /// Answers a client that `CLIENT UNBLOCK` has named.
     pub(super) fn unblock(&mut self, client: ClientId, reply: UnblockReply) {
-        let Some(token) = self.token_of(client) else { return };
+        let Some(token) = self.connections.token_of(client) else { return };
         match reply {
             UnblockReply::Timeout => self.answer_key_wait(token, |reply| reply.null_array()),
             UnblockReply::Error => self.answer_key_wait(token, |reply| reply.error(UNBLOCKED)),
@@ -68,14 +68,14 @@ impl Worker {
         if self.server.cluster.is_none() {
             return;
         }
-        let waiting = self.connections.iter();
+        let waiting = self.connections.slab.iter();
         let waiting = waiting.filter(|(_, it)| matches!(it.blocked_on, BlockedOn::Keys(_)));
         let tokens: Vec<usize> = waiting.map(|(token, _)| token).collect();
         for token in tokens {
-            let connection = &mut self.connections[token];
+            let connection = &mut self.connections.slab[token];
             if connection.socket.is_abandoned() {
                 connection.peer_closed = true;
-                self.list(token);
+                self.connections.list(token);
                 continue;
             }
             let key_wait = connection.session.key_wait.as_ref();
@@ -89,14 +89,12 @@ impl Worker {
     /// Evaluates a command that has waited as if its client had sent it now. If the shard has
     /// another leader, the client is redirected, or the command is forwarded.
     fn evaluate_again(&mut self, token: usize) {
-        let Some(KeyWait { waiter, .. }) = self.end_key_wait(token) else { return };
-        let connection = &mut self.connections[token];
+        let Some(KeyWait { waiter, .. }) = self.connections.end_key_wait(token) else { return };
+        let connection = &mut self.connections.slab[token];
         let mut input = waiter.request.args().iter().collect::<Request>().packed();
         input.append(&mut connection.input);
         connection.input = input;
-        connection.blocked_on = BlockedOn::Nothing;
-        connection.readable = true;
-        self.list(token);
+        self.connections.resume(token);
     }
 
     /// Serves the commands that wait for keys that another thread has written.
@@ -108,30 +106,13 @@ impl Worker {
 
     /// Ends the wait of a connection with a reply.
     fn answer_key_wait(&mut self, token: usize, write: impl FnOnce(&mut Reply<'_>)) {
-        if self.end_key_wait(token).is_none() {
+        if self.connections.end_key_wait(token).is_none() {
             return;
         }
-        let connection = &self.connections[token];
+        let connection = &self.connections.slab[token];
         let (client, mut reply) = (connection.client().id, Vec::new());
         write(&mut Reply::new(&mut reply, connection.session.protocol));
         let (depends, unfinished, may_retry) = (None, None, false);
         self.finish_job(JobDone { client, reply, depends, unfinished, may_retry });
-    }
-
-    /// Removes the command of a connection from those that wait for keys, if it is one.
-    pub(super) fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
-        let key_wait = self.forget_key_wait(token)?;
-        let queue = self.server.write_queues.of(key_wait.queue_id);
-        queue.lock().waiters().remove(&key_wait.waiter);
-        Some(key_wait)
-    }
-
-    /// The same for a command that was served.
-    pub(super) fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
-        let key_wait = self.connections[token].session.key_wait.take()?;
-        if let Some(moment) = key_wait.waiter.until {
-            self.key_deadlines.remove(&(moment, token));
-        }
-        Some(key_wait)
     }
 }

@@ -53,7 +53,9 @@ impl ManualWorker {
         peer.set_nonblocking(true).map_err(failed())?;
         socket.set_nonblocking(true).map_err(failed())?;
         let mut worker = worker.map_err(failed())?;
-        worker.place(Socket::Unix(Watched::from_std(socket)), Origin::File("peer".into()));
+        worker
+            .connections
+            .place(Socket::Unix(Watched::from_std(socket)), Origin::File("peer".into()));
         let (server, events) = (Arc::clone(server), Events::with_capacity(16));
         Ok(ManualWorker { server, worker, events, peer, output: Vec::new() })
     }
@@ -112,7 +114,10 @@ impl ManualWorker {
             match self.idle_state() {
                 Some(idle_state) if looks > 1 => return idle_state,
                 Some(_) => {}
-                None => wait = if self.worker.ready.is_empty() { WAIT } else { Duration::ZERO },
+                None => {
+                    wait =
+                        if self.worker.connections.ready.is_empty() { WAIT } else { Duration::ZERO }
+                }
             }
             assert!(clock::monotonic().saturating_sub(begun) < TIMEOUT, "the connection hangs");
         }
@@ -136,7 +141,7 @@ impl ManualWorker {
 
     /// Why there is nothing to do for the connection; `None` if there is something.
     fn idle_state(&self) -> Option<IdleState> {
-        let Some((_, connection)) = self.worker.connections.iter().next() else {
+        let Some((_, connection)) = self.worker.connections.slab.iter().next() else {
             return Some(IdleState::Closed);
         };
         let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;

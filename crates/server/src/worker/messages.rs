@@ -2,9 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::connection::BlockedOn;
 use super::{STEP, Worker};
-use crate::clients::{ClientId, Origin};
+use crate::clients::Origin;
 use crate::clock;
 use crate::error::WRONG_LENGTH;
 use crate::net::handle::{JobDone, Message};
@@ -18,69 +17,56 @@ impl Worker {
     pub(super) fn handle_messages(&mut self) {
         let begun = clock::monotonic();
         while let Some(message) = self.inbox.pop_front() {
+            let connections = &mut self.connections;
             match message {
-                Message::Connection(socket, origin) => _ = self.adopt(socket, origin),
+                Message::Connection(socket, origin) => _ = connections.adopt(None, socket, origin),
                 Message::Console(socket, origin, login) => {
-                    if let Some(token) = self.adopt(socket, origin) {
-                        self.connections[token].session.serve_console(login);
+                    if let Some(token) = connections.adopt(None, socket, origin) {
+                        connections.slab[token].session.serve_console(login);
                     }
                 }
                 Message::PeerRequests { requests, from, login, protocol, database } => {
-                    self.handle.connections().fetch_add(1, Ordering::Relaxed);
-                    let token =
-                        self.adopt(Socket::PeerRequests(Box::new(requests)), Origin::Node(from));
-                    if let Some(connection) =
-                        token.and_then(|token| self.connections.get_mut(token))
-                    {
-                        connection.session.serve_node(login, protocol, database);
+                    connections.handle.connections().fetch_add(1, Ordering::Relaxed);
+                    let socket = Socket::PeerRequests(Box::new(requests));
+                    if let Some(token) = connections.adopt(None, socket, Origin::Node(from)) {
+                        connections.slab[token].session.serve_node(login, protocol, database);
                     }
                 }
-                Message::Tunnel(tunnel, session) => self.adopt_tunnel(tunnel, &session),
+                Message::Tunnel(tunnel, session) => connections.adopt_tunnel(tunnel, &session),
                 Message::TunnelsReady(clients) => {
-                    clients.into_iter().for_each(|client| self.note_tunnel(client));
+                    clients.into_iter().for_each(|client| connections.note_tunnel(client));
                 }
                 Message::Done(done) => self.finish_job(done),
                 Message::Unblock(client, reply) => self.unblock(client, reply),
                 Message::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
                 Message::Refill(client) => {
-                    if let Some(token) = self.token_of(client) {
-                        self.list(token);
+                    if let Some(token) = connections.token_of(client) {
+                        connections.list(token);
                     }
                 }
-                Message::Kill(client) => self.kill(client),
-                Message::Deliver(deliveries) => self.deliveries.extend(deliveries),
-                Message::Resume => (0..self.listeners.len()).for_each(|n| self.accept(n)),
+                Message::Kill(client) => {
+                    if let Some(token) = connections.token_of(client) {
+                        connections.end(token, "killed");
+                    }
+                }
+                Message::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
+                Message::Resume => self.acceptor.accept_all(connections),
                 Message::Stop => self.stop(),
             }
             if clock::monotonic().saturating_sub(begun) >= STEP {
                 break;
             }
         }
-        self.deliver();
-    }
-
-    /// Serves a connection whose tunnel can be read or written.
-    pub(super) fn note_tunnel(&mut self, client: ClientId) {
-        let Some(token) = self.token_of(client) else { return };
-        let connection = &mut self.connections[token];
-        if let Socket::Tunnel(tunnel) = &connection.socket {
-            connection.peer_closed = tunnel.has_peer_finished();
-            (connection.readable, connection.writable) = (true, true);
-        }
-        self.list(token);
-    }
-
-    pub(super) fn token_of(&self, client: ClientId) -> Option<usize> {
-        self.tokens.get(&client).copied()
+        self.deliveries.deliver(&self.server, &mut self.connections);
     }
 
     pub(super) fn finish_job(&mut self, mut done: JobDone) {
         if let Some(unfinished) = done.unfinished {
             self.server.finish(unfinished, self.number);
         }
-        let Some(token) = self.token_of(done.client) else { return };
-        self.forget_key_wait(token);
-        let connection = &mut self.connections[token];
+        let Some(token) = self.connections.token_of(done.client) else { return };
+        self.connections.forget_key_wait(token);
+        let connection = &mut self.connections.slab[token];
         if let Some(Awaited { kind, read_at }) = connection.session.forwarded.take() {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).waited(kind, wait, 1);
@@ -103,33 +89,20 @@ impl Worker {
         } else if !is_empty {
             connection.output.replied(start, done.depends);
         }
-        connection.blocked_on = BlockedOn::Nothing;
-        connection.readable = true;
-        self.list(token);
-    }
-
-    fn kill(&mut self, client: ClientId) {
-        if let Some(token) = self.token_of(client) {
-            self.connections[token].end("killed");
-            self.connections[token].blocked_on = BlockedOn::Nothing;
-            self.list(token);
-        }
+        self.connections.resume(token);
     }
 
     /// Accepts no more connections. Existing ones end after their last reply.
     fn stop(&mut self) {
-        self.stopping = Some(clock::monotonic());
-        for listener in &mut self.listeners {
-            listener.deregister(self.poll.registry());
-        }
-        self.listeners.clear();
-        let tokens: Vec<usize> = self.connections.iter().map(|(token, _)| token).collect();
+        self.connections.stopping = Some(clock::monotonic());
+        self.acceptor.stop(self.connections.poll.registry());
+        let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {
             // Requests of other nodes end by themselves, with an answer.
-            if !matches!(self.connections[token].socket, Socket::PeerRequests(_)) {
-                self.connections[token].stop_waiting();
-                self.connections[token].session.closing = true;
-                self.list(token);
+            if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
+                self.connections.slab[token].stop_waiting();
+                self.connections.slab[token].session.closing = true;
+                self.connections.list(token);
             }
         }
     }

@@ -36,7 +36,7 @@ impl Worker {
             if host.random().is_multiple_of(LATE) {
                 tokio::time::sleep(Duration::from_millis(host.random() % LATER)).await;
             }
-            self.inbox.extend(self.handle.take());
+            self.inbox.extend(self.connections.handle.take());
             self.handle_messages();
             self.look_for_requests();
             self.round();
@@ -51,7 +51,7 @@ impl Worker {
 
     fn look_for_requests(&mut self) {
         let mut readable = Vec::new();
-        for (token, connection) in &mut self.connections {
+        for (token, connection) in &mut self.connections.slab {
             if let Socket::Wire(wire) = &connection.socket
                 && wire.is_readable()
                 && !connection.half_closed
@@ -63,6 +63,6 @@ impl Worker {
                 readable.push(token);
             }
         }
-        readable.into_iter().for_each(|token| self.list(token));
+        readable.into_iter().for_each(|token| self.connections.list(token));
     }
 }

@@ -3,13 +3,13 @@
 //!
 //! A client can have a million subscriptions. So a check goes on in each round for about a [`STEP`].
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_topology::Slot;
 
+use super::STEP;
 use super::connection::Connection;
-use super::{STEP, Worker};
+use super::connections::Connections;
 use crate::clients::{Kind, Subscription};
 use crate::clock;
 use crate::cluster::Authority;
@@ -37,35 +37,32 @@ impl SubscriptionCheck {
     pub fn is_finished(&self) -> bool {
         self.tokens.is_empty()
     }
-}
 
-impl Worker {
     /// Begins a check if permissions have changed, or shards may have moved.
-    pub(super) fn begin_subscription_check(&mut self) {
-        let generation = self.server.acl.generation();
-        let has_new_rules = self.subscription_check.generation != generation;
+    pub fn begin(&mut self, server: &Server, connections: &Connections) {
+        let generation = server.acl.generation();
+        let has_new_rules = self.generation != generation;
         let has_shard_channels =
-            self.server.is_sharded() && self.server.notifier.registry.len(Kind::Shard) > 0;
-        let is_due = has_shard_channels && self.subscription_check.is_finished();
+            server.is_sharded() && server.notifier.registry.len(Kind::Shard) > 0;
+        let is_due = has_shard_channels && self.is_finished();
         if !has_new_rules && !is_due {
             return;
         }
-        let receivers = self.connections.iter().filter(|(_, it)| it.session.receiver.is_some());
+        let receivers = connections.slab.iter().filter(|(_, it)| it.session.receiver.is_some());
         let tokens = receivers.map(|(token, _)| token).collect();
-        self.subscription_check =
-            SubscriptionCheck { generation, has_new_rules, tokens, last: None };
+        *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
 
     /// Continues the check.
-    pub(super) fn check_subscriptions(&mut self) {
-        if self.subscription_check.is_finished() {
+    pub fn advance(&mut self, server: &Server, connections: &mut Connections) {
+        if self.is_finished() {
             return;
         }
         let begun = clock::monotonic();
-        while let Some(token) = self.subscription_check.tokens.last().copied() {
-            self.subscription_check.last = self.check_some(token);
-            if self.subscription_check.last.is_none() {
-                self.subscription_check.tokens.pop();
+        while let Some(token) = self.tokens.last().copied() {
+            self.last = self.check_some(server, connections, token);
+            if self.last.is_none() {
+                self.tokens.pop();
             }
             if clock::monotonic().saturating_sub(begun) >= STEP {
                 return;
@@ -74,41 +71,41 @@ impl Worker {
     }
 
     /// Checks the next subscriptions of a connection. Returns the last one, if more may follow.
-    fn check_some(&mut self, token: usize) -> Option<Subscription> {
-        let SubscriptionCheck { has_new_rules, last, .. } = &self.subscription_check;
-        let connection = self.connections.get_mut(token)?;
+    fn check_some(
+        &self,
+        server: &Server,
+        connections: &mut Connections,
+        token: usize,
+    ) -> Option<Subscription> {
+        let connection = connections.slab.get_mut(token)?;
         let subscriptions = &connection.session.receiver.as_ref()?.subscriptions;
         let mut next: Vec<Subscription> =
-            subscriptions.after(last.as_ref()).take(AT_ONCE).collect();
-        if *has_new_rules && !may_receive(&self.server, connection, &next) {
+            subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
+        if self.has_new_rules && !may_receive(server, connection, &next) {
             connection.end("permissions for its channels were withdrawn");
-            self.list(token);
+            connections.list(token);
             return None;
         }
-        let server = Arc::clone(&self.server);
         for (kind, name) in &next {
-            if *kind == Kind::Shard && is_led_elsewhere(&server, name) {
-                self.end_moved_subscription(token, name);
+            if *kind == Kind::Shard && is_led_elsewhere(server, name) {
+                connections.append(token, |it| end_moved_subscription(server, it, name));
             }
         }
         if next.len() < AT_ONCE { None } else { next.pop() }
     }
+}
 
-    /// Ends the subscription to a channel whose shard another node leads now. The client has to
-    /// subscribe there.
-    fn end_moved_subscription(&mut self, token: usize, name: &[u8]) {
-        let server = Arc::clone(&self.server);
-        self.append(token, |connection| {
-            let session = &mut connection.session;
-            let Some(receiver) = &mut session.receiver else { return };
-            receiver.subscriptions.remove(Kind::Shard, name);
-            let left = receiver.subscriptions.len(Kind::Shard);
-            server.notifier.registry.remove(Kind::Shard, name, &session.client);
-            session.client.subscriptions[Kind::Shard.index()].store(left, Ordering::Relaxed);
-            let mut reply = Reply::new(connection.output.buffer(), session.protocol);
-            confirm(&mut reply, "sunsubscribe", Some(name), left);
-        });
-    }
+/// Ends the subscription to a channel whose shard another node leads now. The client has to
+/// subscribe there.
+fn end_moved_subscription(server: &Server, connection: &mut Connection, name: &[u8]) {
+    let session = &mut connection.session;
+    let Some(receiver) = &mut session.receiver else { return };
+    receiver.subscriptions.remove(Kind::Shard, name);
+    let left = receiver.subscriptions.len(Kind::Shard);
+    server.notifier.registry.remove(Kind::Shard, name, &session.client);
+    session.client.subscriptions[Kind::Shard.index()].store(left, Ordering::Relaxed);
+    let mut reply = Reply::new(connection.output.buffer(), session.protocol);
+    confirm(&mut reply, "sunsubscribe", Some(name), left);
 }
 
 /// Whether the user may still have these subscriptions.

@@ -38,7 +38,7 @@ fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
     let mut events = Events::with_capacity(16);
     worker.poll_once(&mut events, Duration::from_secs(10)).unwrap();
     assert_eq!(events.iter().count(), 2, "of the waker and of the listener");
-    assert!(worker.stopping.is_some() && worker.connections.is_empty());
+    assert!(worker.connections.stopping.is_some() && worker.connections.slab.is_empty());
 }
 
 /// What was logged.
@@ -86,5 +86,5 @@ fn a_message_to_a_connection_that_has_ended_is_dropped() {
     let server = server();
     let (poll, handle) = prepare_workers(&server, 1).unwrap().remove(0);
     let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
-    worker.append(3, |_| unreachable!("there is no such connection"));
+    worker.connections.append(3, |_| unreachable!("there is no such connection"));
 }

@@ -1,0 +1,270 @@
+//! The connections of a worker: lists those that are ready, sends their output, and closes them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mio::Poll;
+use mio::event::Event;
+use slab::Slab;
+
+use super::STEP;
+use super::connection::{BlockedOn, Connection};
+use super::ready::Ready;
+use super::requests::pause_above;
+use crate::clients::ClientId;
+use crate::clock;
+use crate::net::WorkerHandle;
+use crate::net::socket::Socket;
+use crate::server::Server;
+use crate::session::key_wait::KeyWait;
+
+/// Bytes of unsent messages above which a connection does not wait for the end of the round.
+pub(super) const SENT_EARLY: usize = 64 << 10;
+
+pub(super) struct Connections {
+    /// The number of the worker.
+    pub number: usize,
+    pub server: Arc<Server>,
+    pub handle: Arc<WorkerHandle>,
+    pub poll: Poll,
+    pub slab: Slab<Connection>,
+    pub tokens: HashMap<ClientId, usize>,
+    /// Connections to serve in this round.
+    pub ready: Ready,
+    /// Connections whose replies wait for batches.
+    awaiting: Vec<usize>,
+    /// Connections with messages to send at the end of the round.
+    pub receivers: Vec<usize>,
+    /// Connections whose commands wait for keys until a moment of the monotonic clock.
+    pub key_deadlines: BTreeSet<(Duration, usize)>,
+    /// When the shutdown began.
+    pub stopping: Option<Duration>,
+}
+
+impl Connections {
+    pub fn new(number: usize, server: Arc<Server>, poll: Poll, handle: Arc<WorkerHandle>) -> Self {
+        Connections {
+            number,
+            server,
+            handle,
+            poll,
+            slab: Slab::new(),
+            tokens: HashMap::new(),
+            ready: Ready::default(),
+            awaiting: Vec::new(),
+            receivers: Vec::new(),
+            key_deadlines: BTreeSet::new(),
+            stopping: None,
+        }
+    }
+
+    pub fn token_of(&self, client: ClientId) -> Option<usize> {
+        self.tokens.get(&client).copied()
+    }
+
+    pub fn list(&mut self, token: usize) {
+        let connection = &mut self.slab[token];
+        if !std::mem::replace(&mut connection.listed, true) {
+            self.ready.queue(connection.recent_turns.weight()).push(token);
+        }
+    }
+
+    /// Ends the wait of a connection, and lets it continue with its requests.
+    pub fn resume(&mut self, token: usize) {
+        (self.slab[token].blocked_on, self.slab[token].readable) = (BlockedOn::Nothing, true);
+        self.list(token);
+    }
+
+    /// Closes a connection in the next round, even if it waits.
+    pub fn end(&mut self, token: usize, reason: &'static str) {
+        self.slab[token].end(reason);
+        self.slab[token].blocked_on = BlockedOn::Nothing;
+        self.list(token);
+    }
+
+    pub fn note_event(&mut self, token: usize, event: &Event) {
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        let readable = event.is_readable() || event.is_read_closed();
+        connection.readable |= readable;
+        connection.peer_closed |= event.is_read_closed();
+        if event.is_writable() && !connection.writable {
+            connection.writable = true;
+        } else if !readable {
+            return;
+        }
+        self.list(token);
+    }
+
+    /// Serves a connection whose tunnel can be read or written.
+    pub fn note_tunnel(&mut self, client: ClientId) {
+        let Some(token) = self.token_of(client) else { return };
+        let connection = &mut self.slab[token];
+        if let Socket::Tunnel(tunnel) = &connection.socket {
+            connection.peer_closed = tunnel.has_peer_finished();
+            (connection.readable, connection.writable) = (true, true);
+        }
+        self.list(token);
+    }
+
+    /// Sends the replies that may be sent `now`.
+    pub fn send(&mut self, token: usize, now: Duration) {
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        connection.output.release(&self.server.write_queues, connection.session.protocol);
+        connection.note_waits(&self.server, self.number, now);
+        while let Some(publication) = connection.output.next_publication() {
+            self.server.publish(publication);
+        }
+        connection.refill();
+        if connection.may_send() {
+            let before = connection.output.pending();
+            connection.flush();
+            let left = connection.output.pending();
+            let sent = before.saturating_sub(left);
+            if sent > 0 {
+                // A client that receives a large reply is not idle.
+                connection.client().touch(now);
+            }
+            connection.client().sent.fetch_add(sent as u64, Ordering::Relaxed);
+            self.server.stats.worker(self.number).sent(sent as u64);
+            // The next round sends it.
+            connection.refill();
+        }
+        for error in connection.output.take_lost() {
+            self.server.stats.worker(self.number).error(&error);
+        }
+        self.update_memory(token);
+        let connection = &mut self.slab[token];
+        let pending = connection.output.pending();
+        connection.client().output.store(pending, Ordering::Relaxed);
+        if connection.output.is_held() && !std::mem::replace(&mut connection.awaits, true) {
+            self.awaiting.push(token);
+            self.handle.wake_on_completion();
+        }
+        let limits = connection.output_limit(self.server.config.hot());
+        let overflows = limits.hard > 0 && pending as u64 > limits.hard;
+        if (overflows || connection.session.overflows) && !connection.ended {
+            note_output_limit(&self.server, connection, "hard limit");
+            connection.end("output buffer limit");
+        }
+        if connection.blocked_on == BlockedOn::Output
+            && connection.output.waiting() <= pause_above(&self.server) / 2
+        {
+            self.resume(token);
+        }
+        if self.slab[token].sends_more() {
+            self.list(token);
+        }
+        let connection = &mut self.slab[token];
+        let finished = connection.is_finished();
+        if finished {
+            connection.socket.finish(connection.output.may_retry());
+        }
+        if finished || (connection.ended && connection.blocked_on != BlockedOn::Job) {
+            self.close(token);
+        }
+    }
+
+    /// Sends the replies whose batches have completed.
+    pub fn send_completed(&mut self) {
+        if self.awaiting.is_empty() {
+            return;
+        }
+        // Must precede the check: batches that complete later then wake the worker.
+        self.handle.wake_on_completion();
+        let now = clock::monotonic();
+        let awaiting = std::mem::take(&mut self.awaiting);
+        for token in awaiting {
+            let Some(connection) = self.slab.get_mut(token) else { continue };
+            if std::mem::replace(&mut connection.awaits, false) {
+                self.send(token, now);
+            }
+        }
+    }
+
+    /// Appends a message to the output of a connection, behind the replies that wait there.
+    pub fn append(&mut self, token: usize, write: impl FnOnce(&mut Connection)) {
+        // An earlier message may have ended it.
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        if connection.ended || connection.session.closing {
+            return;
+        }
+        let start = connection.output.end();
+        write(connection);
+        if connection.ended {
+            return self.list(token);
+        }
+        if connection.output.end() == start {
+            return;
+        }
+        connection.output.replied(start, None);
+        if connection.output.pending() > SENT_EARLY {
+            self.send(token, clock::monotonic());
+        } else if !std::mem::replace(&mut connection.has_messages, true) {
+            self.receivers.push(token);
+        }
+    }
+
+    /// Sends the messages of this round, for about a [`STEP`].
+    pub fn send_messages(&mut self) {
+        if self.receivers.is_empty() {
+            return;
+        }
+        let now = clock::monotonic();
+        let mut receivers = std::mem::take(&mut self.receivers);
+        let mut sent = 0;
+        while sent < receivers.len() && clock::monotonic().saturating_sub(now) < STEP {
+            let token = receivers[sent];
+            sent += 1;
+            let Some(connection) = self.slab.get_mut(token) else { continue };
+            if std::mem::replace(&mut connection.has_messages, false) {
+                self.send(token, now);
+            }
+        }
+        // Reuses its memory.
+        receivers.drain(..sent);
+        receivers.append(&mut self.receivers);
+        self.receivers = receivers;
+    }
+
+    /// Removes the command of a connection from those that wait for keys, if it is one.
+    pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+        let key_wait = self.forget_key_wait(token)?;
+        let queue = self.server.write_queues.of(key_wait.queue_id);
+        queue.lock().waiters().remove(&key_wait.waiter);
+        Some(key_wait)
+    }
+
+    /// The same for a command that was served.
+    pub fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+        let key_wait = self.slab[token].session.key_wait.take()?;
+        if let Some(moment) = key_wait.waiter.until {
+            self.key_deadlines.remove(&(moment, token));
+        }
+        Some(key_wait)
+    }
+
+    fn close(&mut self, token: usize) {
+        self.slab[token].client().blocked.end();
+        self.end_key_wait(token);
+        let mut connection = self.slab.remove(token);
+        connection.log_end();
+        // This also ends a job that runs for the client.
+        connection.client().killed.store(true, Ordering::Relaxed);
+        self.tokens.remove(&connection.client().id);
+        connection.socket.close();
+        self.server.leave(&mut connection.session);
+        self.server.clients.remove(connection.client().id);
+        self.server.memory.change(connection.counted, 0);
+        // Lists of the worker may still contain the token.
+        self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Logs and counts a client that is disconnected because it reads its replies too slowly.
+pub(super) fn note_output_limit(server: &Server, connection: &Connection, why: &str) {
+    let (client, pending) = (connection.client().id.0, connection.output.pending());
+    tracing::warn!(client, pending, "closed: output buffer limit ({why})");
+    server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
+}
