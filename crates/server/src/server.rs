@@ -24,7 +24,7 @@ pub(crate) mod build;
 pub mod checkpoints;
 pub(crate) mod consumers;
 pub mod data_limit;
-mod drain;
+pub(crate) mod drain;
 pub mod event_log;
 pub(crate) mod eviction;
 mod expired_fields;
@@ -258,7 +258,7 @@ impl Server {
     /// Reloads certificates and users. Invalid files change nothing.
     fn reload(&self) {
         notify(Progress::Reloading);
-        self.reload_tls();
+        self.tls.reload(&self.config.current());
         if let Some(path) = &self.config.current().aclfile {
             match self.reload_users() {
                 Ok(()) => tracing::info!(file = %path.display(), "users reloaded"),

@@ -37,7 +37,7 @@ use crate::replica;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
-use crate::server::{consumers, eviction, removed_collections, shared};
+use crate::server::{consumers, drain, eviction, removed_collections, shared};
 use crate::tls::{self, Tls};
 use crate::worker::{self, Worker, prepare_workers};
 use crate::write_path::{
@@ -84,7 +84,7 @@ impl Running {
         let node = self.server.cluster.as_ref().and_then(|cluster| cluster.node.get());
         if let Some(node) = node {
             node.transfer_leaderships();
-            self.server.await_client_migration();
+            drain::await_client_migration(&self.server);
         }
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);

@@ -91,23 +91,43 @@ impl Tls {
     }
 
     /// Changes the configuration for new connections of clients.
-    pub fn replace(&self, loaded: Arc<ServerConfig>) {
+    pub fn replace(&self, config: &Config, loaded: Arc<ServerConfig>) {
         if let Some(clients) = &self.clients {
             *clients.write() = loaded;
             tracing::info!("certificate for clients reloaded");
         }
+        self.expiries.note_clients(config);
     }
 
     /// Changes the certificates for new connections between nodes.
     ///
     /// # Errors
-    /// If the certificates cannot be used. Nothing has changed then.
-    pub fn renew_peers(&self, loaded: Certificates) -> Result<(), rustls::Error> {
+    /// The file that is invalid. Nothing has changed then.
+    pub fn renew_peers(&self, config: &Config, loaded: Certificates) -> Result<(), TlsProblem> {
         if let Some(peers) = &self.peers {
-            peers.renew(loaded)?;
+            peers.renew(loaded).map_err(|error| peer_problem(config, error))?;
             tracing::info!("certificates between nodes reloaded");
         }
+        self.expiries.note_peers(config);
         Ok(())
+    }
+
+    /// Reloads the files for clients and those between nodes. Of each group, uses all or none.
+    pub fn reload(&self, config: &Config) {
+        let keep = |TlsProblem { setting, path, detail }: TlsProblem| {
+            let file = path.display();
+            tracing::error!(setting, %file, detail, "certificates not reloaded: the old ones stay in use");
+        };
+        match load(config) {
+            Ok(Some(loaded)) => self.replace(config, loaded),
+            Ok(None) => {}
+            Err(problem) => keep(problem),
+        }
+        let renewed = load_peers(config).and_then(|loaded| match loaded {
+            Some(loaded) if self.secures_peers() => self.renew_peers(config, loaded),
+            _ => Ok(()),
+        });
+        renewed.unwrap_or_else(keep);
     }
 }
 
@@ -227,7 +247,7 @@ pub fn secure_peers(config: &Config) -> Result<Option<PeerTls>, TlsProblem> {
     secured.map_err(|error| peer_problem(config, error))
 }
 
-pub(crate) fn peer_problem(config: &Config, error: rustls::Error) -> TlsProblem {
+fn peer_problem(config: &Config, error: rustls::Error) -> TlsProblem {
     let [certificate, key, _] = peer_files(config);
     unusable(certificate, key, error)
 }

@@ -265,7 +265,9 @@ impl Turn<'_> {
         // Read once: the eviction changes it at any moment.
         let storing = self.server.data_limit.storing();
         if storing != Storing::Allowed && takes_memory(session, spec) {
-            if storing == Storing::Waiting || !self.server.refuses_data(self.read_at) {
+            if storing == Storing::Waiting
+                || !self.server.data_limit.refuses(self.server, self.read_at)
+            {
                 return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
             }
             if !spec.runs_script() {

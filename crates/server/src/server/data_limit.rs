@@ -104,31 +104,22 @@ impl DataLimit {
         let total = current + self.exceeded_before.load(Ordering::Relaxed);
         (Duration::from_micros(current), Duration::from_micros(total))
     }
-}
-
-impl Server {
-    /// The size of the current keys and values. The change stream does not count: evictions would add to it.
-    pub(crate) fn data_bytes(&self) -> u64 {
-        let shards = self.write_queues.queue_ids().map(QueueId::shard);
-        let changes = self.changes.as_ref().map_or(0, |stream| stream.bytes(shards));
-        self.store.live_bytes().saturating_sub(changes)
-    }
 
     /// Compares the size of the data with `maxmemory`. Does nothing if keys are evicted: the eviction
     /// compares it more often.
-    pub(crate) fn check_data_size(&self) {
-        let config = self.config.current();
+    pub(crate) fn check(&self, server: &Server) {
+        let config = server.config.current();
         if config.maxmemory.0 == 0 || config.maxmemory_policy == EvictionPolicy::NoEviction {
-            self.limit_data(config.maxmemory, config.maxmemory_policy);
+            self.apply(server, config.maxmemory, config.maxmemory_policy);
         }
     }
 
     /// Compares the size of the data with a limit, 0 for none. If keys can be evicted, commands wait for
     /// that.
-    pub(crate) fn limit_data(&self, limit: Bytes, policy: EvictionPolicy) {
-        let is_exceeded = limit.0 > 0 && self.data_bytes() > limit.0;
-        self.data_limit.note_excess(is_exceeded, clock::monotonic());
-        self.data_limit.set_storing(match policy {
+    pub(crate) fn apply(&self, server: &Server, limit: Bytes, policy: EvictionPolicy) {
+        let is_exceeded = limit.0 > 0 && data_bytes(server) > limit.0;
+        self.note_excess(is_exceeded, clock::monotonic());
+        self.set_storing(match policy {
             _ if !is_exceeded => Storing::Allowed,
             EvictionPolicy::NoEviction => Storing::Refused,
             _ => Storing::Waiting,
@@ -137,12 +128,19 @@ impl Server {
 
     /// Whether a command that arrived at this moment of the monotonic clock is refused because nothing can
     /// be evicted. If keys have changed since the last search, the command waits for another one.
-    pub(crate) fn refuses_data(&self, arrived: Duration) -> bool {
-        if self.config.current().maxmemory_policy == EvictionPolicy::NoEviction {
+    pub(crate) fn refuses(&self, server: &Server, arrived: Duration) -> bool {
+        if server.config.current().maxmemory_policy == EvictionPolicy::NoEviction {
             return true;
         }
         let is_valid =
-            |search: Search| search.began >= arrived || search.version == self.store.last_version();
-        self.data_limit.last_search().is_some_and(is_valid)
+            |it: Search| it.began >= arrived || it.version == server.store.last_version();
+        self.last_search().is_some_and(is_valid)
     }
+}
+
+/// The size of the current keys and values. The change stream does not count: evictions would add to it.
+pub(super) fn data_bytes(server: &Server) -> u64 {
+    let shards = server.write_queues.queue_ids().map(QueueId::shard);
+    let changes = server.changes.as_ref().map_or(0, |stream| stream.bytes(shards));
+    server.store.live_bytes().saturating_sub(changes)
 }

@@ -15,22 +15,20 @@ use crate::server::Server;
 const SILENCE: Duration = Duration::from_millis(50);
 const DEPARTURE: Duration = Duration::from_millis(500);
 
-impl Server {
-    /// Answers clients until they use the new leaders of this node's shards. A client that is
-    /// disconnected during a request cannot know whether the request was executed.
-    pub(crate) fn await_client_migration(&self) {
-        let leads = |cluster: &Clustered| cluster.shards.led().next().is_some();
-        if self.cluster.as_ref().is_none_or(leads) {
-            return;
-        }
-        let begun = clock::monotonic();
-        let (mut heard, mut since) = (self.stats.counts().received, begun);
-        while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
-            std::thread::sleep(SILENCE / 10);
-            let now_heard = self.stats.counts().received;
-            if now_heard != heard {
-                (heard, since) = (now_heard, clock::monotonic());
-            }
+/// Answers clients until they use the new leaders of this node's shards. A client that is
+/// disconnected during a request cannot know whether the request was executed.
+pub(crate) fn await_client_migration(server: &Server) {
+    let leads = |cluster: &Clustered| cluster.shards.led().next().is_some();
+    if server.cluster.as_ref().is_none_or(leads) {
+        return;
+    }
+    let begun = clock::monotonic();
+    let (mut heard, mut since) = (server.stats.counts().received, begun);
+    while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
+        std::thread::sleep(SILENCE / 10);
+        let now_heard = server.stats.counts().received;
+        if now_heard != heard {
+            (heard, since) = (now_heard, clock::monotonic());
         }
     }
 }

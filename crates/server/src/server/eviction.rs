@@ -30,7 +30,7 @@ use parking_lot::{Condvar, Mutex};
 use self::choose::{Step, Walk};
 use self::remove::{Removed, remove_some};
 pub use self::uses::{Kept, Uses, frequency};
-use super::data_limit::{Search, Storing};
+use super::data_limit::{Search, Storing, data_bytes};
 use super::{Server, removed_collections};
 use crate::clock;
 use crate::config::{Bytes, EvictionPolicy};
@@ -202,7 +202,7 @@ impl Evictor {
 
     /// Number of bytes to evict now. Lets commands that store something wait, if necessary.
     fn excess(&mut self, server: &Server, limit: u64) -> u64 {
-        let excess = server.data_bytes().saturating_sub(limit);
+        let excess = data_bytes(server).saturating_sub(limit);
         server.data_limit.note_excess(excess > 0, clock::monotonic());
         if excess > 0 && server.data_limit.storing() == Storing::Refused {
             // Nothing could be evicted. Only a write can change that.

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 
 use super::Server;
 use crate::clients::ClientId;
-use crate::clock;
 use crate::cluster::tasks;
 use crate::error::{CommandResult, LONG_REPLY};
 use crate::metrics::Outcome;
@@ -18,7 +17,7 @@ use crate::net::{JobDone, Message, WorkerHandle};
 use crate::resp::{Protocol, Reply};
 use crate::scripting::STACK_SIZE;
 use crate::session::{ReplyMode, Sender, Session};
-use crate::stats::{Awaited, Unfinished};
+use crate::stats::Unfinished;
 
 /// Threads for jobs, so that a long job does not delay a short one.
 const THREADS: usize = 3;
@@ -55,21 +54,6 @@ struct Task {
 impl Task {
     fn new(worker: usize, session: &Session, job: Job, unfinished: Option<Unfinished>) -> Task {
         Task { recipient: Recipient::new(worker, session), job, unfinished }
-    }
-}
-
-impl Server {
-    /// Records the statistics of a command whose job has ended. Only the command's worker may call
-    /// this.
-    pub fn finish(&self, unfinished: Unfinished, worker: usize) {
-        let Unfinished { command, began, awaited, outcome, slow } = unfinished;
-        let now = clock::monotonic();
-        let (took, stats) = (now.saturating_sub(began), self.stats.worker(worker));
-        stats.ran(command, took, outcome);
-        if let Some(Awaited { kind, read_at }) = awaited {
-            stats.waited(kind, now.saturating_sub(read_at), 1);
-        }
-        self.note_time(took, || slow);
     }
 }
 

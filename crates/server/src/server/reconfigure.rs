@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use aryavarth_replication::Certificates;
 use rustls::ServerConfig;
 
 use crate::config::{Changes, Config, Declined};
@@ -30,10 +29,13 @@ impl Server {
         room_for_clients(changes)?;
         self.renew_certificates_of_peers(changes)?;
         if let Some(loaded) = tls {
-            self.tls.replace(loaded);
-            self.tls.expiries.note_clients(&changes.after);
+            self.tls.replace(&changes.after, loaded);
         }
-        self.change_log_level(changes);
+        if changes.differ(|config| config.log_level)
+            && let Some(logging) = self.logging.get()
+        {
+            logging.set_level(changes.after.log_level);
+        }
         self.change_access(changes);
         if changes.differ(|config| config.notify_keyspace_events) {
             self.notifier.set_events(changes.after.notify_keyspace_events);
@@ -41,7 +43,7 @@ impl Server {
         if changes.differ(|config| (config.maxmemory, config.maxmemory_policy)) {
             let (limit, policy) = (changes.after.maxmemory, changes.after.maxmemory_policy);
             self.eviction.follow(limit, policy, &self.store);
-            self.limit_data(limit, policy);
+            self.data_limit.apply(self, limit, policy);
         }
         if changes.differ(|config| config.durability) {
             self.durability.set(changes.after.durability);
@@ -65,7 +67,7 @@ impl Server {
         let loaded = tls::load_peers(&changes.after).map_err(declined)?;
         match loaded {
             Some(loaded) if self.tls.secures_peers() => {
-                self.renew_peers(&changes.after, loaded).map_err(declined)
+                self.tls.renew_peers(&changes.after, loaded).map_err(declined)
             }
             None if !self.tls.secures_peers() => Ok(()),
             _ => {
@@ -86,49 +88,6 @@ impl Server {
         if changes.differ(|config| config.acllog_max_len) {
             self.acl.log().set_capacity(changes.after.acllog_max_len as usize);
         }
-    }
-
-    fn change_log_level(&self, changes: &Changes) {
-        if changes.differ(|config| config.log_level)
-            && let Some(logging) = self.logging.get()
-        {
-            logging.set_level(changes.after.log_level);
-        }
-    }
-
-    // --- reload ---
-
-    /// Reloads the files for clients and those between nodes. Of each group, uses all files or
-    /// none.
-    pub fn reload_tls(&self) {
-        let config = self.config.current();
-        let keep = |TlsProblem { setting, path, detail }: TlsProblem| {
-            let file = path.display();
-            tracing::error!(setting, %file, detail, "certificates not reloaded: the old ones stay in use");
-        };
-        match tls::load(&config) {
-            Ok(Some(loaded)) => {
-                self.tls.replace(loaded);
-                self.tls.expiries.note_clients(&config);
-            }
-            Ok(None) => {}
-            Err(problem) => keep(problem),
-        }
-        let renewed = tls::load_peers(&config).and_then(|loaded| match loaded {
-            Some(loaded) if self.tls.secures_peers() => self.renew_peers(&config, loaded),
-            _ => Ok(()),
-        });
-        renewed.unwrap_or_else(keep);
-    }
-
-    /// Changes the certificates for new connections between nodes to those of the settings.
-    ///
-    /// # Errors
-    /// The file that is invalid. Nothing has changed then.
-    pub fn renew_peers(&self, config: &Config, loaded: Certificates) -> Result<(), TlsProblem> {
-        self.tls.renew_peers(loaded).map_err(|error| tls::peer_problem(config, error))?;
-        self.tls.expiries.note_peers(config);
-        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use crate::net::handle::{JobDone, Message};
 use crate::net::socket::Socket;
 use crate::resp::{Reply, is_one_reply};
 use crate::session::ReplyMode;
-use crate::stats::Awaited;
+use crate::stats::{Awaited, Unfinished};
 
 impl Worker {
     /// Handles messages for about a [`STEP`].
@@ -60,9 +60,16 @@ impl Worker {
         self.deliveries.deliver(&self.server, &mut self.connections);
     }
 
+    /// Records the statistics of a command whose job has ended, and appends its reply.
     pub(super) fn finish_job(&mut self, mut done: JobDone) {
-        if let Some(unfinished) = done.unfinished {
-            self.server.finish(unfinished, self.number);
+        if let Some(Unfinished { command, began, awaited, outcome, slow }) = done.unfinished {
+            let now = clock::monotonic();
+            let (took, stats) = (now.saturating_sub(began), self.server.stats.worker(self.number));
+            stats.ran(command, took, outcome);
+            if let Some(Awaited { kind, read_at }) = awaited {
+                stats.waited(kind, now.saturating_sub(read_at), 1);
+            }
+            self.server.note_time(took, || slow);
         }
         let Some(token) = self.connections.token_of(done.client) else { return };
         self.connections.forget_key_wait(token);
