@@ -234,13 +234,13 @@ impl Worker {
         }
         self.connections.send_completed();
         self.publish_expired_keys();
-        self.subscription_check.advance(&self.server, &mut self.connections);
+        self.subscription_check.advance(&mut self.connections);
         self.connections.send_messages();
         if now.saturating_sub(self.last_check) >= TICK {
             self.last_check = now;
             self.connections.check(now);
             self.acceptor.retry(&mut self.connections);
-            self.subscription_check.begin(&self.server, &self.connections);
+            self.subscription_check.begin(&self.connections);
             self.check_key_waits();
             if self.number == 0 {
                 self.check_awaited_streams();
@@ -335,9 +335,7 @@ impl Worker {
             connection.close_after_replies();
         }
         if let Some(received) = connection.read_while_blocked() {
-            self.note_received(token, received, now);
-            self.connections.update_memory(token);
-            self.after_serving(token);
+            self.after_serving(token, received, now);
             if self.connections.slab[token].readable {
                 self.connections.list(token);
             }
@@ -382,9 +380,7 @@ impl Worker {
             }
             connection.input = input;
         }
-        self.note_received(token, received, now);
-        self.connections.update_memory(token);
-        self.after_serving(token);
+        self.after_serving(token, received, now);
         received
     }
 
@@ -400,9 +396,12 @@ impl Worker {
         client.input.store(connection.input.len(), Ordering::Relaxed);
     }
 
-    /// Adds the connection to the lists on which it belongs.
-    fn after_serving(&mut self, token: usize) {
-        let (server, connection) = (&self.server, &mut self.connections.slab[token]);
+    /// Counts the connection's bytes and memory, and adds it to the lists on which it belongs.
+    fn after_serving(&mut self, token: usize, received: usize, now: Duration) {
+        self.note_received(token, received, now);
+        let (server, connections) = (&self.server, &mut self.connections);
+        connections.update_memory(token);
+        let connection = &mut connections.slab[token];
         let limit = server.config.hot().query_buffer_limit();
         let limit = if connection.is_unknown() { limit.min(MAX_UNKNOWN_INPUT) } else { limit };
         if connection.input.len() + connection.session.memory() > limit {
@@ -416,15 +415,13 @@ impl Worker {
             BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::WriteLock => {
                 self.blocked.push(token)
             }
-            BlockedOn::Keys(Some(moment)) => {
-                _ = self.connections.key_deadlines.insert((moment, token))
-            }
-            BlockedOn::Tunnel => self.connections.list(token),
+            BlockedOn::Keys(Some(moment)) => _ = connections.key_deadlines.insert((moment, token)),
+            BlockedOn::Tunnel => connections.list(token),
             // An incomplete request waits for an event.
             BlockedOn::Nothing
                 if connection.readable && !connection.session.closing && !connection.ended =>
             {
-                self.connections.list(token);
+                connections.list(token);
             }
             _ => {}
         }
@@ -435,12 +432,10 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let released_locks = self.server.released_locks();
-        let has_ended = released_locks != self.released_locks;
-        self.released_locks = released_locks;
+        let released = self.server.released_locks();
+        let has_ended = std::mem::replace(&mut self.released_locks, released) != released;
         let paused = self.server.pause.is_on();
-        let blocked = std::mem::take(&mut self.blocked);
-        for token in blocked {
+        for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             let over = match connection.blocked_on {
                 BlockedOn::Until(moment) => moment <= now,

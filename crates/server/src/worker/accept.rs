@@ -75,8 +75,7 @@ impl Acceptor {
     }
 
     pub fn stop(&mut self, registry: &Registry) {
-        self.listeners.iter_mut().for_each(|listener| listener.deregister(registry));
-        self.listeners.clear();
+        self.listeners.drain(..).for_each(|mut listener| listener.deregister(registry));
     }
 }
 

@@ -277,8 +277,8 @@ impl Connection {
         }
     }
 
-    /// Sends replies until the socket accepts no more, or for about a millisecond. Returns whether the connection still works.
-    pub fn flush(&mut self) -> bool {
+    /// Sends replies until the socket accepts no more, or for about a millisecond.
+    pub fn flush(&mut self) {
         let mut left = SENT_AT_ONCE;
         while left > 0 {
             let bytes = self.output.ready();
@@ -292,25 +292,18 @@ impl Connection {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.writable = false;
-                    return true;
+                    return;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     tracing::debug!(client = self.client().id.0, %error, "cannot send");
-                    self.end("connection lost");
-                    return false;
+                    return self.end("connection lost");
                 }
             }
         }
         match self.socket.flush() {
-            Ok(all) => {
-                self.writable = all;
-                true
-            }
-            Err(_) => {
-                self.end("connection lost");
-                false
-            }
+            Ok(all) => self.writable = all,
+            Err(_) => self.end("connection lost"),
         }
     }
 

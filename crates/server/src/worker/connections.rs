@@ -77,7 +77,7 @@ impl Connections {
         self.list(token);
     }
 
-    /// Closes a connection in the next round, even if it waits.
+    /// Ends a connection, even if it waits. The round that serves it next closes it.
     pub fn end(&mut self, token: usize, reason: &'static str) {
         self.slab[token].end(reason);
         self.slab[token].blocked_on = BlockedOn::Nothing;
@@ -120,8 +120,7 @@ impl Connections {
         if connection.may_send() {
             let before = connection.output.pending();
             connection.flush();
-            let left = connection.output.pending();
-            let sent = before.saturating_sub(left);
+            let sent = before.saturating_sub(connection.output.pending());
             if sent > 0 {
                 // A client that receives a large reply is not idle.
                 connection.client().touch(now);
@@ -174,8 +173,7 @@ impl Connections {
         // Must precede the check: batches that complete later then wake the worker.
         self.handle.wake_on_completion();
         let now = clock::monotonic();
-        let awaiting = std::mem::take(&mut self.awaiting);
-        for token in awaiting {
+        for token in std::mem::take(&mut self.awaiting) {
             let Some(connection) = self.slab.get_mut(token) else { continue };
             if std::mem::replace(&mut connection.awaits, false) {
                 self.send(token, now);
@@ -184,14 +182,14 @@ impl Connections {
     }
 
     /// Appends a message to the output of a connection, behind the replies that wait there.
-    pub fn append(&mut self, token: usize, write: impl FnOnce(&mut Connection)) {
+    pub fn append(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
         // An earlier message may have ended it.
         let Some(connection) = self.slab.get_mut(token) else { return };
         if connection.ended || connection.session.closing {
             return;
         }
         let start = connection.output.end();
-        write(connection);
+        write(&self.server, connection);
         if connection.ended {
             return self.list(token);
         }

@@ -31,7 +31,7 @@ pub(super) struct Deliveries {
 
 impl Deliveries {
     /// Appends messages to the outputs of their recipients, for about a [`STEP`].
-    pub fn deliver(&mut self, server: &Server, connections: &mut Connections) {
+    pub fn deliver(&mut self, connections: &mut Connections) {
         if self.queue.is_empty() {
             return;
         }
@@ -41,7 +41,7 @@ impl Deliveries {
             for portion in delivery.to[self.recipients..].chunks(at_once) {
                 for client in portion {
                     if let Some(token) = connections.token_of(*client) {
-                        connections.append(token, |it| deliver_to(server, it, &delivery));
+                        connections.append(token, |server, it| deliver_to(server, it, &delivery));
                     }
                 }
                 self.recipients += portion.len();
@@ -54,7 +54,7 @@ impl Deliveries {
                 return;
             }
             self.recipients = 0;
-            server.notifier.delivered(&delivery);
+            connections.server.notifier.delivered(&delivery);
             if clock::monotonic().saturating_sub(begun) >= STEP {
                 return;
             }
@@ -74,8 +74,7 @@ fn deliver_to(server: &Server, connection: &mut Connection, delivery: &Delivery)
     let most = if hard > 0 { hard } else { MAX_UNSENT };
     if (connection.output.pending() + content.length()) as u64 > most {
         note_output_limit(server, connection, "messages");
-        connection.end("output buffer limit");
-        return;
+        return connection.end("output buffer limit");
     }
     write(content, protocol, &mut connection.output, delivery.to.len());
 }

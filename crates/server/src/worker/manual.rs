@@ -36,7 +36,6 @@ pub(crate) enum IdleState {
 
 /// A worker with one connection, and the client's end of it.
 pub(crate) struct ManualWorker {
-    server: Arc<Server>,
     worker: Worker,
     events: Events,
     peer: UnixStream,
@@ -53,11 +52,9 @@ impl ManualWorker {
         peer.set_nonblocking(true).map_err(failed())?;
         socket.set_nonblocking(true).map_err(failed())?;
         let mut worker = worker.map_err(failed())?;
-        worker
-            .connections
-            .place(Socket::Unix(Watched::from_std(socket)), Origin::File("peer".into()));
-        let (server, events) = (Arc::clone(server), Events::with_capacity(16));
-        Ok(ManualWorker { server, worker, events, peer, output: Vec::new() })
+        let socket = Socket::Unix(Watched::from_std(socket));
+        worker.connections.place(socket, Origin::File("peer".into()));
+        Ok(ManualWorker { worker, events: Events::with_capacity(16), peer, output: Vec::new() })
     }
 
     /// Sends bytes, and runs the worker until it is idle.
@@ -114,10 +111,8 @@ impl ManualWorker {
             match self.idle_state() {
                 Some(idle_state) if looks > 1 => return idle_state,
                 Some(_) => {}
-                None => {
-                    wait =
-                        if self.worker.connections.ready.is_empty() { WAIT } else { Duration::ZERO }
-                }
+                None if self.worker.connections.ready.is_empty() => wait = WAIT,
+                None => wait = Duration::ZERO,
             }
             assert!(clock::monotonic().saturating_sub(begun) < TIMEOUT, "the connection hangs");
         }
@@ -127,7 +122,7 @@ impl ManualWorker {
     /// Runs one round, which waits at most this long for events.
     fn look(&mut self, longest: Duration) {
         self.worker.poll_once(&mut self.events, longest).expect("polling for events works");
-        self.server.jobs.work_off(&self.server);
+        self.worker.server.jobs.work_off(&self.worker.server);
         self.receive();
     }
 

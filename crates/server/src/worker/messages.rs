@@ -57,7 +57,7 @@ impl Worker {
                 break;
             }
         }
-        self.deliveries.deliver(&self.server, &mut self.connections);
+        self.deliveries.deliver(&mut self.connections);
     }
 
     /// Records the statistics of a command whose job has ended, and appends its reply.

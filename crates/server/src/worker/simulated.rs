@@ -31,7 +31,6 @@ pub(crate) fn serve_simulated(server: &Arc<Server>, host: &Host) -> io::Result<A
 
 impl Worker {
     async fn run_simulated(mut self, host: Host, waker: Arc<Notify>) {
-        let server = Arc::clone(&self.server);
         loop {
             if host.random().is_multiple_of(LATE) {
                 tokio::time::sleep(Duration::from_millis(host.random() % LATER)).await;
@@ -40,7 +39,7 @@ impl Worker {
             self.handle_messages();
             self.look_for_requests();
             self.round();
-            server.jobs.work_off(&server);
+            self.server.jobs.work_off(&self.server);
             match self.timeout() {
                 Duration::ZERO => tokio::task::yield_now().await,
                 // The next round follows when the wait is over, or after a while without events.

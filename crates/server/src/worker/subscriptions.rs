@@ -39,7 +39,8 @@ impl SubscriptionCheck {
     }
 
     /// Begins a check if permissions have changed, or shards may have moved.
-    pub fn begin(&mut self, server: &Server, connections: &Connections) {
+    pub fn begin(&mut self, connections: &Connections) {
+        let server = &connections.server;
         let generation = server.acl.generation();
         let has_new_rules = self.generation != generation;
         let has_shard_channels =
@@ -54,13 +55,13 @@ impl SubscriptionCheck {
     }
 
     /// Continues the check.
-    pub fn advance(&mut self, server: &Server, connections: &mut Connections) {
+    pub fn advance(&mut self, connections: &mut Connections) {
         if self.is_finished() {
             return;
         }
         let begun = clock::monotonic();
         while let Some(token) = self.tokens.last().copied() {
-            self.last = self.check_some(server, connections, token);
+            self.last = self.check_some(connections, token);
             if self.last.is_none() {
                 self.tokens.pop();
             }
@@ -71,24 +72,19 @@ impl SubscriptionCheck {
     }
 
     /// Checks the next subscriptions of a connection. Returns the last one, if more may follow.
-    fn check_some(
-        &self,
-        server: &Server,
-        connections: &mut Connections,
-        token: usize,
-    ) -> Option<Subscription> {
+    fn check_some(&self, connections: &mut Connections, token: usize) -> Option<Subscription> {
         let connection = connections.slab.get_mut(token)?;
         let subscriptions = &connection.session.receiver.as_ref()?.subscriptions;
         let mut next: Vec<Subscription> =
             subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
-        if self.has_new_rules && !may_receive(server, connection, &next) {
+        if self.has_new_rules && !may_receive(&connections.server, connection, &next) {
             connection.end("permissions for its channels were withdrawn");
             connections.list(token);
             return None;
         }
         for (kind, name) in &next {
-            if *kind == Kind::Shard && is_led_elsewhere(server, name) {
-                connections.append(token, |it| end_moved_subscription(server, it, name));
+            if *kind == Kind::Shard && is_led_elsewhere(&connections.server, name) {
+                connections.append(token, |server, it| end_moved_subscription(server, it, name));
             }
         }
         if next.len() < AT_ONCE { None } else { next.pop() }

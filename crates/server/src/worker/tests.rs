@@ -86,5 +86,5 @@ fn a_message_to_a_connection_that_has_ended_is_dropped() {
     let server = server();
     let (poll, handle) = prepare_workers(&server, 1).unwrap().remove(0);
     let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
-    worker.connections.append(3, |_| unreachable!("there is no such connection"));
+    worker.connections.append(3, |_, _| unreachable!("there is no such connection"));
 }
