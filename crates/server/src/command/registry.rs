@@ -343,7 +343,7 @@ const fn fill() -> [Slot; SLOT_COUNT] {
         if !rows[number].spec.is_subcommand() {
             let name = rows[number].spec.name.as_bytes();
             assert!(!name.is_empty() && name.len() < 256, "a name is empty or too long");
-            let head = head_of_const(name);
+            let head = head_of(name);
             let mut slot = slot_of(head);
             while slots[slot].length != 0 {
                 let other = rows[slots[slot].place as usize].spec.name.as_bytes();
@@ -363,23 +363,15 @@ const fn slot_of(head: u128) -> usize {
     (folded.wrapping_mul(MIX) >> (u64::BITS - SLOT_COUNT.trailing_zeros())) as usize
 }
 
-/// The first bytes of a name in lower case, as a number.
+/// The first bytes of a name in lower case, as a number. Names are short, so a loop is faster than a copy.
 #[inline]
-fn head_of(name: &[u8]) -> u128 {
-    let name = &name[..name.len().min(HEAD)];
-    let mut bytes = [0; HEAD];
-    bytes[..name.len()].copy_from_slice(name);
-    lowercase(u128::from_le_bytes(bytes))
-}
-
-/// The same of a name in lower case, for the compiler.
-const fn head_of_const(name: &[u8]) -> u128 {
-    let (mut head, mut index) = (0, 0);
-    while index < name.len() && index < HEAD {
-        head |= (name[index] as u128) << (8 * index);
-        index += 1;
+const fn head_of(name: &[u8]) -> u128 {
+    let (mut head, mut index) = (0, if name.len() < HEAD { name.len() } else { HEAD });
+    while index > 0 {
+        index -= 1;
+        head = head << 8 | name[index] as u128;
     }
-    head
+    lowercase(head)
 }
 
 /// Lowercases sixteen ASCII bytes at once.
@@ -451,7 +443,7 @@ mod tests {
     fn both_heads_of_a_name_are_the_same() {
         for name in ["get", "zrevrangebyscore", "georadiusbymember", "georadiusbymember_ro"] {
             let upper = name.to_uppercase();
-            assert_eq!(head_of(upper.as_bytes()), head_of_const(name.as_bytes()), "{name}");
+            assert_eq!(head_of(upper.as_bytes()), head_of(name.as_bytes()), "{name}");
         }
     }
 

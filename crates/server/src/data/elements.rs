@@ -176,6 +176,11 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
+    /// The ends of the collection if they are known, see [`Summary::ends`].
+    pub fn ends(&mut self) -> Result<Option<(u64, u64)>, CommandError> {
+        Ok(self.read_summary(|summary| summary.ends)?.0)
+    }
+
     /// A part of the summary, and the uncommitted batch for which the reply then waits.
     #[inline]
     fn read_summary<R>(
@@ -393,32 +398,31 @@ impl<'s> Elements<'_, '_, 's> {
         value: Option<&[u8]>,
         existed: bool,
     ) -> Result<(), CommandError> {
-        let summary = self.summary()?;
+        // Caches the summary, which the change then updates.
+        self.read_summary(|_| ())?;
         self.cx.work().stay_on_thread();
-        let (id, key) = (self.id, self.id.key(part, suffix));
-        let difference = match part == self.parts.main {
-            true => i64::from(value.is_some()) - i64::from(existed),
-            false => 0,
-        };
         let state = self.cx.queue();
-        state.change_element(&key, value, Some(existed));
+        state.change_element(&self.id.key(part, suffix), value, Some(existed));
         let batch = state.open_batch();
-        let count = summary.count.saturating_add_signed(difference);
-        let ends = match (summary.ends, suffix.first_chunk().copied().map(u64::from_be_bytes)) {
-            // The element may be beyond them.
-            (Some((first, last)), Some(at))
-                if value.is_some() && matches!(part, Part::Items | Part::Scores) =>
-            {
-                Some((first.min(at), last.max(at)))
+        if let Some(summary) = state.summary_mut(self.id) {
+            if part == self.parts.main {
+                let difference = i64::from(value.is_some()) - i64::from(existed);
+                summary.count = summary.count.saturating_add_signed(difference);
             }
-            (ends, _) => ends,
-        };
-        let has_expiring = summary.has_expiring || part == Part::Expiring;
-        let first_block = summary.first_block.filter(|first| {
-            !matches!(ElementKey::parse(suffix), Some(ElementKey::Block(id)) if id <= first.first_id)
-        });
-        let summary = Summary { count, ends, first_block, has_expiring, batch: Some(batch) };
-        state.cache_summary(id, summary);
+            if let (Some((first, last)), Some(at)) = (&mut summary.ends, suffix.first_chunk())
+                && value.is_some()
+                && matches!(part, Part::Items | Part::Scores)
+            {
+                // The element may be beyond the ends.
+                let at = u64::from_be_bytes(*at);
+                (*first, *last) = (at.min(*first), at.max(*last));
+            }
+            summary.first_block.take_if(|first| {
+                matches!(ElementKey::parse(suffix), Some(ElementKey::Block(id)) if id <= first.first_id)
+            });
+            summary.has_expiring |= part == Part::Expiring;
+            summary.batch = Some(batch);
+        }
         self.cx.depend_on(batch);
         Ok(())
     }

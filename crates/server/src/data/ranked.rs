@@ -90,7 +90,7 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
             found.push(Element { key, value: value.to_vec() });
             outermost = outermost.or(Some(u64::from_be_bytes(value)));
         }
-        let (first, last) = self.elements.summary()?.ends.unwrap_or((0, u64::MAX));
+        let (first, last) = self.elements.ends()?.unwrap_or((0, u64::MAX));
         match outermost {
             Some(score) if end == End::Right => self.elements.cache_ends(Some((first, score)))?,
             Some(score) if places.start == 0 => self.elements.cache_ends(Some((score, last)))?,

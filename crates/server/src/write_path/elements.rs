@@ -296,6 +296,12 @@ impl State {
         summaries.insert(id, summary);
     }
 
+    /// The cached summary of a collection, to update it.
+    #[inline]
+    pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut Summary> {
+        self.elements.summaries.get_mut(&id)
+    }
+
     /// Called when a collection was removed, or changed without an update of its summary.
     pub fn drop_summary(&mut self, id: CollectionId) {
         self.elements.summaries.remove(&id);

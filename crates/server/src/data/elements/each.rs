@@ -126,7 +126,7 @@ impl Elements<'_, '_, '_> {
     /// is excluded. It is `None` if the range has no end.
     fn limits(&mut self) -> Result<([u8; 8], Option<[u8; 8]>), CommandError> {
         // Elements that were just popped are outside. Otherwise each pop would pass them again.
-        let (first, last) = self.summary()?.ends.unwrap_or((0, u64::MAX));
+        let (first, last) = self.ends()?.unwrap_or((0, u64::MAX));
         Ok((position_suffix(first), last.checked_add(1).map(position_suffix)))
     }
 

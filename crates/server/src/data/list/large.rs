@@ -39,7 +39,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     /// Two positions: no item is before the first or behind the second. They are those of the first
     /// and the last item, or next to items that were popped.
     fn ends(&mut self) -> Result<(u64, u64), CommandError> {
-        if let Some(ends) = self.elements.summary()?.ends {
+        if let Some(ends) = self.elements.ends()? {
             return Ok(ends);
         }
         let mut outermost =
@@ -99,7 +99,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
 
     /// The outermost item, if it is at the outermost position that a push could have given it.
     fn pushed_item(&mut self, end: End) -> Result<Option<Element>, CommandError> {
-        let Some((first, last)) = self.elements.summary()?.ends else { return Ok(None) };
+        let Some((first, last)) = self.elements.ends()? else { return Ok(None) };
         let (expected, limit) = match end {
             End::Left => (first.checked_next_multiple_of(SPACING), first),
             End::Right => (Some(last / SPACING * SPACING), last),
