@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `blocked` | whether a client waits until a key is written |
+//! | `line` | a client as `CLIENT LIST` shows it |
 //! | `memory` | the memory of all buffers, and which clients to evict |
 //! | `message` | messages without a request, on their way to clients |
 //! | `subscriptions` | what a client receives without a request |

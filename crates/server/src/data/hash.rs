@@ -90,7 +90,7 @@ impl HashAt<'_, '_, '_> {
                     show(&mut last.reply(), name, value);
                     expiring += 1;
                 })?;
-                let lasting = hash.summary()?.count;
+                let lasting = hash.main_len()?;
                 header(reply, lasting as usize + expiring);
                 hash.each_named(lasting, |name, value| show(reply, name, value))?;
                 reply.append(&last);
@@ -196,8 +196,8 @@ impl HashAt<'_, '_, '_> {
         change.write(self.cx, |cx| cx.selections().save(self.key, fields, (KeyEvents::HASH, event)))
     }
 
-    /// Sets [loaded](HashAt::load) fields with a deadline. One that has passed removes them, with the events
-    /// of Redis, which first writes them.
+    /// Sets [loaded](HashAt::load) fields with a deadline. If the deadline has passed, removes the
+    /// fields, and publishes `hset` and `hdel` as Redis does.
     pub fn set_until(
         &mut self,
         mut loaded: Selection<Hash>,

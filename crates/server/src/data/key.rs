@@ -70,11 +70,11 @@ impl KeyAt<'_, '_, '_> {
         dumped.unwrap_or(Ok(()))
     }
 
-    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` once it has checked
-    /// that the key may be written.
+    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` after the check for
+    /// `BUSYKEY`, so that errors have the order of Redis.
     ///
     /// # Errors
-    /// Also `BUSYKEY` if the key is kept, or if the payload is malformed.
+    /// Also if the payload is malformed. `BUSYKEY` if the key exists and is kept.
     pub fn restore(
         &mut self,
         payload: &[u8],

@@ -53,7 +53,7 @@ pub(super) fn restore(
     }
     let mut charge = cx.server().charge();
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
-    // A value that has expired only removes the key.
+    // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());
     }

@@ -86,7 +86,7 @@ impl SortedSetAt<'_, '_, '_> {
         score.map_err(|_| MALFORMED)
     }
 
-    /// A copy of members, among them the needed ones that exist.
+    /// A copy of the needed members that exist. It may have other members, too.
     pub fn view(&mut self, needed: Needed<'_>) -> Result<SortedSet, CommandError> {
         self.cx.selections().read_selection(self.key, needed)
     }

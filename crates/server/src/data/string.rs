@@ -189,7 +189,8 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
     }
 
-    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`.
+    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`, or only `del` if the
+    /// deadline has passed.
     pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
         let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at: Some(deadline) };
         self.cx.write(self.key, effect, &[SET, EXPIRE])

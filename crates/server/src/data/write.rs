@@ -29,8 +29,8 @@ const PERSIST: Event = (KeyEvents::GENERIC, "persist");
 const NEW: Event = (KeyEvents::NEW, "new");
 
 impl Context<'_, '_> {
-    /// Writes a value of any type, and publishes `events`. A deadline that has passed removes the key, and
-    /// publishes only `del`.
+    /// Writes a value of any type, and publishes `events`. With a deadline that has passed, it
+    /// [removes](Context::remove) the key instead.
     ///
     /// # Errors
     /// As [`check`](super::batch_limits::BatchLimits::check); nothing is written then.
@@ -128,7 +128,7 @@ impl Context<'_, '_> {
         self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
     }
 
-    /// Removes the key, and publishes `del`.
+    /// Removes the key, and publishes `del` if it existed.
     pub fn remove(&mut self, key: &[u8]) {
         self.remove_noting(key, &[DEL]);
     }
@@ -227,7 +227,8 @@ impl Context<'_, '_> {
         self.turn.server.notifier.events() != KeyEvents::NONE || self.session.receiver.is_some()
     }
 
-    /// As [`notes_of`](Context::notes_of), before the record of `key` is written or removed.
+    /// The notes for a write of the record of `key`. Adds `new` if it creates the key, and leaves out the
+    /// events if it removes a missing key.
     #[cold]
     fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
         let is_removed = effect == Effect::Remove;

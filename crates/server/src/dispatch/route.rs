@@ -62,7 +62,8 @@ pub(super) enum KeyLocation {
     Decided(Route),
 }
 
-/// A request for a known command, while this node decides which node answers it.
+/// A request for a known command. Its methods decide which node answers it, forward it, and confirm the
+/// leadership after its evaluation.
 pub(super) struct RoutedRequest<'r, 's> {
     pub turn: &'r mut Turn<'s>,
     pub server: &'s Arc<Server>,

@@ -227,7 +227,7 @@ impl Turn<'_> {
         let savepoint = self.queue(queue_id).savepoint();
         let mut session = stand_in(waiter);
         let acl = &self.server.acl;
-        let denial = denial::check_again(acl, &mut session, spec, args).err();
+        let denial = denial::check(acl, &mut session, spec, args).err();
         let refusal =
             denial.map(|it| denial::record(acl, &session, (spec, args), it, LogContext::TopLevel));
         let is_of_group = waiter.awaited.is_of_group();

@@ -13,7 +13,7 @@ use crate::write_path::QueueId;
 
 /// A command: its specification and its function.
 pub(crate) type Entry = (&'static Spec, Handler);
-/// Finds the command of a request. `EXEC` and scripts get it from the registry, which is above this module.
+/// Finds the command of a request. It is passed in, because this module may not import the registry.
 pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
 
 /// Length of a request from which its copies in the write path count as memory of clients.

@@ -7,9 +7,9 @@ use crate::resp::Args;
 use crate::session::Session;
 use crate::spec::Spec;
 
-/// Checks a command that runs after its request was checked: a queued or waiting one, or that of a script.
-/// The user may have changed since, or may have been deleted.
-pub(crate) fn check_again(
+/// Checks the permissions for a queued or waiting command, or for a command of a script. The user may have
+/// been changed or deleted since the request arrived.
+pub(crate) fn check(
     acl: &AclStore,
     session: &mut Session,
     spec: &Spec,

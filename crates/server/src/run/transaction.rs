@@ -178,7 +178,7 @@ fn permit(cx: &mut Context<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResul
         return Ok(());
     }
     let acl = &cx.server().acl;
-    let Err(denial) = denial::check_again(acl, cx.session, spec, args) else { return Ok(()) };
+    let Err(denial) = denial::check(acl, cx.session, spec, args) else { return Ok(()) };
     denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
     // The words are those of Redis for this occasion.
     let reason = match denial {

@@ -28,8 +28,8 @@ pub(crate) struct Points {
 }
 
 impl Points {
-    /// The sorted set at `key`, for a search. `centers` are the members that may be the center. `None` if the set does not
-    /// exist.
+    /// The sorted set at `key`, for a search. `centers` are the members that may be the center.
+    /// `None` if the set does not exist.
     pub fn of(
         cx: &mut Context<'_, '_>,
         key: &[u8],

@@ -193,7 +193,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if session.sender.is_trusted() {
             return Ok(());
         }
-        let Err(denial) = denial::check_again(&server.acl, session, spec, args) else {
+        let Err(denial) = denial::check(&server.acl, session, spec, args) else {
             return Ok(());
         };
         let denied =
@@ -285,7 +285,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     fn may_run(&mut self, words: &OwnedRequest) -> Option<bool> {
         let args = words.args();
         let (spec, _) = (self.resolver)(args)?;
-        Some(denial::check_again(&self.cx.server().acl, self.cx.session, spec, args).is_ok())
+        Some(denial::check(&self.cx.server().acl, self.cx.session, spec, args).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
