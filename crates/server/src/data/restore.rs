@@ -159,3 +159,45 @@ fn restore_element(cx: &mut Context<'_, '_>, key: &[u8], value: Option<&[u8]>) -
     }
     Ok(())
 }
+
+#[cfg(test)]
+#[cfg(feature = "simulation")]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::command::client_for_tests::with_client;
+    use crate::write_path::Locked;
+
+    #[test]
+    fn parts_of_a_backup_do_not_change_a_locked_collection() {
+        with_client(|client, _| {
+            client.run(&["SADD", "{a}locked", &"x".repeat(9000), "member"]);
+            client.during(&["RESTORE", "{a}other", "0", ""], |cx, _| {
+                let root = cx.value(b"{a}locked").unwrap().unwrap();
+                let id = CollectionId::of_root(&root.bytes).unwrap();
+                let element = id.named_key(Part::Names, b"member");
+                let parts = [
+                    (element.as_slice(), block::seal_element(&element, None)),
+                    // The root would take the elements from the locked key.
+                    (b"{a}other", block::seal_root(b"{a}other", &root.bytes, root.tag)),
+                ];
+                let restore_parts = |cx: &mut Context<'_, '_>| {
+                    parts.each_ref().map(|(key, payload)| {
+                        let done = restore(cx, key, payload, IfTaken::Replace, |_| Ok(None));
+                        done.err().map(|error| error.to_string())
+                    })
+                };
+                let lock = Arc::new(Locked::keys([&b"{a}locked"[..]]));
+                cx.queue().locks().request(&lock);
+                assert!(cx.queue().locks().try_grant(&lock));
+                cx.queue().locks().set_collections(&lock, vec![id]);
+                assert_eq!(restore_parts(cx), [(); 2].map(|()| Some(IN_USE.to_string())));
+                cx.queue().locks().remove(&lock);
+                assert_eq!(restore_parts(cx), [None, None]);
+            });
+            assert_eq!(client.run(&["SCARD", "{a}other"]), ":1\r\n");
+            assert_eq!(client.run(&["EXISTS", "{a}locked"]), ":0\r\n");
+        });
+    }
+}

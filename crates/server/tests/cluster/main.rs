@@ -27,6 +27,7 @@ mod killed_and_frozen_nodes;
 mod large_entries;
 mod leadership;
 mod load;
+mod long_commands;
 mod migration;
 mod network;
 mod nodes;

@@ -1,43 +1,25 @@
 //! Commands that read many elements do not delay other clients, and see one moment.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use aryavarth_script::{Reply, request, take};
+use aryavarth_script::{Reply, request};
 
-use super::{Test, connect};
+use super::{Client, Test, connect};
 
 /// Time after which the server has begun to run a command.
 const HEAD_START: Duration = Duration::from_millis(5);
 
-struct Client {
-    stream: UnixStream,
-    input: Vec<u8>,
-}
-
 impl Client {
     fn new(test: &Test) -> Client {
-        Client { stream: connect(test.directory.path()), input: Vec::new() }
+        connect(test.directory.path())
     }
 
     fn send(&mut self, line: &str) {
         let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         self.stream.write_all(&request(&words)).unwrap();
-    }
-
-    fn reply(&mut self) -> Reply {
-        let mut buffer = vec![0; 64 << 10];
-        loop {
-            if let Some(reply) = take(&mut self.input) {
-                return reply;
-            }
-            let length = self.stream.read(&mut buffer).unwrap();
-            assert!(length > 0, "the server has closed the connection");
-            self.input.extend_from_slice(&buffer[..length]);
-        }
     }
 
     fn call(&mut self, line: &str) -> Reply {

@@ -53,13 +53,31 @@ fn start(directory: &Path, durability: &str) -> Running {
     aryavarth_server::start(Config::load(&sources).unwrap(), &sources).unwrap()
 }
 
+struct Client {
+    stream: UnixStream,
+    input: Vec<u8>,
+}
+
+impl Client {
+    fn reply(&mut self) -> Reply {
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            if let Some(reply) = take(&mut self.input) {
+                return reply;
+            }
+            let length = self.stream.read(&mut buffer).unwrap();
+            assert!(length > 0, "the server has closed the connection");
+            self.input.extend_from_slice(&buffer[..length]);
+        }
+    }
+}
+
 /// A server, a client, and the models of what it stores.
 struct Test {
     directory: TempDir,
     durability: &'static str,
     running: Option<Running>,
-    client: UnixStream,
-    input: Vec<u8>,
+    client: Client,
     models: Vec<Box<dyn Model>>,
 }
 
@@ -75,7 +93,7 @@ impl Test {
             Box::new(sorted_sets::SortedSets::default()),
             Box::new(strings::Strings::default()),
         ];
-        Test { directory, durability, running, client, input: Vec::new(), models }
+        Test { directory, durability, running, client, models }
     }
 
     fn stop(&mut self) {
@@ -111,24 +129,12 @@ impl Test {
         panic!("removed elements remain in the store");
     }
 
-    fn reply(&mut self) -> Reply {
-        let mut buffer = vec![0; 64 << 10];
-        loop {
-            if let Some(reply) = take(&mut self.input) {
-                return reply;
-            }
-            let length = self.client.read(&mut buffer).unwrap();
-            assert!(length > 0, "the server has closed the connection");
-            self.input.extend_from_slice(&buffer[..length]);
-        }
-    }
-
     /// Sends requests while it receives their replies: neither fits into the buffers of a socket.
     fn exchange(&mut self, requests: Vec<u8>, replies: usize) -> Vec<Reply> {
-        let mut writer = self.client.try_clone().unwrap();
+        let mut writer = self.client.stream.try_clone().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || writer.write_all(&requests).unwrap());
-            (0..replies).map(|_| self.reply()).collect()
+            (0..replies).map(|_| self.client.reply()).collect()
         })
     }
 
@@ -167,10 +173,10 @@ fn check(steps: &[Step], replies: &[Reply], context: &str) {
     }
 }
 
-fn connect(directory: &Path) -> UnixStream {
+fn connect(directory: &Path) -> Client {
     let client = UnixStream::connect(directory.join("socket")).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    client
+    Client { stream: client, input: Vec::new() }
 }
 
 fn run(durability: &'static str, seed: u64, rounds: usize) {

@@ -1,0 +1,94 @@
+//! Long commands that lock their keys, while shards are split and their leaders change.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::client::{Client, Outcome, Reply};
+use crate::nodes::Cluster;
+
+/// Keys in different quarters of the slots, so that splits move some of them.
+const LISTS: [&str; 4] = ["a", "b", "c", "d"];
+/// Items at the start. With so many, `SORT` runs on another thread.
+const LENGTH: usize = 11_000;
+
+/// Sorts a list into itself, and appends to it at the same time.
+#[derive(Default)]
+struct Work {
+    is_over: AtomicBool,
+    sorted: [AtomicUsize; LISTS.len()],
+}
+
+impl Work {
+    fn sort(&self, mut client: Client, list: usize) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            let outcome = client.ask(&["SORT", LISTS[list], "ALPHA", "STORE", LISTS[list]]);
+            let is_done = matches!(outcome, Outcome::Answered(_));
+            self.sorted[list].fetch_add(is_done.into(), Ordering::Relaxed);
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Appends items until the end, and checks that the list has each acknowledged item once.
+    fn append(&self, mut client: Client, key: &str) {
+        let mut acknowledged: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
+        for item in (LENGTH..).map(|item| item.to_string()) {
+            if self.is_over.load(Ordering::Relaxed) {
+                break;
+            }
+            if let Outcome::Answered(_) = client.ask(&["RPUSH", key, &item]) {
+                acknowledged.push(item);
+            }
+        }
+        let Outcome::Answered(Reply::List(items)) = client.ask(&["LRANGE", key, "0", "-1"]) else {
+            panic!("{key} cannot be read");
+        };
+        let found: BTreeSet<String> =
+            items.iter().map(|it| it.value().unwrap().to_string()).collect();
+        assert_eq!(found.len(), items.len(), "{key} has an item twice");
+        assert!(acknowledged.len() > LENGTH, "nothing was appended to {key}");
+        acknowledged.retain(|item| !found.contains(item));
+        assert!(acknowledged.is_empty(), "{key} has lost {acknowledged:?}");
+    }
+
+    /// Waits until each list was sorted twice more.
+    fn await_sorts(&self) {
+        let counts = || self.sorted.iter().map(|count| count.load(Ordering::Relaxed));
+        let (before, began): (Vec<usize>, _) = (counts().collect(), Instant::now());
+        while counts().zip(&before).any(|(now, before)| now < before + 2) {
+            assert!(began.elapsed() < Duration::from_secs(60), "a list is no longer sorted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+#[test]
+#[ignore = "long; `.ci/run` runs it"]
+fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
+    let mut cluster = Cluster::start(3, None);
+    let (work, mut threads) = (Arc::new(Work::default()), Vec::new());
+    let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
+    for (list, key) in LISTS.into_iter().enumerate() {
+        let [mut writer, sorter] = [(); 2].map(|()| Client::new(cluster.addresses()));
+        let push: Vec<&str> =
+            ["RPUSH", key].into_iter().chain(items.iter().map(|it| &**it)).collect();
+        assert!(matches!(writer.ask(&push), Outcome::Answered(_)));
+        let [appending, sorting] = [(); 2].map(|()| Arc::clone(&work));
+        threads.push(cluster.spawn(move || appending.append(writer, key)));
+        threads.push(cluster.spawn(move || sorting.sort(sorter, list)));
+    }
+    work.await_sorts();
+    cluster.add();
+    // And the meta group.
+    cluster.await_status(0, "no shard is split", |it| it["shards"].as_array().unwrap().len() == 5);
+    for node in 0..2 {
+        work.await_sorts();
+        cluster.kill(node);
+        work.await_sorts();
+        cluster.run(node);
+    }
+    cluster.await_whole();
+    work.is_over.store(true, Ordering::Relaxed);
+    threads.into_iter().for_each(|thread| thread.join().unwrap());
+}
