@@ -1,11 +1,11 @@
 //! The effects that are appended but not yet applied.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 
 /// The newest effect on a key that is appended but not yet applied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InFlight {
     pub sequence: Sequence,
     /// The record. `None` if it removes the key.
@@ -15,7 +15,7 @@ pub struct InFlight {
 type Keys = HashMap<Box<[u8]>, InFlight>;
 
 /// The newest effects of all keys.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct AllInFlight {
     default: Keys,
     others: HashMap<KeyspaceNumber, Keys>,
@@ -24,6 +24,11 @@ pub struct AllInFlight {
 impl AllInFlight {
     pub fn is_empty(&self) -> bool {
         self.default.is_empty() && self.others.is_empty()
+    }
+
+    /// Number of keys of all keyspaces.
+    pub fn len(&self) -> usize {
+        self.default.len() + self.others.values().map(HashMap::len).sum::<usize>()
     }
 
     pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<InFlight> {
@@ -45,6 +50,16 @@ impl AllInFlight {
     /// Whether any such key of a keyspace is in flight.
     pub fn any(&self, keyspace: KeyspaceNumber, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.keys(keyspace).is_some_and(|keys| keys.keys().any(|key| is_wanted(key)))
+    }
+
+    /// The effects on all such keys of a keyspace.
+    pub fn matching(
+        &self,
+        keyspace: KeyspaceNumber,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> BTreeMap<&[u8], InFlight> {
+        let all = self.keys(keyspace).into_iter().flatten();
+        all.filter(|(key, _)| is_wanted(key)).map(|(key, effect)| (&**key, *effect)).collect()
     }
 
     pub fn insert(&mut self, keyspace: KeyspaceNumber, key: Box<[u8]>, effect: InFlight) {

@@ -264,7 +264,7 @@ impl KvStore {
 /// Several keyspaces at once.
 impl KvStore {
     /// Begins a [`Snapshot`]: a read transaction over all keyspaces. Takes about a microsecond,
-    /// however large the store is, and a little more for each keyspace.
+    /// however large the store is, and a tenth of that more for each keyspace. Each transaction begins one.
     ///
     /// # Errors
     /// [`Error::Closed`].
@@ -304,7 +304,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Those of `run`, and as [`Keyspace::write`]. [`Error::Conflict`] if it was repeated 10 000 times,
-    /// for example because `run` itself writes to the store.
+    /// for example because `run` itself writes to the store. [`Error::SnapshotEnded`] if it exceeds the limits
+    /// of a [`Snapshot`] again and again.
     pub fn transaction<T, E: From<Error>>(
         &self,
         run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,

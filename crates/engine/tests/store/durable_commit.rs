@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
 use aryavarth::disk::{Access, Disk, DiskFile, DiskLock, LockError};
-use aryavarth::{Error, KvStore, Maintenance, Options, SetOptions, UnixMillis, WriteBatch};
+use aryavarth::{
+    Error, Keyspace, KvStore, Maintenance, Options, SetOptions, Transaction, UnixMillis, WriteBatch,
+};
 
 const THREADS: u64 = 8;
 
@@ -231,8 +233,8 @@ fn writers_that_wait_share_one_sync() {
     }
 }
 
-#[test]
-fn transactions_on_a_hot_key_share_one_sync() {
+/// Several transactions count at one key, which they read with `read`.
+fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
     let bench = Bench::new(Maintenance::Background);
     let store = &bench.store;
     store.set("k", [0]).unwrap();
@@ -240,7 +242,7 @@ fn transactions_on_a_hot_key_share_one_sync() {
     let (syncs, bytes) = (bench.gate().syncs(), bench.bytes());
     let add_one = || {
         store.transaction(|tx| {
-            let count = tx.get(store, "k")?.unwrap()[0];
+            let count = read(tx, store)?;
             tx.set(store, "k", [count + 1])
         })
     };
@@ -259,6 +261,39 @@ fn transactions_on_a_hot_key_share_one_sync() {
     // The sync of the first transaction, and one for all that came while it waited.
     assert!(bench.gate().syncs() - syncs <= 2);
     assert_eq!(bench.after_power_cut().get("k").unwrap().unwrap(), [THREADS as u8]);
+}
+
+#[test]
+fn transactions_on_a_hot_key_share_one_sync() {
+    share_one_sync(|tx, store| Ok(tx.get(store, "k")?.unwrap()[0]));
+}
+
+#[test]
+fn transactions_that_scan_a_hot_key_share_one_sync() {
+    share_one_sync(|tx, store| Ok(tx.iter_prefix(store, "k")?.next().unwrap()?.1[0]));
+}
+
+#[test]
+fn a_transaction_that_only_reads_a_range_returns_no_write_before_its_sync() {
+    let bench = Bench::new(Maintenance::Background);
+    let store = &bench.store;
+    bench.gate().set(true);
+    let start = bench.bytes();
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.set("k", "v").unwrap());
+        bench.wait_for_bytes(start + 2);
+        let reader = scope.spawn(|| {
+            store.transaction(|tx| {
+                let is_there = tx.contains(store, "k")?;
+                Ok::<_, Error>((is_there, tx.iter_prefix(store, "k")?.count()))
+            })
+        });
+        give_time();
+        let has_returned = reader.is_finished();
+        bench.gate().set(false);
+        assert!(!has_returned, "returned before the sync");
+        assert_eq!(reader.join().unwrap().unwrap(), (true, 1));
+    });
 }
 
 #[test]

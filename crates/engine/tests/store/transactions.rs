@@ -4,7 +4,7 @@
 // The tests measure times of the real machine.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Options, Result, Transaction, UnixMillis};
@@ -277,9 +277,96 @@ fn keys_expire_for_transactions_too() {
         runs += 1;
         let is_free = !tx.contains(&store, "lock")?;
         // It expires before the first run ends.
-        disk.advance(std::time::Duration::from_millis(200));
+        disk.advance(Duration::from_millis(200));
         Ok::<_, Error>(is_free)
     });
     assert!(is_free.unwrap());
     assert_eq!(runs, 2);
+}
+
+#[test]
+fn a_transaction_is_repeated_if_a_key_of_a_range_expires_before_its_end() {
+    type Count = fn(&mut Transaction, &Keyspace) -> Result<usize>;
+    let by_prefix: Count = |tx, leases| Ok(tx.iter_prefix(leases, "lease")?.count());
+    let backwards: Count = |tx, leases| Ok(tx.range(leases, ..)?.rev().count());
+    let removed: Count = |tx, leases| Ok(tx.remove_range(leases, ..)? as usize);
+    let (hashed, ordered) = (Keyspace::hashed(), Keyspace::ordered());
+    for (kind, count) in
+        [(hashed, by_prefix), (ordered, by_prefix), (ordered, backwards), (ordered, removed)]
+    {
+        let disk = SimDisk::new();
+        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        let store = KvStore::open_with("/store", options).unwrap();
+        let leases = store.keyspace("leases", kind).unwrap();
+        leases.set("lease", "").unwrap();
+        leases.expire_in("lease", Duration::from_millis(100)).unwrap();
+        let counted: Result<()> = store.transaction(|tx| {
+            let held = count(tx, &leases)?;
+            disk.advance(Duration::from_millis(200));
+            tx.set(&store, "held", [held as u8])
+        });
+        counted.unwrap();
+        assert_eq!(store.get("held").unwrap().unwrap(), [0], "{kind:?}");
+    }
+}
+
+#[test]
+fn a_deadline_that_has_passed_removes_the_key_at_once() {
+    let store = KvStore::in_memory().unwrap();
+    store.set("a", "old").unwrap();
+    let seen = store.transaction(|tx| {
+        tx.set_expiring(&store, "a", "new", UnixMillis(1))?;
+        tx.get(&store, "a")
+    });
+    assert_eq!((seen.unwrap(), store.get("a").unwrap()), (None, None));
+}
+
+#[test]
+fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
+    let options = Options::tiny().disk(Arc::new(SimDisk::new())).snapshot_memory(1 << 16);
+    let store = KvStore::open_with("/store", options.durability(Durability::Os)).unwrap();
+    let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
+    let exceed_limit = || (0..4000_u32).try_for_each(|key| store.set(key.to_be_bytes(), ""));
+    let (old, mut runs) = (store.snapshot().unwrap(), 0);
+    let done: Result<()> = store.transaction(|tx| {
+        runs += 1;
+        if runs == 1 {
+            exceed_limit()?;
+        }
+        let count = tx.range(&ordered, ..)?.collect::<Result<Vec<_>>>()?.len();
+        tx.set(&ordered, "count", [count as u8])
+    });
+    done.unwrap();
+    assert_eq!(runs, 2);
+    assert!(matches!(old.get(&store, "a"), Err(Error::SnapshotEnded)));
+    // A transaction whose snapshot always ends is not repeated for long.
+    let endless = store.transaction(|tx| exceed_limit().and_then(|()| tx.get(&ordered, "a")));
+    assert!(matches!(endless, Err(Error::SnapshotEnded)));
+}
+
+#[test]
+fn a_range_is_read_from_both_ends() {
+    let store = KvStore::in_memory().unwrap();
+    let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
+    ["b", "c", "e", "f", "h"].iter().for_each(|key| keyspace.set(key, "-").unwrap());
+    // Each bit says from which end the next entry is taken.
+    for ends in 0..1 << 7 {
+        let read = store.transaction(|tx| {
+            ["a", "d", "e", "i"].iter().try_for_each(|key| tx.set(&keyspace, key, "+"))?;
+            ["c", "g", "h"].iter().try_for_each(|key| tx.remove(&keyspace, key))?;
+            let (mut range, mut front, mut back) = (tx.range(&keyspace, ..)?, vec![], vec![]);
+            for step in 0..7 {
+                match ends >> step & 1 {
+                    0 => front.extend(range.next().transpose()?),
+                    _ => back.extend(range.next_back().transpose()?),
+                }
+            }
+            let all = front.into_iter().chain(back.into_iter().rev());
+            let text: Vec<u8> = all.flat_map(|(key, value)| [key, value].concat()).collect();
+            assert_eq!(text, b"a+b-d+e+f-i+", "{ends:b}");
+            // Nothing is written.
+            Err::<(), _>(Error::Closed)
+        });
+        assert!(matches!(read, Err(Error::Closed)));
+    }
 }

@@ -300,6 +300,17 @@ impl Snapshot {
         self.read_former(former, key, &mut |record| record.sequence)
     }
 
+    /// The entry at `location`, which was in flight when the snapshot began. `None` if it had expired.
+    pub(super) fn entry_at(&self, location: Location) -> Result<Option<Entry>> {
+        retry_if_file_gone(|| {
+            let guard = pin();
+            self.check()?;
+            let read = self.read_at(location, &guard, &mut |record| self.contents().entry(record));
+            self.check()?;
+            read
+        })
+    }
+
     /// Whether the index still has the same entries in a range. In a hashed keyspace, any change
     /// counts.
     pub(super) fn is_current(&self, keyspace: &Keyspace, range: &Owned) -> Result<bool> {

@@ -12,29 +12,38 @@
 //!
 //! - *Newest*: the state after all batches that were appended when the transaction began, durable or
 //!   not. So a repeated transaction does not wait for the sync of the write that was in its way.
-//! - *Applied*: the snapshot. Ranges need it, because the index lacks writes in flight. Here, a
-//!   repeated transaction first waits until that write is applied.
+//! - *Snapshot*: ranges need it, because the index lacks writes in flight. A repeated transaction
+//!   copies the locations of these writes when it begins, and reads them before the snapshot. So it
+//!   does not wait either.
 
 mod entries;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 pub use self::entries::TransactionEntries;
+use self::entries::{FirstExpiry, Newer};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 use crate::log::append::claim_of;
+use crate::log::in_flight::{AllInFlight, InFlight};
 use crate::log::{Appender, Effect, Operation};
 use crate::reclaim::pin;
 use crate::store::contents::retry_if_file_gone;
 use crate::store::core::Core;
 use crate::store::newest::Newest;
-use crate::store::ordered::{KeyRange, Owned};
+use crate::store::ordered::{KeyRange, Owned, Range};
 use crate::store::snapshot::Snapshot;
-use crate::store::{Keyspace, KvStore};
+use crate::store::{Entry, Keyspace, KvStore};
 
 /// How often a transaction is repeated. Only one that conflicts with itself gets there, because its
 /// closure writes through the store.
 const MOST_RUNS: u32 = 10_000;
+/// How often a transaction is repeated because its snapshot has ended. If one snapshot needs too much
+/// memory, all end.
+const MOST_ENDED_SNAPSHOTS: u32 = 8;
+/// Maximum number of writes in flight that a transaction copies while the appender is locked.
+const MOST_IN_FLIGHT: usize = 4096;
 
 /// Reads and writes that take effect at one moment. Created by [`KvStore::transaction`].
 ///
@@ -43,12 +52,16 @@ const MOST_RUNS: u32 = 10_000;
 #[derive(Debug)]
 pub struct Transaction {
     snapshot: Snapshot,
+    /// The writes that were in flight when the snapshot began, if the transaction reads them with it.
+    in_flight: AllInFlight,
+    has_read_in_flight: bool,
     source: Source,
     /// The newest write that it may read.
     last: Sequence,
     /// The versions of the keys that were read.
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
     scans: Vec<Scan>,
+    first_expiry: Arc<FirstExpiry>,
     writes: BTreeMap<KeyspaceNumber, Writes>,
     /// How to repeat the transaction, if a read has failed because of a newer write.
     obstacle: Option<Source>,
@@ -67,7 +80,7 @@ struct Written {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Newest,
-    Applied,
+    Snapshot,
 }
 
 /// Keys that were read together.
@@ -82,23 +95,40 @@ pub(super) fn run<T, E: From<Error>>(
     store: &KvStore,
     mut run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,
 ) -> std::result::Result<T, E> {
-    let mut source = Source::Newest;
+    let (mut source, mut ended) = (Source::Newest, 0);
     for _ in 0..MOST_RUNS {
         let mut transaction = Transaction::begin(store, source)?;
         let outcome = run(&mut transaction);
         if outcome.is_err() {
             transaction.writes.clear();
         }
-        match transaction.commit(store.core())? {
-            None => return outcome,
-            Some(next) => source = next,
-        }
-        if source == Source::Applied {
-            // The write that was in the way may not be applied yet.
-            store.flush()?;
+        // A read may have failed because the snapshot has ended.
+        let needs_snapshot = outcome.is_err() || transaction.source == Source::Snapshot;
+        let checked = if needs_snapshot { transaction.snapshot.check() } else { Ok(()) };
+        match checked.and_then(|()| transaction.commit(store.core())) {
+            Ok(None) => return outcome,
+            Ok(Some(next)) => source = next,
+            Err(Error::SnapshotEnded) if ended < MOST_ENDED_SNAPSHOTS => {
+                ended += 1;
+                drop(transaction);
+                // Until this memory is free, the next write would end the next snapshot, too.
+                store.contents().keyspaces.free_history();
+            }
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Error::Conflict.into())
+}
+
+/// Begins a snapshot. Also returns the writes that it lacks, unless there are many: then it waits for them.
+fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, AllInFlight)> {
+    let appender = store.core().log_end.lock();
+    if appender.in_flight.len() <= MOST_IN_FLIGHT {
+        return Ok((store.snapshot()?, appender.in_flight.clone()));
+    }
+    drop(appender);
+    store.flush()?;
+    Ok((store.snapshot()?, AllInFlight::default()))
 }
 
 /// Reads and writes.
@@ -115,8 +145,11 @@ impl Transaction {
         }
         let found = match self.source {
             Source::Newest => self.read_newest(keyspace, key)?,
-            Source::Applied => {
-                let entry = self.snapshot.get_entry(keyspace, key)?;
+            Source::Snapshot => {
+                let entry = match self.in_flight.get(number, key) {
+                    Some(effect) => self.read_in_flight(effect)?,
+                    None => self.snapshot.get_entry(keyspace, key)?,
+                };
                 entry.map(|entry| (entry.version, entry.value))
             }
         };
@@ -136,7 +169,7 @@ impl Transaction {
         Ok(self.get(keyspace, key)?.is_some())
     }
 
-    /// Iterates over the keys in a range of an [ordered](Keyspace::ordered) keyspace, as they are now.
+    /// Iterates over the keys in a range of an [ordered](Keyspace::ordered) keyspace, from either end.
     /// A write by others to any key in the range is a conflict, also if not all keys are read.
     ///
     /// # Errors
@@ -145,12 +178,11 @@ impl Transaction {
         &mut self,
         keyspace: &Keyspace,
         range: impl KeyRange,
-    ) -> Result<TransactionEntries> {
+    ) -> Result<TransactionEntries<Range>> {
         keyspace.tree()?;
         let range = Owned::new(range);
-        self.scan(keyspace, range.clone())?;
         let stored = self.snapshot.range(keyspace, range.bounds());
-        Ok(TransactionEntries::new(stored.into(), keyspace, self.written(keyspace, &range)))
+        self.scan(keyspace, range, stored)
     }
 
     /// Iterates over the keys that begin with `prefix`, as they are now; in order if the keyspace is
@@ -164,9 +196,8 @@ impl Transaction {
         prefix: impl AsRef<[u8]>,
     ) -> Result<TransactionEntries> {
         let range = Owned::of_prefix(prefix.as_ref());
-        self.scan(keyspace, range.clone())?;
         let stored = self.snapshot.iter_prefix(keyspace, prefix);
-        Ok(TransactionEntries::new(stored, keyspace, self.written(keyspace, &range)))
+        self.scan(keyspace, range, stored)
     }
 
     /// Sets the value of `key`. It does not expire.
@@ -195,7 +226,8 @@ impl Transaction {
         expires_at: impl Into<UnixMillis>,
     ) -> Result<()> {
         let (value, expires_at) = (value.as_ref().to_vec(), Some(expires_at.into()));
-        self.write(keyspace, key.as_ref(), Some(Written { value, expires_at }))
+        let written = (!self.has_passed(expires_at)).then_some(Written { value, expires_at });
+        self.write(keyspace, key.as_ref(), written)
     }
 
     /// Removes `key`, whether or not it has a value.
@@ -216,30 +248,33 @@ impl Transaction {
     pub fn remove_range(&mut self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         keyspace.tree()?;
         let range = Owned::new(range);
-        self.scan(keyspace, range.clone())?;
-        let written = self.written(keyspace, &range);
-        let mut removed = written.values().flatten().count() as u64;
-        for key in self.snapshot.range(keyspace, range.bounds()).keys() {
-            let key = key?;
-            removed += u64::from(!written.contains_key(&key));
-            self.write(keyspace, &key, None)?;
+        let stored = self.snapshot.range(keyspace, range.bounds()).without_values();
+        let mut removed = 0;
+        for entry in self.scan(keyspace, range, stored)? {
+            self.write(keyspace, &entry?.0, None)?;
+            removed += 1;
         }
-        written.keys().try_for_each(|key| self.write(keyspace, key, None))?;
         Ok(removed)
     }
 }
 
 impl Transaction {
     fn begin(store: &KvStore, source: Source) -> Result<Transaction> {
-        let snapshot = store.snapshot()?;
+        let (snapshot, in_flight) = match source {
+            Source::Newest => (store.snapshot()?, AllInFlight::default()),
+            Source::Snapshot => snapshot_with_in_flight(store)?,
+        };
         // Read afterwards, so it includes all that the snapshot has.
         let last = store.contents().segments.last_sequence();
         Ok(Transaction {
             snapshot,
+            in_flight,
+            has_read_in_flight: false,
             source,
             last,
             reads: HashMap::new(),
             scans: Vec::new(),
+            first_expiry: FirstExpiry::new(),
             writes: BTreeMap::new(),
             obstacle: None,
         })
@@ -279,28 +314,53 @@ impl Transaction {
         Ok(found.map(|entry| (entry.version, entry.value)))
     }
 
-    /// Notes that a range is read, from the snapshot.
-    fn scan(&mut self, keyspace: &Keyspace, range: Owned) -> Result<()> {
+    /// The entry that a write in flight gives its key.
+    fn read_in_flight(&mut self, effect: InFlight) -> Result<Option<Entry>> {
+        self.has_read_in_flight = true;
+        effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))
+    }
+
+    fn has_passed(&self, time_of_day: Option<UnixMillis>) -> bool {
+        let contents = self.snapshot.contents();
+        contents.is_expired(time_of_day.map(|at| contents.segments.clock.at_time_of_day(at)))
+    }
+
+    /// Notes that a range is read. `stored` has its entries in the snapshot.
+    fn scan<I>(
+        &mut self,
+        keyspace: &Keyspace,
+        range: Owned,
+        stored: I,
+    ) -> Result<TransactionEntries<I>> {
         self.snapshot.check_store(keyspace)?;
         if self.source == Source::Newest {
             // What was read must be in the snapshot, too.
             for ((number, key), version) in &self.reads {
                 if self.snapshot.version(*number, key)? != *version {
-                    return self.conflict(Source::Applied);
+                    return self.conflict(Source::Snapshot);
                 }
             }
-            self.source = Source::Applied;
+            self.source = Source::Snapshot;
         }
+        let newer = self.newer(keyspace.number(), &range)?;
         self.scans.push(Scan { keyspace: keyspace.clone(), range });
-        Ok(())
+        Ok(TransactionEntries::new(stored, keyspace.kind(), newer, Arc::clone(&self.first_expiry)))
     }
 
-    /// What the transaction itself has written in a range.
-    fn written(&self, keyspace: &Keyspace, range: &Owned) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
-        let writes = self.writes.get(&keyspace.number()).into_iter().flatten();
-        let writes = writes.filter(|(key, _)| range.contains(key));
-        let value = |written: &Option<Written>| written.as_ref().map(|it| it.value.clone());
-        writes.map(|(key, written)| (key.clone(), value(written))).collect()
+    /// The writes in a range that the snapshot lacks.
+    fn newer(&mut self, keyspace: KeyspaceNumber, range: &Owned) -> Result<Newer> {
+        let in_flight = self.in_flight.matching(keyspace, |key| range.contains(key));
+        let in_flight: Vec<_> = in_flight.into_iter().map(|(key, it)| (key.to_vec(), it)).collect();
+        let mut newer = Newer::new();
+        for (key, effect) in in_flight {
+            let entry = self.read_in_flight(effect)?;
+            newer.insert(key, entry.map(|entry| self.first_expiry.note(entry).1));
+        }
+        let writes = self.writes.get(&keyspace).into_iter().flatten();
+        for (key, written) in writes.filter(|(key, _)| range.contains(key)) {
+            newer.insert(key.clone(), written.as_ref().map(|it| it.value.clone()));
+        }
+        Ok(newer)
     }
 
     fn operations(&self, core: &Core) -> Vec<Operation<'_>> {
@@ -329,8 +389,14 @@ impl Transaction {
         }
         let operations = self.operations(core);
         if operations.is_empty() {
-            // A snapshot is valid whatever has changed since.
-            return if self.source == Source::Applied { Ok(None) } else { self.confirm(core) };
+            return match self.source {
+                Source::Newest => self.confirm(core),
+                // A snapshot is valid whatever has changed since, but writes in flight may be lost.
+                Source::Snapshot if self.has_read_in_flight => {
+                    core.committer.flush().map(|()| None)
+                }
+                Source::Snapshot => Ok(None),
+            };
         }
         core.compactor
             .with_space(|| claim_of(&operations), || self.try_to_commit(core, &operations))
@@ -376,13 +442,13 @@ impl Transaction {
             }
             for Scan { keyspace, range } in &self.scans {
                 let is_in_range = |key: &[u8]| range.contains(key);
-                if appender.in_flight.any(keyspace.number(), is_in_range)
-                    || !self.snapshot.is_current(keyspace, range)?
-                {
+                let [then, now] = [&self.in_flight, &appender.in_flight]
+                    .map(|in_flight| in_flight.matching(keyspace.number(), is_in_range));
+                if then != now || !self.snapshot.is_current(keyspace, range)? {
                     return Ok(false);
                 }
             }
-            Ok(true)
+            Ok(!self.has_passed(self.first_expiry.get()))
         };
         let is_valid = retry_if_file_gone(check)?;
         Ok((is_valid, newest.saw_in_flight()))
