@@ -39,13 +39,11 @@ pub fn main() -> Result<(), Error> {
     users.set(&("in".to_owned(), 8), &User { name: "Ravi".to_owned(), ..User::default() })?;
     users.set(&("np".to_owned(), 1), &User { name: "Maya".to_owned(), ..User::default() })?;
 
-    // Transactions and batches take bytes.
     store.transaction(|tx| {
-        let user = tx.get(&users, asha.to_key())?;
-        let mut user = user.and_then(|user| User::from_value(&user)).unwrap_or_default();
+        let mut user = users.get_in(tx, &asha)?.unwrap_or_default();
         user.visits += 1;
         user.languages = vec!["mr".to_owned(), "en".to_owned()];
-        tx.set(&users, asha.to_key(), user.to_value())
+        users.set_in(tx, &asha, &user)
     })?;
     assert_eq!(users.get(&asha)?.map(|user| user.visits), Some(1));
 
@@ -53,7 +51,8 @@ pub fn main() -> Result<(), Error> {
         let ((country, number), user) = entry?;
         println!("{country} {number}: {user:?}");
     }
-    users.remove_prefix("in".to_key())?;
+    // The other methods of a keyspace take bytes.
+    users.untyped().remove_prefix("in".to_key())?;
     assert_eq!(users.iter().count(), 1);
     Ok(())
 }

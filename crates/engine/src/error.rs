@@ -155,8 +155,8 @@ pub enum Error {
         /// The kind that can do it.
         needed: crate::KeyspaceKind,
     },
-    /// The keyspace was dropped, or belongs to another store.
-    #[error("the store has no keyspace {number}: it was dropped, or belongs to another store")]
+    /// The keyspace was dropped.
+    #[error("the store has no keyspace {number}: it was dropped")]
     NoKeyspace {
         /// The number of the keyspace.
         number: crate::KeyspaceNumber,

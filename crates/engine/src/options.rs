@@ -269,7 +269,7 @@ impl Options {
         self
     }
 
-    /// How long a [`Snapshot`](crate::Snapshot) can be read while the store is written. Checked when
+    /// How long a [`Snapshot`](crate::Snapshot) can be read. Checked when
     /// compaction removes files, and several times a second if there are background threads. Default:
     /// 1 hour.
     pub fn snapshot_time(mut self, time: Duration) -> Options {

@@ -3,11 +3,13 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::{Deref, RangeBounds};
+use std::ops::RangeBounds;
 
 use crate::error::{Error, Result};
 use crate::key::{FromKey, ToKey};
 use crate::store::iterate::Iter;
+use crate::store::snapshot::Snapshot;
+use crate::store::transaction::Transaction;
 use crate::store::{Entry, Keyspace};
 
 /// A type whose values a [`TypedKeyspace`] can store, for example with `serde`:
@@ -60,9 +62,8 @@ impl StoredValue for String {
 /// A keyspace with keys of type `K` and values of type `V`. It is only a view: the store does not know
 /// the types, and always has to be used with the same ones.
 ///
-/// It has the methods of [`Keyspace`] too, and stands for one in a
-/// [transaction](crate::KvStore::transaction) or a [`Snapshot`](crate::Snapshot). These take and return
-/// bytes: see [`ToKey`] and [`StoredValue`].
+/// For the other methods of a [`Keyspace`], use [`untyped`](TypedKeyspace::untyped). They need keys from
+/// [`ToKey::to_key`]: `"john".to_key()` has other bytes than `"john"`.
 ///
 /// ```
 /// # use aryavarth::{Keyspace, KvStore, StoredValue, TypedKeyspace};
@@ -109,19 +110,16 @@ impl<K, V> fmt::Debug for TypedKeyspace<K, V> {
     }
 }
 
-impl<K, V> Deref for TypedKeyspace<K, V> {
-    type Target = Keyspace;
-
-    fn deref(&self) -> &Keyspace {
-        &self.keyspace
-    }
-}
-
 /// In all methods, the key can also be a borrowed form of `K`, such as `str` for [`String`].
 impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     /// A view of `keyspace` with these types.
     pub fn new(keyspace: Keyspace) -> TypedKeyspace<K, V> {
         TypedKeyspace { keyspace, types: PhantomData }
+    }
+
+    /// The keyspace, whose methods take and return bytes: see [`ToKey`] and [`StoredValue`].
+    pub fn untyped(&self) -> &Keyspace {
+        &self.keyspace
     }
 
     /// The value of `key`, or `None`.
@@ -133,8 +131,42 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         K: Borrow<Q>,
     {
         let key = key.to_key();
-        let value = self.keyspace.get(&key)?;
-        value.map(|value| V::from_value(&value).ok_or(Error::WrongType { key })).transpose()
+        typed_value(self.keyspace.get(&key)?, key)
+    }
+
+    /// The value of `key` in a snapshot.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get`], and [`Error::WrongType`].
+    pub fn get_at<Q: ToKey + ?Sized>(&self, snapshot: &Snapshot, key: &Q) -> Result<Option<V>>
+    where
+        K: Borrow<Q>,
+    {
+        let key = key.to_key();
+        typed_value(snapshot.get(&self.keyspace, &key)?, key)
+    }
+
+    /// The value of `key` in a transaction.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`], and [`Error::WrongType`].
+    pub fn get_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q) -> Result<Option<V>>
+    where
+        K: Borrow<Q>,
+    {
+        let key = key.to_key();
+        typed_value(tx.get(&self.keyspace, &key)?, key)
+    }
+
+    /// Whether `key` has a value.
+    ///
+    /// # Errors
+    /// As [`Keyspace::get`].
+    pub fn contains<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<bool>
+    where
+        K: Borrow<Q>,
+    {
+        self.keyspace.contains(key.to_key())
     }
 
     /// Sets the value of `key`. It does not expire.
@@ -146,6 +178,28 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         K: Borrow<Q>,
     {
         self.keyspace.set(key.to_key(), value.to_value())
+    }
+
+    /// Sets the value of `key` in a transaction.
+    ///
+    /// # Errors
+    /// [`Error::OtherStore`].
+    pub fn set_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q, value: &V) -> Result<()>
+    where
+        K: Borrow<Q>,
+    {
+        tx.set(&self.keyspace, key.to_key(), value.to_value())
+    }
+
+    /// Removes `key` in a transaction.
+    ///
+    /// # Errors
+    /// [`Error::OtherStore`].
+    pub fn remove_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q) -> Result<()>
+    where
+        K: Borrow<Q>,
+    {
+        tx.remove(&self.keyspace, key.to_key())
     }
 
     /// Removes `key`. Returns whether it had a value.
@@ -174,6 +228,10 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         let bounds = (range.start_bound().map(K::to_key), range.end_bound().map(K::to_key));
         self.keyspace.range(bounds).map(typed)
     }
+}
+
+fn typed_value<V: StoredValue>(value: Option<Vec<u8>>, key: Vec<u8>) -> Result<Option<V>> {
+    value.map(|value| V::from_value(&value).ok_or(Error::WrongType { key })).transpose()
 }
 
 fn typed<K: FromKey, V: StoredValue>(entry: Result<Entry>) -> Result<(K, V)> {

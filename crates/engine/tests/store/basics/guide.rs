@@ -119,13 +119,19 @@ impl StoredValue for User {
 
 #[test]
 fn typed_keyspaces() -> Result<()> {
-    let users = KvStore::in_memory()?.keyspace("users", Keyspace::ordered())?;
+    let store = KvStore::in_memory()?;
+    let users = store.keyspace("users", Keyspace::ordered())?;
     let users: TypedKeyspace<String, User> = TypedKeyspace::new(users);
     users.set("john", &User { visits: 1 })?;
     let john = users.get("john")?;
+    store.transaction(|tx| users.set_in(tx, "mary", &User { visits: 1 }))?;
     assert_eq!(john, Some(User { visits: 1 }));
+    let before = store.snapshot()?;
+    assert!(users.contains("mary")?);
+    let removed = store.transaction(|tx| users.remove_in(tx, "mary").and(users.get_in(tx, "mary")));
+    assert_eq!((removed?, users.get_at(&before, "mary")?), (None, john));
     // Entries of other types.
-    let keyspace: &Keyspace = &users;
+    let keyspace = users.untyped();
     keyspace.set("ann".to_key(), "too long")?;
     assert!(matches!(users.get("ann"), Err(Error::WrongType { .. })));
     keyspace.set("a", [1])?;
