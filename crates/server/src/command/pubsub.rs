@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::definition::Command;
+use super::help;
 use crate::clients::{Kind, Publication};
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
@@ -163,7 +164,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
         )
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
-    Command::new("pubsub|help", help).arity(2).flags("loading stale").docs(
+    Command::new("pubsub|help", |cx, _, reply| help::show(cx, HELP, reply)).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "6.2.0",
         "O(1)",
@@ -370,25 +371,17 @@ fn count(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>
     }
 }
 
-/// `PUBSUB HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    super::help::write(
-        reply,
-        "PUBSUB",
-        &[
-            "CHANNELS [<pattern>]",
-            "    Return the currently active channels matching a <pattern> (default: '*').",
-            "NUMPAT",
-            "    Return number of subscriptions to patterns.",
-            "NUMSUB [<channel> ...]",
-            "    Return the number of subscribers for the specified channels, excluding",
-            "    pattern subscriptions(default: no channels).",
-            "SHARDCHANNELS [<pattern>]",
-            "    Return the currently active shard level channels matching a <pattern> (default: \
-             '*').",
-            "SHARDNUMSUB [<shardchannel> ...]",
-            "    Return the number of subscribers for the specified shard level channel(s)",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "CHANNELS [<pattern>]",
+    "    Return the currently active channels matching a <pattern> (default: '*').",
+    "NUMPAT",
+    "    Return number of subscriptions to patterns.",
+    "NUMSUB [<channel> ...]",
+    "    Return the number of subscribers for the specified channels, excluding",
+    "    pattern subscriptions(default: no channels).",
+    "SHARDCHANNELS [<pattern>]",
+    "    Return the currently active shard level channels matching a <pattern> (default: \
+     '*').",
+    "SHARDNUMSUB [<shardchannel> ...]",
+    "    Return the number of subscribers for the specified shard level channel(s)",
+];

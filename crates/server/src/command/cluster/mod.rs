@@ -21,6 +21,7 @@ use std::time::Duration;
 use aryavarth_topology::{NodeId, NodeName, RedisView, ShardId, Slot};
 
 use super::definition::Command;
+use super::help;
 use crate::cluster::{ClusterView, Clustered};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, LOADING, whole};
@@ -36,7 +37,7 @@ use admin::{
 };
 use backup::backup;
 use slots::{count_keys_in_slot, get_keys_in_slot};
-use text::help;
+use text::HELP;
 pub(crate) use text::refusal;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -281,7 +282,7 @@ const SUBCOMMANDS: &[Command] = &[
                 arg::token("next", "NEXT"),
             ],
         )]),
-    Command::new("cluster|help", help).arity(2).flags("loading stale").docs(
+    Command::new("cluster|help", |cx, _, reply| help::show(cx, HELP, reply)).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "5.0.0",
         "O(1)",

@@ -5,8 +5,8 @@
 //!  KILL: mark it as killed, which hides it, and notify its worker
 //! ```
 
-mod help;
 mod kill;
+mod text;
 mod tracking;
 
 use std::collections::BTreeSet;
@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use self::help::help;
 use self::kill::kill;
+use self::text::HELP;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::clients::{Client, ClientId, UnblockReply};
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::command::registry;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, whole};
@@ -219,11 +220,10 @@ const SUBCOMMANDS: &[Command] = &[
         "6.0.0",
         "O(1)",
     ),
-    Command::new("client|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+    Command::new("client|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `CLIENT ID`

@@ -2,6 +2,7 @@
 
 use super::keyspace::exists;
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -46,11 +47,10 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"])
         .docs("Get the logarithmic access frequency counter of a Redis object", "4.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
-    Command::new("object|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "6.2.0",
-        "O(1)",
-    ),
+    Command::new("object|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "6.2.0", "O(1)"),
     Command::new("object|idletime", idle_time)
         .unused()
         .arity(3)
@@ -121,25 +121,17 @@ fn ref_count(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// `OBJECT HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "OBJECT",
-        &[
-            "ENCODING <key>",
-            "    Return the kind of internal representation used in order to store the value",
-            "    associated with a <key>.",
-            "FREQ <key>",
-            "    Return the access frequency index of the <key>. The returned integer is",
-            "    proportional to the logarithm of the recent access frequency of the key.",
-            "IDLETIME <key>",
-            "    Return the idle time of the <key>, that is the approximated number of",
-            "    seconds elapsed since the last access to the key.",
-            "REFCOUNT <key>",
-            "    Return the number of references of the value associated with the specified",
-            "    <key>.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "ENCODING <key>",
+    "    Return the kind of internal representation used in order to store the value",
+    "    associated with a <key>.",
+    "FREQ <key>",
+    "    Return the access frequency index of the <key>. The returned integer is",
+    "    proportional to the logarithm of the recent access frequency of the key.",
+    "IDLETIME <key>",
+    "    Return the idle time of the <key>, that is the approximated number of",
+    "    seconds elapsed since the last access to the key.",
+    "REFCOUNT <key>",
+    "    Return the number of references of the value associated with the specified",
+    "    <key>.",
+];

@@ -7,21 +7,16 @@
 //!  search   GEOSEARCH, GEOSEARCHSTORE
 //! ```
 
-mod points;
+pub(super) mod points;
 mod query;
-mod radius;
-mod search;
+pub(super) mod radius;
+pub(super) mod search;
 
-use super::definition::Command;
 use crate::error::CommandError;
 use crate::resp::Reply;
 use crate::spec::arg::{self, Argument};
 use crate::value::geo::{Point, Unit};
 use crate::value::score;
-
-pub(super) const POINTS: &[Command] = points::COMMANDS;
-pub(super) const RADIUS: &[Command] = radius::COMMANDS;
-pub(super) const SEARCH: &[Command] = search::COMMANDS;
 
 /// Arguments that several commands have.
 const UNIT: Argument = arg::one_of(

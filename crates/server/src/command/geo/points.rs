@@ -11,7 +11,7 @@ use crate::spec::arg;
 use crate::value::geo::{Point, Unit};
 use crate::value::sorted_set::{Condition, Presence};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("geoadd", geoadd)
         .arity(-5)
         .write()

@@ -9,7 +9,7 @@ use crate::error::CommandResult;
 use crate::resp::{Args, Arguments, Reply};
 use crate::spec::arg;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("georadius", georadius)
         .arity(-6)
         .write()

@@ -17,7 +17,7 @@ use crate::spec::arg;
 use crate::value::hash::Hash;
 use crate::value::time_to_live::{self, Base, Condition, Now, Unit};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hexpire", hexpire)
         .arity(-6)
         .write()

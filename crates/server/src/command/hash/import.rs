@@ -16,7 +16,7 @@ use crate::spec::arg;
 use crate::value::hash::Hash;
 use crate::value::types::ValueType;
 
-pub(super) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS).docs(
+pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS).docs(
     "A container for commands that create many hashes with the same fields",
     "8.10.0",
     "Depends on subcommand.",

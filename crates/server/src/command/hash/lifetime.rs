@@ -12,7 +12,7 @@ use crate::spec::arg;
 use crate::value::hash::Hash;
 use crate::value::integer;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hgetex", hgetex)
         .arity(-5)
         .write()

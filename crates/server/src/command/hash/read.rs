@@ -12,7 +12,7 @@ use crate::spec::arg;
 use crate::value::hash::{Field, Fields};
 use crate::value::picks;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hget", hget)
         .arity(3)
         .readonly()

@@ -9,7 +9,7 @@ use crate::spec::arg;
 use crate::value::float::{self, Float, FloatError};
 use crate::value::integer::{self, Text};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hset", hset)
         .arity(-4)
         .write()

@@ -7,6 +7,7 @@ use aryavarth_scripting::Library;
 use super::{FLAGS, check_count};
 use crate::clock;
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::command::registry::RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -130,11 +131,10 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Kill the function currently in execution.", "7.0.0", "O(1)"),
-    Command::new("function|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "7.0.0",
-        "O(1)",
-    ),
+    Command::new("function|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "7.0.0", "O(1)"),
 ];
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
@@ -333,50 +333,42 @@ fn kill(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     Ok(())
 }
 
-/// `FUNCTION HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "FUNCTION",
-        &[
-            "LOAD [REPLACE] <FUNCTION CODE>",
-            "    Create a new library with the given library name and code.",
-            "DELETE <LIBRARY NAME>",
-            "    Delete the given library.",
-            "LIST [LIBRARYNAME PATTERN] [WITHCODE]",
-            "    Return general information on all the libraries:",
-            "    * Library name",
-            "    * The engine used to run the Library",
-            "    * Library description",
-            "    * Functions list",
-            "    * Library code (if WITHCODE is given)",
-            "    It also possible to get only function that matches a pattern using LIBRARYNAME \
-             argument.",
-            "STATS",
-            "    Return information about the current function running:",
-            "    * Function name",
-            "    * Command used to run the function",
-            "    * Duration in MS that the function is running",
-            "    If no function is running, return nil",
-            "    In addition, returns a list of available engines.",
-            "KILL",
-            "    Kill the current running function.",
-            "FLUSH [ASYNC|SYNC]",
-            "    Delete all the libraries.",
-            "DUMP",
-            "    Return a serialized payload representing the current libraries, can be restored \
-             using FUNCTION RESTORE command",
-            "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
-            "    Restore the libraries represented by the given payload, it is possible to give a \
-             restore policy to",
-            "    control how to handle existing libraries (default APPEND):",
-            "    * FLUSH: delete all existing libraries.",
-            "    * APPEND: appends the restored libraries to the existing libraries. On collision, \
-             abort.",
-            "    * REPLACE: appends the restored libraries to the existing libraries, On collision, \
-             replace the old",
-            "      libraries with the new libraries.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "LOAD [REPLACE] <FUNCTION CODE>",
+    "    Create a new library with the given library name and code.",
+    "DELETE <LIBRARY NAME>",
+    "    Delete the given library.",
+    "LIST [LIBRARYNAME PATTERN] [WITHCODE]",
+    "    Return general information on all the libraries:",
+    "    * Library name",
+    "    * The engine used to run the Library",
+    "    * Library description",
+    "    * Functions list",
+    "    * Library code (if WITHCODE is given)",
+    "    It also possible to get only function that matches a pattern using LIBRARYNAME \
+     argument.",
+    "STATS",
+    "    Return information about the current function running:",
+    "    * Function name",
+    "    * Command used to run the function",
+    "    * Duration in MS that the function is running",
+    "    If no function is running, return nil",
+    "    In addition, returns a list of available engines.",
+    "KILL",
+    "    Kill the current running function.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Delete all the libraries.",
+    "DUMP",
+    "    Return a serialized payload representing the current libraries, can be restored \
+     using FUNCTION RESTORE command",
+    "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
+    "    Restore the libraries represented by the given payload, it is possible to give a \
+     restore policy to",
+    "    control how to handle existing libraries (default APPEND):",
+    "    * FLUSH: delete all existing libraries.",
+    "    * APPEND: appends the restored libraries to the existing libraries. On collision, \
+     abort.",
+    "    * REPLACE: appends the restored libraries to the existing libraries, On collision, \
+     replace the old",
+    "      libraries with the new libraries.",
+];

@@ -10,6 +10,7 @@ use crate::acl::{
     LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::command::registry;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
@@ -123,11 +124,10 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET_USER,
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
-    Command::new("acl|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "6.0.0",
-        "O(1)",
-    ),
+    Command::new("acl|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "6.0.0", "O(1)"),
 ];
 
 /// The default `count` of `ACL LOG`.
@@ -350,46 +350,38 @@ fn dry_run(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// `ACL HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "ACL",
-        &[
-            "CAT [<category>]",
-            "    List all commands that belong to <category>, or all command categories",
-            "    when no category is specified.",
-            "DELUSER <username> [<username> ...]",
-            "    Delete a list of users.",
-            "DRYRUN <username> <command> [<arg> ...]",
-            "    Returns whether the user can execute the given command without executing the \
-             command.",
-            "GETUSER <username>",
-            "    Get the user's details.",
-            "GENPASS [<bits>]",
-            "    Generate a secure 256-bit user password. The optional `bits` argument can",
-            "    be used to specify a different size.",
-            "LIST",
-            "    Show users details in config file format.",
-            "LOAD",
-            "    Reload users from the ACL file.",
-            "LOG [<count> | RESET]",
-            "    Show the ACL log entries.",
-            "SAVE",
-            "    Save the current config to the ACL file.",
-            "SETUSER <username> <attribute> [<attribute> ...]",
-            "    Create or modify a user with the specified attributes.",
-            "USERS",
-            "    List all the registered usernames.",
-            "WHOAMI",
-            "    Return the current connection username.",
-            "CLUSTER-SETUSER <username> <attribute> [<attribute> ...]",
-            "    Create or modify a user on all nodes.",
-            "CLUSTER-DELUSER <username> [<username> ...]",
-            "    Delete a list of users on all nodes.",
-            "CLUSTER-UNSETUSER <username> [<username> ...]",
-            "    Let each node use its own users of these names again.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "CAT [<category>]",
+    "    List all commands that belong to <category>, or all command categories",
+    "    when no category is specified.",
+    "DELUSER <username> [<username> ...]",
+    "    Delete a list of users.",
+    "DRYRUN <username> <command> [<arg> ...]",
+    "    Returns whether the user can execute the given command without executing the \
+     command.",
+    "GETUSER <username>",
+    "    Get the user's details.",
+    "GENPASS [<bits>]",
+    "    Generate a secure 256-bit user password. The optional `bits` argument can",
+    "    be used to specify a different size.",
+    "LIST",
+    "    Show users details in config file format.",
+    "LOAD",
+    "    Reload users from the ACL file.",
+    "LOG [<count> | RESET]",
+    "    Show the ACL log entries.",
+    "SAVE",
+    "    Save the current config to the ACL file.",
+    "SETUSER <username> <attribute> [<attribute> ...]",
+    "    Create or modify a user with the specified attributes.",
+    "USERS",
+    "    List all the registered usernames.",
+    "WHOAMI",
+    "    Return the current connection username.",
+    "CLUSTER-SETUSER <username> <attribute> [<attribute> ...]",
+    "    Create or modify a user on all nodes.",
+    "CLUSTER-DELUSER <username> [<username> ...]",
+    "    Delete a list of users on all nodes.",
+    "CLUSTER-UNSETUSER <username> [<username> ...]",
+    "    Let each node use its own users of these names again.",
+];

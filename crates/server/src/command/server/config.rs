@@ -6,6 +6,7 @@
 
 use super::{acl, cluster_wide};
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::config::Users;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -56,11 +57,10 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Reset the stats returned by INFO", "2.0.0", "O(1)"),
     cluster_wide::SET,
     cluster_wide::UNSET,
-    Command::new("config|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+    Command::new("config|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `CONFIG GET parameter [parameter …]`
@@ -133,25 +133,17 @@ fn reset_stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// `CONFIG HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "CONFIG",
-        &[
-            "GET <pattern>",
-            "    Return parameters matching the glob-like <pattern> and their values.",
-            "SET <directive> <value>",
-            "    Set the configuration <directive> to <value>.",
-            "RESETSTAT",
-            "    Reset statistics reported by the INFO command.",
-            "REWRITE",
-            "    Rewrite the configuration file.",
-            "CLUSTER-SET <directive> <value>",
-            "    Set the configuration <directive> to <value> on all nodes.",
-            "CLUSTER-UNSET <directive>",
-            "    Let each node use its own value of <directive> again.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "GET <pattern>",
+    "    Return parameters matching the glob-like <pattern> and their values.",
+    "SET <directive> <value>",
+    "    Set the configuration <directive> to <value>.",
+    "RESETSTAT",
+    "    Reset statistics reported by the INFO command.",
+    "REWRITE",
+    "    Rewrite the configuration file.",
+    "CLUSTER-SET <directive> <value>",
+    "    Set the configuration <directive> to <value> on all nodes.",
+    "CLUSTER-UNSET <directive>",
+    "    Let each node use its own value of <directive> again.",
+];

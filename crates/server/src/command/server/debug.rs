@@ -6,6 +6,7 @@ use aryavarth::Removal;
 
 use super::lifecycle;
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
@@ -43,7 +44,7 @@ fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             Ok(())
         }
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
-        (b"help", 2) => help(reply),
+        (b"help", 2) => help::show(cx, HELP, reply),
         (subcommand, _) => Err(refusal(subcommand, &args[1])),
     }
 }
@@ -158,29 +159,21 @@ fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `DEBUG HELP`
-fn help(reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "DEBUG",
-        &[
-            "ERROR <string>",
-            "    Return an error with <string> as message.",
-            "LOG <message>",
-            "    Write <message> to the log of the server.",
-            "OBJECT <key>",
-            "    Show the encoding and the length of the value of <key>.",
-            "PROTOCOL <type>",
-            "    Reply with a test value of the specified type. <type> can be: string,",
-            "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
-            "    true, false.",
-            "RELOAD",
-            "    Write a checkpoint, as SAVE does. The data is on disk already.",
-            "SET-ACTIVE-EXPIRE <0|1>",
-            "    Setting it to 0 keeps expired keys in DBSIZE. Setting it to 1 removes them again.",
-            "SLEEP <seconds>",
-            "    Rest the connection for <seconds>. Decimals allowed.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "ERROR <string>",
+    "    Return an error with <string> as message.",
+    "LOG <message>",
+    "    Write <message> to the log of the server.",
+    "OBJECT <key>",
+    "    Show the encoding and the length of the value of <key>.",
+    "PROTOCOL <type>",
+    "    Reply with a test value of the specified type. <type> can be: string,",
+    "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
+    "    true, false.",
+    "RELOAD",
+    "    Write a checkpoint, as SAVE does. The data is on disk already.",
+    "SET-ACTIVE-EXPIRE <0|1>",
+    "    Setting it to 0 keeps expired keys in DBSIZE. Setting it to 1 removes them again.",
+    "SLEEP <seconds>",
+    "    Rest the connection for <seconds>. Decimals allowed.",
+];

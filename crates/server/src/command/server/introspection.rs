@@ -9,6 +9,7 @@ mod entry;
 mod manual;
 
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::command::registry::{self, COMMAND_COUNT};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -91,11 +92,10 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .token("FILTERBY")
         .optional()]),
-    Command::new("command|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+    Command::new("command|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `COMMAND`
@@ -198,31 +198,23 @@ fn list(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     Ok(())
 }
 
-/// `COMMAND HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "COMMAND",
-        &[
-            "(no subcommand)",
-            "    Return details about all Redis commands.",
-            "COUNT",
-            "    Return the total number of commands in this Redis server.",
-            "LIST",
-            "    Return a list of all commands in this Redis server.",
-            "INFO [<command-name> ...]",
-            "    Return details about multiple Redis commands.",
-            "    If no command names are given, documentation details for all",
-            "    commands are returned.",
-            "DOCS [<command-name> ...]",
-            "    Return documentation details about multiple Redis commands.",
-            "    If no command names are given, documentation details for all",
-            "    commands are returned.",
-            "GETKEYS <full-command>",
-            "    Return the keys from a full Redis command.",
-            "GETKEYSANDFLAGS <full-command>",
-            "    Return the keys and the access flags from a full Redis command.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "(no subcommand)",
+    "    Return details about all Redis commands.",
+    "COUNT",
+    "    Return the total number of commands in this Redis server.",
+    "LIST",
+    "    Return a list of all commands in this Redis server.",
+    "INFO [<command-name> ...]",
+    "    Return details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "DOCS [<command-name> ...]",
+    "    Return documentation details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "GETKEYS <full-command>",
+    "    Return the keys from a full Redis command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Return the keys and the access flags from a full Redis command.",
+];

@@ -5,6 +5,7 @@ mod graph;
 use std::time::Duration;
 
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::command::registry;
 use crate::config::Switch;
 use crate::data::context::Context;
@@ -61,11 +62,10 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) where N is the number of commands with latency information being retrieved.",
         )
         .arguments(&[arg::string("command").optional().multiple()]),
-    Command::new("latency|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands.",
-        "2.8.13",
-        "O(1)",
-    ),
+    Command::new("latency|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands.", "2.8.13", "O(1)"),
 ];
 
 /// The first bucket of nanoseconds whose end is a microsecond, in powers of two: 1024 of them.
@@ -203,31 +203,23 @@ fn cumulative(totals: &CommandTotals) -> Vec<(u64, u64)> {
     steps
 }
 
-/// `LATENCY HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "LATENCY",
-        &[
-            "DOCTOR",
-            "    Return a human readable latency analysis report.",
-            "GRAPH <event>",
-            "    Return an ASCII latency graph for the <event> class.",
-            "HISTORY <event>",
-            "    Return time-latency samples for the <event> class.",
-            "LATEST",
-            "    Return the latest latency samples for all events.",
-            "RESET [<event> ...]",
-            "    Reset latency data of one or more <event> classes.",
-            "    (default: reset all data for all event classes)",
-            "HISTOGRAM [COMMAND ...]",
-            "    Return a cumulative distribution of latencies in the format of a histogram for \
-             the specified command names.",
-            "    If no commands are specified then all histograms are replied.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "DOCTOR",
+    "    Return a human readable latency analysis report.",
+    "GRAPH <event>",
+    "    Return an ASCII latency graph for the <event> class.",
+    "HISTORY <event>",
+    "    Return time-latency samples for the <event> class.",
+    "LATEST",
+    "    Return the latest latency samples for all events.",
+    "RESET [<event> ...]",
+    "    Reset latency data of one or more <event> classes.",
+    "    (default: reset all data for all event classes)",
+    "HISTOGRAM [COMMAND ...]",
+    "    Return a cumulative distribution of latencies in the format of a histogram for \
+     the specified command names.",
+    "    If no commands are specified then all histograms are replied.",
+];
 
 #[cfg(test)]
 mod tests {

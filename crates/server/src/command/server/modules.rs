@@ -14,11 +14,10 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMAN
 )];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("module|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+    Command::new("module|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
     Command::new("module|list", list)
         .arity(2)
         .flags("admin noscript")
@@ -66,8 +65,4 @@ fn refuse(_: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandRes
     Err(CommandError::text("ERR this server does not support modules"))
 }
 
-/// `MODULE HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    help::write(reply, "MODULE", &["LIST", "    Return a list of loaded modules."]);
-    Ok(())
-}
+const HELP: &[&str] = &["LIST", "    Return a list of loaded modules."];

@@ -1,6 +1,7 @@
 //! `SLOWLOG`: the commands that took long.
 
 use crate::command::definition::Command;
+use crate::command::help;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -39,11 +40,10 @@ const SUBCOMMANDS: &[Command] = &[
             "2.2.12",
             "O(N) where N is the number of entries in the slowlog",
         ),
-    Command::new("slowlog|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "6.2.0",
-        "O(1)",
-    ),
+    Command::new("slowlog|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "6.2.0", "O(1)"),
 ];
 
 /// The default `count` of `SLOWLOG GET`.
@@ -93,22 +93,14 @@ fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
     Ok(())
 }
 
-/// `SLOWLOG HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
-        reply,
-        "SLOWLOG",
-        &[
-            "GET [<count>]",
-            "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-            "    Entries are made of:",
-            "    id, timestamp, time in microseconds, arguments array, client IP and port,",
-            "    client name",
-            "LEN",
-            "    Return the length of the slowlog.",
-            "RESET",
-            "    Reset the slowlog.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "GET [<count>]",
+    "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
+    "    Entries are made of:",
+    "    id, timestamp, time in microseconds, arguments array, client IP and port,",
+    "    client name",
+    "LEN",
+    "    Return the length of the slowlog.",
+    "RESET",
+    "    Reset the slowlog.",
+];

@@ -15,7 +15,7 @@ use crate::spec::arg;
 use crate::value::set::Set;
 use crate::value::types::ValueType;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sinter", sinter)
         .arity(-2)
         .readonly()

@@ -7,7 +7,7 @@ use crate::error::CommandResult;
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sadd", sadd)
         .arity(-3)
         .write()

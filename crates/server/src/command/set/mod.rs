@@ -6,11 +6,6 @@
 //!  algebra   intersections, unions and differences of several sets
 //! ```
 
-mod algebra;
-mod members;
-mod random;
-use super::definition::Command;
-
-pub(crate) const MEMBERS: &[Command] = members::COMMANDS;
-pub(crate) const RANDOM: &[Command] = random::COMMANDS;
-pub(crate) const ALGEBRA: &[Command] = algebra::COMMANDS;
+pub(super) mod algebra;
+pub(super) mod members;
+pub(super) mod random;

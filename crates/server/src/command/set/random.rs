@@ -11,7 +11,7 @@ use crate::spec::arg;
 use crate::value::picks;
 use crate::value::set::Member;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("spop", spop)
         .arity(-2)
         .write()

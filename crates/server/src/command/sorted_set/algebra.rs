@@ -29,7 +29,7 @@ const AGGREGATE: Argument = arg::one_of(
 .token("AGGREGATE")
 .optional();
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zunion", zunion)
         .arity(-3)
         .readonly()

@@ -7,7 +7,7 @@ use crate::error::{CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zcount", zcount)
         .arity(4)
         .readonly()

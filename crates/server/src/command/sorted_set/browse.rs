@@ -13,7 +13,7 @@ use crate::resp::{Args, Protocol, Reply};
 use crate::spec::arg;
 use crate::value::picks;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember)
         .arity(-2)
         .readonly()

@@ -9,7 +9,7 @@ use crate::spec::arg;
 use crate::value::score;
 use crate::value::sorted_set::{Comparison, Condition, Presence};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zadd", zadd)
         .arity(-4)
         .write()

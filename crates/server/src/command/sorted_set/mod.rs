@@ -10,30 +10,21 @@
 //!  browse    ZRANDMEMBER, ZSCAN
 //! ```
 
-mod algebra;
-mod bounds;
-mod browse;
-mod members;
-mod moves;
-mod pops;
-mod ranges;
+pub(super) mod algebra;
+pub(super) mod bounds;
+pub(super) mod browse;
+pub(super) mod members;
+pub(super) mod moves;
+pub(super) mod pops;
+pub(super) mod ranges;
 
 pub(crate) use self::members::{Answer, put};
-use super::definition::Command;
 use crate::data::context::Context;
 use crate::data::sorted_set::{End, Span};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
 use crate::value::sorted_set::SortedSet;
 use crate::value::sorted_set::interval::Interval;
-
-pub(crate) const MEMBERS: &[Command] = members::COMMANDS;
-pub(crate) const RANGES: &[Command] = ranges::COMMANDS;
-pub(crate) const BOUNDS: &[Command] = bounds::COMMANDS;
-pub(crate) const ALGEBRA: &[Command] = algebra::COMMANDS;
-pub(crate) const POPS: &[Command] = pops::COMMANDS;
-pub(crate) const MOVES: &[Command] = moves::COMMANDS;
-pub(crate) const BROWSE: &[Command] = browse::COMMANDS;
 
 /// Whether a reply has the scores of its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

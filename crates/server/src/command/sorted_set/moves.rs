@@ -10,7 +10,7 @@ use crate::run::waiting::{BlockTimeout, Nil};
 use crate::spec::arg;
 use crate::value::sorted_set::Presence;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zmove", zmove)
         .arity(-4)
         .write()

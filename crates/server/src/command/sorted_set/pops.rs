@@ -9,7 +9,7 @@ use crate::resp::{Args, Reply};
 use crate::run::waiting::{BlockTimeout, Nil};
 use crate::spec::arg;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zpopmin", zpopmin)
         .arity(-2)
         .write()

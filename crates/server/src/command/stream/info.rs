@@ -31,11 +31,10 @@ const SUBCOMMANDS: &[Command] = &[
         .key(2, "RO access")
         .docs("List the consumer groups of a stream", "5.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
-    Command::new("xinfo|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+    Command::new("xinfo|help", |cx, _, reply| help::show(cx, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
     Command::new("xinfo|stream", stream)
         .arity(-3)
         .readonly()
@@ -114,22 +113,14 @@ fn write_number(reply: &mut Reply<'_>, number: Option<i64>) {
     }
 }
 
-/// `XINFO HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    help::write(
-        reply,
-        "XINFO",
-        &[
-            "CONSUMERS <key> <groupname>",
-            "    Show consumers of <groupname>.",
-            "GROUPS <key>",
-            "    Show the stream consumer groups.",
-            "STREAM <key> [FULL [COUNT <count>]",
-            "    Show information about the stream.",
-        ],
-    );
-    Ok(())
-}
+const HELP: &[&str] = &[
+    "CONSUMERS <key> <groupname>",
+    "    Show consumers of <groupname>.",
+    "GROUPS <key>",
+    "    Show the stream consumer groups.",
+    "STREAM <key> [FULL [COUNT <count>]",
+    "    Show information about the stream.",
+];
 
 /// How many entries `XINFO STREAM FULL` shows by default.
 const DEFAULT_COUNT: usize = 10;
