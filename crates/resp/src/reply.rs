@@ -256,6 +256,14 @@ impl<'a> Reply<'a> {
         self.header(b':', number);
     }
 
+    /// An integer, or null.
+    pub fn integer_or_null(&mut self, number: Option<i64>) {
+        match number {
+            Some(number) => self.integer(number),
+            None => self.null(),
+        }
+    }
+
     /// A non-negative integer, such as a count or a length.
     pub fn count(&mut self, number: usize) {
         self.integer(i64::try_from(number).unwrap_or(i64::MAX));
@@ -278,6 +286,16 @@ impl<'a> Reply<'a> {
             Some(bytes) => self.bulk(bytes),
             None => self.null(),
         }
+    }
+
+    /// An array of bulk strings.
+    pub fn bulks(
+        &mut self,
+        items: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
+    ) {
+        let items = items.into_iter();
+        self.array(items.len());
+        items.for_each(|item| self.bulk(item.as_ref()));
     }
 
     /// Null.
@@ -308,6 +326,13 @@ impl<'a> Reply<'a> {
             Protocol::Two => self.header(b'*', 2 * length as i64),
             Protocol::Three => self.header(b'%', length as i64),
         }
+    }
+
+    /// A key of a map. Its value must follow: `reply.field("length").count(3)`.
+    #[must_use = "the value must follow"]
+    pub fn field(&mut self, name: &str) -> &mut Self {
+        self.bulk(name.as_bytes());
+        self
     }
 
     /// The header of a set. `length` elements must follow.

@@ -377,9 +377,6 @@ fn read_steps(
 fn answer_steps(numbers: &[Option<i64>], reply: &mut Reply<'_>) {
     reply.array(numbers.len());
     for number in numbers {
-        match number {
-            Some(number) => reply.integer(*number),
-            None => reply.null(),
-        }
+        reply.integer_or_null(*number);
     }
 }

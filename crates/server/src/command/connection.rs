@@ -97,8 +97,7 @@ fn ping(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if args.len() < 3 && cx.session.protocol == Protocol::Two && client.is_subscriber() {
         // An array as messages are, so that clients can read it among them.
         reply.array(2);
-        reply.bulk(b"pong");
-        reply.bulk(args.get(1).unwrap_or_default());
+        reply.field("pong").bulk(args.get(1).unwrap_or_default());
         return Ok(());
     }
     match (args.get(1), args.len()) {
@@ -257,22 +256,16 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         reply.set_protocol(protocol);
     }
     reply.map(7);
-    reply.bulk(b"server");
-    reply.bulk(b"redis");
-    reply.bulk(b"version");
-    reply.bulk(REDIS_VERSION.as_bytes());
-    reply.bulk(b"proto");
-    reply.integer(cx.session.protocol.number());
-    reply.bulk(b"id");
-    reply.integer(cx.session.client.id.0 as i64);
-    reply.bulk(b"mode");
-    reply.bulk(if cx.server().is_sharded() { b"cluster" } else { b"standalone" });
+    reply.field("server").bulk(b"redis");
+    reply.field("version").bulk(REDIS_VERSION.as_bytes());
+    reply.field("proto").integer(cx.session.protocol.number());
+    reply.field("id").integer(cx.session.client.id.0 as i64);
+    reply.field("mode").bulk(if cx.server().is_sharded() { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
     let followed = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session));
     let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
-    reply.bulk(b"modules");
-    reply.array(0);
+    reply.field("modules").array(0);
     Ok(())
 }
 

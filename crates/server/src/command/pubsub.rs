@@ -331,8 +331,7 @@ fn list(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>)
     }
     let pattern = args.get(2).map(Pattern::new);
     let names = cx.server().notifier.registry.names(kind, pattern.as_ref());
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name));
+    reply.bulks(&names);
     Ok(())
 }
 

@@ -533,6 +533,15 @@ impl<'s> Context<'_, 's> {
         }
     }
 
+    /// [Offloads](Self::offload) `job`, and replies `OK` if it succeeds.
+    pub fn offload_ok(
+        &mut self,
+        reply: &mut Reply<'_>,
+        job: impl FnOnce(&Arc<Server>) -> CommandResult + Send + 'static,
+    ) -> CommandResult {
+        self.offload(reply, |server, reply| job(server).map(|()| reply.ok()))
+    }
+
     /// Blocks the connection for a while, after its reply.
     pub fn block_for(&mut self, span: Duration) {
         self.after = After::Until(crate::clock::monotonic() + span);

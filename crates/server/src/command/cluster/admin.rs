@@ -21,11 +21,9 @@ fn have_done(
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
-    cx.offload(reply, move |server, reply| {
+    cx.offload_ok(reply, move |server| {
         let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
-        work(node.ok_or(LOADING)?).map_err(CommandError::of_node)?;
-        reply.ok();
-        Ok(())
+        work(node.ok_or(LOADING)?).map_err(CommandError::of_node)
     })
 }
 

@@ -421,8 +421,7 @@ fn count_failure_reports(
 fn replicas(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         let lines = view.replicas_lines(node(view, &args[2])?).unwrap_or_default();
-        reply.array(lines.len());
-        lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
+        reply.bulks(&lines);
         Ok(())
     })
 }

@@ -74,12 +74,10 @@ pub(super) fn shards(
     for entry in entries {
         let offsets = offsets(entry.shard);
         reply.map(2);
-        reply.bulk(b"slots");
-        reply.array(2);
+        reply.field("slots").array(2);
         reply.integer(i64::from(*entry.slots.start()));
         reply.integer(i64::from(*entry.slots.end()));
-        reply.bulk(b"nodes");
-        reply.array(entry.nodes.len());
+        reply.field("nodes").array(entry.nodes.len());
         for member in &entry.nodes {
             shard_member(member, offsets.get(member.endpoint.id), reply);
         }
@@ -90,20 +88,14 @@ fn shard_member(member: &ShardMember<'_>, offset: u64, reply: &mut Reply<'_>) {
     let Endpoint { name, host, port, .. } = member.endpoint;
     let is_name = host.parse::<IpAddr>().is_err();
     reply.map(if is_name { 8 } else { 7 });
-    reply.bulk(b"id");
-    reply.bulk(name.to_string().as_bytes());
-    reply.bulk(b"port");
-    reply.integer(i64::from(port));
+    reply.field("id").bulk(name.to_string().as_bytes());
+    reply.field("port").integer(i64::from(port));
     for key in ["ip", "endpoint"].into_iter().chain(is_name.then_some("hostname")) {
-        reply.bulk(key.as_bytes());
-        reply.bulk(host.as_bytes());
+        reply.field(key).bulk(host.as_bytes());
     }
-    reply.bulk(b"role");
-    reply.bulk(member.role.as_str().as_bytes());
-    reply.bulk(b"replication-offset");
-    reply.integer(i64::try_from(offset).unwrap_or(i64::MAX));
-    reply.bulk(b"health");
-    reply.bulk(member.health.as_str().as_bytes());
+    reply.field("role").bulk(member.role.as_str().as_bytes());
+    reply.field("replication-offset").integer(i64::try_from(offset).unwrap_or(i64::MAX));
+    reply.field("health").bulk(member.health.as_str().as_bytes());
 }
 
 /// `CLUSTER LINKS`: one to each node that answers. Their buffers are not counted.
@@ -114,17 +106,14 @@ pub(super) fn links(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     reply.array(linked.len());
     for node in linked {
         reply.map(6);
-        reply.bulk(b"direction");
-        reply.bulk(b"to");
-        reply.bulk(b"node");
-        reply.bulk(NodeName::of(view.topology.cluster(), node.id).to_string().as_bytes());
-        reply.bulk(b"create-time");
-        reply.integer(0);
-        reply.bulk(b"events");
-        reply.bulk(b"rw");
+        reply.field("direction").bulk(b"to");
+        reply
+            .field("node")
+            .bulk(NodeName::of(view.topology.cluster(), node.id).to_string().as_bytes());
+        reply.field("create-time").integer(0);
+        reply.field("events").bulk(b"rw");
         for buffer in ["send-buffer-allocated", "send-buffer-used"] {
-            reply.bulk(buffer.as_bytes());
-            reply.integer(0);
+            reply.field(buffer).integer(0);
         }
     }
 }

@@ -418,10 +418,9 @@ fn pause(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         reply.ok();
         return Ok(());
     }
-    cx.offload(reply, move |server, reply| {
+    cx.offload_ok(reply, move |server| {
         server.await_all(&written)?;
         writers.await_end();
-        reply.ok();
         Ok(())
     })
 }

@@ -296,8 +296,7 @@ fn move_many(
     if moved.is_empty() {
         return Ok(Outcome::Nothing);
     }
-    reply.array(moved.len());
-    moved.iter().for_each(|item| reply.bulk(item));
+    reply.bulks(&moved);
     Ok(Outcome::Item)
 }
 
@@ -344,8 +343,7 @@ impl Pops<'_, End> {
             if let Some(items) = cx.list(key).pop(self.end, self.count)? {
                 reply.array(2);
                 reply.bulk(key);
-                reply.array(items.len());
-                items.iter().for_each(|item| reply.bulk(item));
+                reply.bulks(&items);
                 return Ok(Outcome::Item);
             }
         }

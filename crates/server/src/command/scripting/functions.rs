@@ -237,25 +237,18 @@ fn list(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
-    reply.bulk(b"library_name");
-    reply.bulk(loaded.library.name().as_bytes());
-    reply.bulk(b"engine");
-    reply.bulk(b"LUA");
-    reply.bulk(b"functions");
-    reply.array(loaded.functions.len());
+    reply.field("library_name").bulk(loaded.library.name().as_bytes());
+    reply.field("engine").bulk(b"LUA");
+    reply.field("functions").array(loaded.functions.len());
     for function in &loaded.functions {
         reply.map(3);
-        reply.bulk(b"name");
-        reply.bulk(function.name.as_bytes());
-        reply.bulk(b"description");
-        reply.bulk_or_null(function.description.as_deref().map(str::as_bytes));
-        reply.bulk(b"flags");
-        reply.set(function.flags.names().count());
+        reply.field("name").bulk(function.name.as_bytes());
+        reply.field("description").bulk_or_null(function.description.as_deref().map(str::as_bytes));
+        reply.field("flags").set(function.flags.names().count());
         function.flags.names().for_each(|name| reply.simple(name));
     }
     if with_code {
-        reply.bulk(b"library_code");
-        reply.bulk(loaded.library.code());
+        reply.field("library_code").bulk(loaded.library.code());
     }
 }
 
@@ -305,24 +298,19 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
         Some(running) => {
             let words = running.request.args();
             reply.map(3);
-            reply.bulk(b"name");
-            reply.bulk(running.name.as_bytes());
-            reply.bulk(b"command");
-            reply.array(words.len());
-            words.iter().for_each(|word| reply.bulk(word));
+            reply.field("name").bulk(running.name.as_bytes());
+            reply.field("command").bulks(words.iter());
             reply.bulk(b"duration_ms");
             let took = clock::monotonic().saturating_sub(running.since);
             reply.integer(took.as_millis() as i64);
         }
     }
-    reply.bulk(b"engines");
-    reply.map(1);
-    reply.bulk(b"LUA");
-    reply.map(2);
-    reply.bulk(b"libraries_count");
-    reply.count(libraries.iter().len());
-    reply.bulk(b"functions_count");
-    reply.count(libraries.iter().map(|loaded| loaded.functions.len()).sum());
+    reply.field("engines").map(1);
+    reply.field("LUA").map(2);
+    reply.field("libraries_count").count(libraries.iter().len());
+    reply
+        .field("functions_count")
+        .count(libraries.iter().map(|loaded| loaded.functions.len()).sum());
     Ok(())
 }
 

@@ -142,16 +142,14 @@ fn who_am_i(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `ACL LIST`
 fn list(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let lines = cx.server().acl.lines();
-    reply.array(lines.len());
-    lines.iter().for_each(|line| reply.bulk(line));
+    reply.bulks(&lines);
     Ok(())
 }
 
 /// `ACL USERS`
 fn users(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names = cx.server().acl.names();
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name));
+    reply.bulks(&names);
     Ok(())
 }
 
@@ -163,15 +161,11 @@ fn get_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     };
     let description = user.description();
     reply.map(6);
-    reply.bulk(b"flags");
-    reply.set(description.flags.len());
+    reply.field("flags").set(description.flags.len());
     description.flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"passwords");
-    reply.array(description.passwords.len());
-    description.passwords.iter().for_each(|digest| reply.bulk(digest.as_bytes()));
+    reply.field("passwords").bulks(&description.passwords);
     write_selector(reply, &description.root);
-    reply.bulk(b"selectors");
-    reply.array(description.selectors.len());
+    reply.field("selectors").array(description.selectors.len());
     for selector in &description.selectors {
         reply.map(3);
         write_selector(reply, selector);
@@ -181,12 +175,9 @@ fn get_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// Writes three pairs of a map.
 fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
-    reply.bulk(b"commands");
-    reply.bulk(&selector.commands);
-    reply.bulk(b"keys");
-    reply.bulk(&selector.keys);
-    reply.bulk(b"channels");
-    reply.bulk(&selector.channels);
+    reply.field("commands").bulk(&selector.commands);
+    reply.field("keys").bulk(&selector.keys);
+    reply.field("channels").bulk(&selector.channels);
 }
 
 /// `ACL SETUSER username [rule …]`
@@ -221,8 +212,7 @@ fn categories(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         })?,
         _ => return Err(CommandError::WrongArguments("acl|cat")),
     };
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    reply.bulks(&names);
     Ok(())
 }
 
@@ -264,26 +254,16 @@ fn log(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
 
 fn write_entry(reply: &mut Reply<'_>, entry: &LogEntry, now: aryavarth::UnixMillis) {
     reply.map(10);
-    reply.bulk(b"count");
-    reply.integer(entry.count as i64);
-    reply.bulk(b"reason");
-    reply.bulk(entry.reason.name().as_bytes());
-    reply.bulk(b"context");
-    reply.bulk(entry.context.name().as_bytes());
-    reply.bulk(b"object");
-    reply.bulk(&entry.object);
-    reply.bulk(b"username");
-    reply.bulk(&entry.username);
-    reply.bulk(b"age-seconds");
-    reply.double(entry.age_seconds(now));
-    reply.bulk(b"client-info");
-    reply.bulk(&entry.client_info);
-    reply.bulk(b"entry-id");
-    reply.integer(entry.id as i64);
-    reply.bulk(b"timestamp-created");
-    reply.integer(entry.created.0 as i64);
-    reply.bulk(b"timestamp-last-updated");
-    reply.integer(entry.updated.0 as i64);
+    reply.field("count").integer(entry.count as i64);
+    reply.field("reason").bulk(entry.reason.name().as_bytes());
+    reply.field("context").bulk(entry.context.name().as_bytes());
+    reply.field("object").bulk(&entry.object);
+    reply.field("username").bulk(&entry.username);
+    reply.field("age-seconds").double(entry.age_seconds(now));
+    reply.field("client-info").bulk(&entry.client_info);
+    reply.field("entry-id").integer(entry.id as i64);
+    reply.field("timestamp-created").integer(entry.created.0 as i64);
+    reply.field("timestamp-last-updated").integer(entry.updated.0 as i64);
 }
 
 const NO_FILE: CommandError = CommandError::text(
@@ -316,13 +296,11 @@ fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     if has_outgrown_settings(cx.server()) {
         return Err(OUTGROWN);
     }
-    cx.offload(reply, move |server, reply| {
+    cx.offload_ok(reply, move |server| {
         server.acl.save(&path).map_err(|error| {
             tracing::warn!(%error, "cannot save users");
             NOT_SAVED
-        })?;
-        reply.ok();
-        Ok(())
+        })
     })
 }
 
@@ -331,11 +309,7 @@ fn load(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     if cx.server().config.current().aclfile.is_none() {
         return Err(NO_FILE);
     }
-    cx.offload(reply, |server, reply| {
-        server.reload_users().map_err(CommandError::because)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, |server| server.reload_users().map_err(CommandError::because))
 }
 
 /// `ACL DRYRUN username command [arg …]`

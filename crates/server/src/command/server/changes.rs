@@ -117,21 +117,15 @@ fn write_page(page: &Page, reply: &mut Reply<'_>) {
     };
     reply.map(3);
     position(reply, b"position", page.position);
-    reply.bulk(b"more");
-    reply.boolean(page.has_more);
-    reply.bulk(b"changes");
-    reply.array(page.changes.len());
+    reply.field("more").boolean(page.has_more);
+    reply.field("changes").array(page.changes.len());
     for change in &page.changes {
         let command = change.command.args();
         reply.map(5);
         position(reply, b"position", change.position);
         position(reply, b"batch", change.batch);
-        reply.bulk(b"db");
-        reply.integer(change.database.0.into());
-        reply.bulk(b"key");
-        reply.bulk_or_null(keys_of(command).next());
-        reply.bulk(b"command");
-        reply.array(command.len());
-        command.iter().for_each(|word| reply.bulk(word));
+        reply.field("db").integer(change.database.0.into());
+        reply.field("key").bulk_or_null(keys_of(command).next());
+        reply.field("command").bulks(command.iter());
     }
 }

@@ -30,11 +30,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let words: Vec<&[u8]> = args.iter().skip(2).collect();
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let values = cx.server().config.current().to_shared(&pairs).map_err(|it| refusal(&it))?;
-    cx.offload(reply, move |server, reply| {
-        edit::set_settings(server, &values)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, move |server| edit::set_settings(server, &values))
 }
 
 pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
@@ -65,11 +61,7 @@ fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     require(cx, ["acl", "setuser"])?;
     let name = edit::text(&args[2])?;
     let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
-    cx.offload(reply, move |server, reply| {
-        edit::set_user(server, &name, &rules)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, move |server| edit::set_user(server, &name, &rules))
 }
 
 pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)

@@ -91,12 +91,10 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
 
 /// `CONFIG REWRITE`
 fn rewrite(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.offload(reply, |server, reply| {
+    cx.offload_ok(reply, |server| {
         let _writing = server.acl.writing();
         let rewritten = server.config.rewrite(&users(server)?);
-        rewritten.map_err(|error| CommandError::new(error.to_string()))?;
-        reply.ok();
-        Ok(())
+        rewritten.map_err(|error| CommandError::new(error.to_string()))
     })
 }
 

@@ -51,11 +51,10 @@ fn swap(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let other = number(2, "ERR invalid second DB index")?;
     let one = server.databases.find(one).ok_or(OUT_OF_RANGE)?;
     let other = server.databases.find(other).ok_or(OUT_OF_RANGE)?;
-    cx.offload(reply, move |server, reply| {
+    cx.offload_ok(reply, move |server| {
         if one != other {
             swap_databases(server, [one, other])?;
         }
-        reply.ok();
         Ok(())
     })
 }

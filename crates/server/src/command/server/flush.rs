@@ -84,11 +84,7 @@ fn flush(
         reply.ok();
         return Ok(());
     }
-    cx.offload(reply, move |server, reply| {
-        all_keys::remove(server, &databases)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, move |server| all_keys::remove(server, &databases))
 }
 
 /// `FLUSHALL SHARDS LOADING|FOLLOWING shard …` of the node that follows a Redis. Fails unless this node leads
@@ -108,9 +104,5 @@ fn flush_shards(
             "TRYAGAIN This node does not know yet what the cluster follows",
         ));
     }
-    cx.offload(reply, move |server, reply| {
-        all_keys::remove_of_shards(server, &databases, &shards)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, move |server| all_keys::remove_of_shards(server, &databases, &shards))
 }

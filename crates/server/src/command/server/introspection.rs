@@ -148,8 +148,7 @@ fn keys_within(request: Args<'_>) -> Result<Vec<KeyPosition>, CommandError> {
 fn get_keys(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = args.from(2);
     let keys = keys_within(request)?;
-    reply.array(keys.len());
-    keys.iter().for_each(|key| reply.bulk(&request[key.index]));
+    reply.bulks(keys.iter().map(|key| &request[key.index]));
     Ok(())
 }
 
@@ -193,8 +192,7 @@ fn list(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         }
         _ => return Err(CommandError::Syntax),
     };
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    reply.bulks(&names);
     Ok(())
 }
 

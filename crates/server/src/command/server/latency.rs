@@ -171,8 +171,7 @@ fn histogram(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     for (spec, totals) in totals {
         reply.bulk(spec.full_name.as_bytes());
         reply.map(2);
-        reply.bulk(b"calls");
-        reply.integer(totals.calls as i64);
+        reply.field("calls").integer(totals.calls as i64);
         reply.bulk(b"histogram_usec");
         let steps = cumulative(&totals);
         reply.map(steps.len());

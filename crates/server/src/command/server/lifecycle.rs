@@ -82,11 +82,7 @@ const BUSY: CommandError = CommandError::text("ERR Background save already in pr
 /// `SAVE`
 pub(crate) fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.server().checkpoints.begin().map_err(|Busy| BUSY)?;
-    cx.offload(reply, |server, reply| {
-        write_files(server)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, |server| write_files(server))
 }
 
 /// Writes a checkpoint and the dump file, after
@@ -159,7 +155,7 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
     }
     let directory = PathBuf::from(directory);
     let written = cx.propose_gathered();
-    cx.offload(reply, move |server, reply| {
+    cx.offload_ok(reply, move |server| {
         server.await_all(&written)?;
         let back_up = || server.store.backup(&directory);
         let report = match &server.cluster {
@@ -174,7 +170,6 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
             bytes = report.bytes,
             "backup written"
         );
-        reply.ok();
         Ok(())
     })
 }

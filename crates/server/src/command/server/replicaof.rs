@@ -45,11 +45,7 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         false if is_end => Order::End,
         false => Order::Follow(parse(&args)?),
     };
-    cx.offload(reply, move |server, reply| {
-        replica::replica_of(server, order)?;
-        reply.ok();
-        Ok(())
-    })
+    cx.offload_ok(reply, move |server| replica::replica_of(server, order))
 }
 
 fn parse(args: &Args<'_>) -> Result<Source, CommandError> {

@@ -74,8 +74,7 @@ fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
     reply.integer(command.at as i64);
     reply.integer(command.took.as_micros() as i64);
     let args = command.args.args();
-    reply.array(args.len());
-    args.iter().for_each(|word| reply.bulk(word));
+    reply.bulks(args.iter());
     reply.bulk(command.peer.as_bytes());
     reply.bulk(command.name.as_bytes());
 }

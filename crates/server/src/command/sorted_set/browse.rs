@@ -9,7 +9,7 @@ use crate::data::random::generator;
 use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::double::write_f64;
-use crate::resp::{Args, Protocol, Reply};
+use crate::resp::{Args, Reply};
 use crate::spec::arg;
 use crate::value::picks;
 
@@ -88,20 +88,9 @@ fn repeat(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (set, draws) = cx.sorted_set(key).draw(count)?;
-    let count = draws.count;
-    let are_pairs = scores == Scores::Shown && reply.protocol() == Protocol::Three;
-    let is_flat = scores == Scores::Shown && !are_pairs;
-    reply.array(if is_flat { 2 * count } else { count });
+    scores.header(draws.count, reply);
     draws.show(cx, set.len(), reply, |place, reply| {
-        if are_pairs {
-            reply.array(2);
-        }
-        for (member, score) in set.slice(place..place + 1) {
-            reply.bulk(member);
-            if scores == Scores::Shown {
-                reply.double(score);
-            }
-        }
+        set.slice(place..place + 1).for_each(|entry| scores.show(entry, reply));
     })
 }
 

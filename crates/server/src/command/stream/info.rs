@@ -56,14 +56,12 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     reply.array(group.consumers.len());
     for (consumer, pending) in group.consumers.iter().zip(group.pending_counts()) {
         reply.map(4);
-        reply.bulk(b"name");
-        reply.bulk(&consumer.name);
-        reply.bulk(b"pending");
-        reply.count(pending);
-        reply.bulk(b"idle");
-        reply.integer(now.saturating_sub(consumer.seen_at).max(0));
-        reply.bulk(b"inactive");
-        reply.integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
+        reply.field("name").bulk(&consumer.name);
+        reply.field("pending").count(pending);
+        reply.field("idle").integer(now.saturating_sub(consumer.seen_at).max(0));
+        reply
+            .field("inactive")
+            .integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
     }
     Ok(())
 }
@@ -74,12 +72,9 @@ fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     reply.array(groups.len());
     for (name, group) in &groups {
         reply.map(6);
-        reply.bulk(b"name");
-        reply.bulk(name);
-        reply.bulk(b"consumers");
-        reply.count(group.consumer_count());
-        reply.bulk(b"pending");
-        reply.count(group.pending_count());
+        reply.field("name").bulk(name);
+        reply.field("consumers").count(group.consumer_count());
+        reply.field("pending").count(group.pending_count());
         write_progress(&extent, group, reply);
     }
     Ok(())
@@ -98,19 +93,9 @@ fn open(
 
 /// Three fields of a group: its last id, the number of entries read, and of those not yet read.
 fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
-    reply.bulk(b"last-delivered-id");
-    write_id(reply, group.last_id);
-    reply.bulk(b"entries-read");
-    write_number(reply, group.entries_read.map(|read| read as i64));
-    reply.bulk(b"lag");
-    write_number(reply, extent.lag(group));
-}
-
-fn write_number(reply: &mut Reply<'_>, number: Option<i64>) {
-    match number {
-        Some(number) => reply.integer(number),
-        None => reply.null(),
-    }
+    write_id(reply.field("last-delivered-id"), group.last_id);
+    reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
+    reply.field("lag").integer_or_null(extent.lag(group));
 }
 
 const HELP: &[&str] = &[
@@ -170,25 +155,20 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
 /// Begins a map with this number of fields, and writes those that both forms have.
 fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize) {
     reply.map(fields);
-    reply.bulk(b"length");
-    reply.count(stream.count());
-    reply.bulk(b"radix-tree-keys");
-    reply.count(stream.block_count());
-    reply.bulk(b"radix-tree-nodes");
-    reply.count(stream.node_count());
-    reply.bulk(b"last-generated-id");
-    write_id(reply, stream.last_id);
-    reply.bulk(b"max-deleted-entry-id");
-    write_id(reply, stream.max_deleted_id);
-    reply.bulk(b"entries-added");
-    reply.integer(stream.entries_added as i64);
-    reply.bulk(b"recorded-first-entry-id");
-    write_id(reply, stream.first().map_or(StreamId::MIN, |entry| entry.id));
+    reply.field("length").count(stream.count());
+    reply.field("radix-tree-keys").count(stream.block_count());
+    reply.field("radix-tree-nodes").count(stream.node_count());
+    write_id(reply.field("last-generated-id"), stream.last_id);
+    write_id(reply.field("max-deleted-entry-id"), stream.max_deleted_id);
+    reply.field("entries-added").integer(stream.entries_added as i64);
+    write_id(
+        reply.field("recorded-first-entry-id"),
+        stream.first().map_or(StreamId::MIN, |entry| entry.id),
+    );
 }
 
 fn write_ends(reply: &mut Reply<'_>, stream: &Stream<'_>, groups: usize) {
-    reply.bulk(b"groups");
-    reply.count(groups);
+    reply.field("groups").count(groups);
     for (name, entry) in [("first-entry", stream.first()), ("last-entry", stream.last())] {
         reply.bulk(name.as_bytes());
         match entry {
@@ -209,18 +189,14 @@ fn write_all(
     reply.bulk(b"entries");
     let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
     write_entries(reply, &entries);
-    reply.bulk(b"groups");
-    reply.array(groups.len());
+    reply.field("groups").array(groups.len());
     let extent = Extent::of(stream);
     for (name, group) in groups {
         reply.map(7);
-        reply.bulk(b"name");
-        reply.bulk(name);
+        reply.field("name").bulk(name);
         write_progress(&extent, group, reply);
-        reply.bulk(b"pel-count");
-        reply.count(group.pending_count());
-        reply.bulk(b"pending");
-        reply.array(group.pending_count().min(count));
+        reply.field("pel-count").count(group.pending_count());
+        reply.field("pending").array(group.pending_count().min(count));
         for (id, pending) in group.pending.iter().take(count) {
             reply.array(4);
             write_id(reply, *id);
@@ -233,24 +209,19 @@ fn write_all(
 }
 
 fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, Now)) {
-    reply.bulk(b"consumers");
-    reply.array(group.consumers.len());
+    reply.field("consumers").array(group.consumers.len());
     let counts = group.pending_counts();
     let mut loaded = vec![Vec::new(); group.consumers.len()];
     group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
     for (place, (consumer, pending)) in group.consumers.iter().zip(loaded).enumerate() {
         reply.map(5);
-        reply.bulk(b"name");
-        reply.bulk(&consumer.name);
-        reply.bulk(b"seen-time");
-        reply.integer(consumer.seen_at.saturating_sub(now.deviation));
+        reply.field("name").bulk(&consumer.name);
+        reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));
         reply.bulk(b"active-time");
         let active_at = consumer.active_at.map(|time| time.saturating_sub(now.deviation));
         reply.integer(active_at.unwrap_or(-1));
-        reply.bulk(b"pel-count");
-        reply.count(counts[place]);
-        reply.bulk(b"pending");
-        reply.array(counts[place].min(count));
+        reply.field("pel-count").count(counts[place]);
+        reply.field("pending").array(counts[place].min(count));
         for (id, pending) in pending.into_iter().take(count) {
             reply.array(3);
             write_id(reply, *id);

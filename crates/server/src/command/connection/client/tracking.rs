@@ -231,14 +231,10 @@ pub(super) fn tracking_info(
     let flags = mode(cx).map_or_else(|| vec!["off"], |mode| flags(mode, is_broken));
     let prefixes = cx.server().notifier.tracking.prefixes(client.id);
     reply.map(3);
-    reply.bulk(b"flags");
-    reply.set(flags.len());
+    reply.field("flags").set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"redirect");
-    reply.integer(client.redirection.load(Ordering::Relaxed));
-    reply.bulk(b"prefixes");
-    reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    reply.field("redirect").integer(client.redirection.load(Ordering::Relaxed));
+    reply.field("prefixes").bulks(&prefixes);
     Ok(())
 }
 

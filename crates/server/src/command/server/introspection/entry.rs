@@ -41,17 +41,14 @@ pub(super) fn write_words<'w>(reply: &mut Reply<'_>, words: impl Iterator<Item =
 
 fn write_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.map(3);
-    reply.bulk(b"flags");
-    write_words(reply, keys.flags.names());
+    write_words(reply.field("flags"), keys.flags.names());
     reply.bulk(b"begin_search");
     match keys.begin {
         Begin::Index(index) => write_search(reply, "index", &[("index", i64::from(index))]),
         Begin::After { word, from, .. } => {
             search(reply, "keyword", 2);
-            reply.bulk(b"keyword");
-            reply.bulk(word.as_bytes());
-            reply.bulk(b"startfrom");
-            reply.integer(i64::from(from));
+            reply.field("keyword").bulk(word.as_bytes());
+            reply.field("startfrom").integer(i64::from(from));
         }
         Begin::Unknown(_) => {
             search(reply, "unknown", 0);
@@ -81,16 +78,13 @@ fn write_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
 fn write_search(reply: &mut Reply<'_>, kind: &str, fields: &[(&str, i64)]) {
     search(reply, kind, fields.len());
     for (name, value) in fields {
-        reply.bulk(name.as_bytes());
-        reply.integer(*value);
+        reply.field(name).integer(*value);
     }
 }
 
 /// Begins a search with this many fields.
 fn search(reply: &mut Reply<'_>, kind: &str, fields: usize) {
     reply.map(2);
-    reply.bulk(b"type");
-    reply.bulk(kind.as_bytes());
-    reply.bulk(b"spec");
-    reply.map(fields);
+    reply.field("type").bulk(kind.as_bytes());
+    reply.field("spec").map(fields);
 }

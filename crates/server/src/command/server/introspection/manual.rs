@@ -18,28 +18,20 @@ pub(super) fn write(reply: &mut Reply<'_>, spec: &Command) {
     let deprecated = if docs.deprecated.is_some() { 3 } else { 0 };
     reply.bulk(spec.full_name.as_bytes());
     reply.map(texts.len() + deprecated + has_arguments + has_subcommands);
-    texts.iter().for_each(|(name, text)| write_text(reply, name, text));
+    texts.iter().for_each(|(name, text)| reply.field(name).bulk(text.as_bytes()));
     if let Some((since, instead)) = docs.deprecated {
-        reply.bulk(b"doc_flags");
-        reply.set(1);
+        reply.field("doc_flags").set(1);
         reply.simple("deprecated");
-        write_text(reply, "deprecated_since", since);
-        write_text(reply, "replaced_by", instead);
+        reply.field("deprecated_since").bulk(since.as_bytes());
+        reply.field("replaced_by").bulk(instead.as_bytes());
     }
     if has_arguments > 0 {
-        reply.bulk(b"arguments");
-        write_arguments(reply, docs.arguments);
+        write_arguments(reply.field("arguments"), docs.arguments);
     }
     if has_subcommands > 0 {
-        reply.bulk(b"subcommands");
-        reply.map(spec.subcommands().len());
+        reply.field("subcommands").map(spec.subcommands().len());
         spec.subcommands().iter().for_each(|sub| write(reply, sub));
     }
-}
-
-fn write_text(reply: &mut Reply<'_>, name: &str, text: &str) {
-    reply.bulk(name.as_bytes());
-    reply.bulk(text.as_bytes());
 }
 
 fn write_arguments(reply: &mut Reply<'_>, arguments: &[Argument]) {
@@ -62,25 +54,22 @@ fn write_argument(reply: &mut Reply<'_>, argument: &Argument) {
         !parts.is_empty(),
     ];
     reply.map(2 + optional.iter().filter(|there| **there).count());
-    write_text(reply, "name", argument.name);
-    write_text(reply, "type", argument.kind.name());
+    reply.field("name").bulk(argument.name.as_bytes());
+    reply.field("type").bulk(argument.kind.name().as_bytes());
     if let Some(number) = key {
-        reply.bulk(b"key_spec_index");
-        reply.count(number);
+        reply.field("key_spec_index").count(number);
     }
     if let Some(token) = argument.token {
-        write_text(reply, "token", token);
+        reply.field("token").bulk(token.as_bytes());
     }
     if let Some(since) = argument.since {
-        write_text(reply, "since", since);
+        reply.field("since").bulk(since.as_bytes());
     }
     if !flags.is_empty() {
-        reply.bulk(b"flags");
-        reply.set(flags.len());
+        reply.field("flags").set(flags.len());
         flags.iter().for_each(|flag| reply.simple(flag));
     }
     if !parts.is_empty() {
-        reply.bulk(b"arguments");
-        write_arguments(reply, parts);
+        write_arguments(reply.field("arguments"), parts);
     }
 }
