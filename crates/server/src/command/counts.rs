@@ -4,11 +4,8 @@ use crate::error::CommandError;
 use crate::resp::Args;
 use crate::value::integer;
 
-/// Parses a number that is not negative.
-///
-/// # Errors
-/// `refusal`, also for the next functions.
-fn parse_count(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
+/// Parses a number that is not negative. `refusal` is the error for any other word.
+pub(super) fn parse_count(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
     let count = integer::parse_i64(word).and_then(|count| usize::try_from(count).ok());
     count.ok_or(CommandError::text(refusal))
 }
@@ -30,11 +27,16 @@ pub(super) fn parse_limit(word: &[u8], refusal: &'static str) -> Result<usize, C
 }
 
 /// Parses how many elements a command pops from one key, which may be 0.
-///
-/// # Errors
-/// If it is not a number, or negative.
 pub(super) fn parse_pop_count(word: &[u8]) -> Result<usize, CommandError> {
     parse_count(word, "ERR value is out of range, must be positive")
+}
+
+/// Parses the count of `SPOP key [count]` and similar commands.
+pub(super) fn parse_optional_pop_count(args: Args<'_>) -> Result<Option<usize>, CommandError> {
+    if args.len() > 3 {
+        return Err(CommandError::Syntax);
+    }
+    args.get(2).map(parse_pop_count).transpose()
 }
 
 /// The arguments `numkeys key [key …] end [COUNT count]`.

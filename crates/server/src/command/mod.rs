@@ -27,6 +27,7 @@ mod geo;
 mod hash;
 mod help;
 mod hyperloglog;
+mod keywords;
 mod list;
 pub(crate) mod lookup;
 pub(crate) mod pubsub;

@@ -4,6 +4,7 @@ pub(super) mod functions;
 
 use super::definition::Command;
 use super::help;
+use super::keywords::is_flush_mode;
 use super::registry::RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
@@ -173,7 +174,7 @@ fn exists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `SCRIPT FLUSH [ASYNC|SYNC]`
 fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if args.len() > 3 || (args.len() == 3 && !args.is(2, "ASYNC") && !args.is(2, "SYNC")) {
+    if !is_flush_mode(args.from(2)) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     cx.server().scripting.flush();

@@ -18,8 +18,10 @@ use self::kill::kill;
 use self::text::HELP;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::clients::{Client, ClientId, UnblockReply};
+use crate::command::counts::parse_count;
 use crate::command::definition::Command;
 use crate::command::help;
+use crate::command::keywords::one_of;
 use crate::command::registry;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, whole};
@@ -291,11 +293,8 @@ fn list(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         let kind = Kind::parse(&args[3])?;
         clients.retain(|client| Kind::of(client) == kind);
     } else if args.len() > 3 && args.is(2, "ID") {
-        let ids = args.iter().skip(3).map(|word| {
-            let number = integer::parse_i64(word).and_then(|number| u64::try_from(number).ok());
-            number.map(ClientId).ok_or(CommandError::text("ERR Invalid client ID"))
-        });
-        let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
+        let parse = |word| parse_count(word, "ERR Invalid client ID").map(|id| ClientId(id as u64));
+        let ids = args.iter().skip(3).map(parse).collect::<Result<BTreeSet<_>, _>>()?;
         clients.retain(|client| ids.contains(&client.id));
     } else if args.len() != 2 {
         return Err(CommandError::Syntax);
@@ -371,11 +370,7 @@ fn set_info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// Whether the third word is `ON`; it may be `OFF`.
 fn is_on(args: Args<'_>) -> Result<bool, CommandError> {
-    match (args.is(2, "ON"), args.is(2, "OFF")) {
-        (true, _) => Ok(true),
-        (_, true) => Ok(false),
-        _ => Err(CommandError::Syntax),
-    }
+    one_of(args, 2, &[("ON", true), ("OFF", false)])
 }
 
 /// `CLIENT NO-EVICT ON|OFF`

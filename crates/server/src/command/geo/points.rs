@@ -2,6 +2,7 @@
 
 use super::{UNIT, parse_point, parse_unit, show_distance, show_point};
 use crate::command::definition::Command;
+use crate::command::keywords::leading_flags;
 use crate::command::sorted_set::{Answer, put};
 use crate::data::context::Context;
 use crate::data::selection::Needed;
@@ -75,13 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
 fn geoadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    const WORDS: [&str; 3] = ["NX", "XX", "CH"];
-    let (mut given, mut first) = ([false; WORDS.len()], 2);
-    while let Some(word) = WORDS.iter().position(|word| args.is(first, word)) {
-        given[word] = true;
-        first += 1;
-    }
-    let rest = args.from(first);
+    let (given, rest) = leading_flags(args.from(2), ["NX", "XX", "CH"]);
     let presence = match given {
         [true, true, _] => return Err(CommandError::Syntax),
         [true, ..] => Presence::Absent,

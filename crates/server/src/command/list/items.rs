@@ -2,6 +2,7 @@
 //! are in `moves`.
 use crate::command::counts::parse_pop_count;
 use crate::command::definition::Command;
+use crate::command::keywords::one_of;
 use crate::data::context::Context;
 use crate::data::list::Insertion;
 use crate::error::{CommandError, CommandResult, whole};
@@ -279,11 +280,7 @@ fn ltrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `LINSERT key BEFORE|AFTER pivot element`
 fn linsert(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let side = match (args.is(2, "BEFORE"), args.is(2, "AFTER")) {
-        (true, _) => End::Left,
-        (_, true) => End::Right,
-        _ => return Err(CommandError::Syntax),
-    };
+    let side = one_of(args, 2, &[("BEFORE", End::Left), ("AFTER", End::Right)])?;
     match cx.list(&args[1]).insert(side, &args[3], &args[4])? {
         Insertion::NoList => reply.integer(0),
         Insertion::NoPivot => reply.integer(-1),

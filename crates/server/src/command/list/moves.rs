@@ -3,6 +3,7 @@
 
 use crate::command::counts::{Pops, parse_positive};
 use crate::command::definition::Command;
+use crate::command::keywords::one_of;
 use crate::data::context::Context;
 use crate::data::list::{Amount, Order, Transfer};
 use crate::error::{CommandError, CommandResult};
@@ -173,11 +174,7 @@ const MPOP_TIME: &str =
     "O(N+M) where N is the number of provided keys and M is the number of elements returned.";
 
 fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
-    match (args.is(number, "LEFT"), args.is(number, "RIGHT")) {
-        (true, _) => Ok(End::Left),
-        (_, true) => Ok(End::Right),
-        _ => Err(CommandError::Syntax),
-    }
+    one_of(args, number, &[("LEFT", End::Left), ("RIGHT", End::Right)])
 }
 
 /// The ends that follow the two keys of a command.
@@ -271,17 +268,11 @@ fn parse_transfer(ends: (End, End), options: Args<'_>) -> Result<Transfer, Comma
     if options.len() != 3 {
         return Err(CommandError::Syntax);
     }
-    let amount: fn(usize) -> Amount = match (options.is(0, "COUNT"), options.is(0, "EXACTLY")) {
-        (true, _) => Amount::UpTo,
-        (_, true) => Amount::Exactly,
-        _ => return Err(CommandError::Syntax),
-    };
+    let amounts: [(_, fn(usize) -> Amount); 2] =
+        [("COUNT", Amount::UpTo), ("EXACTLY", Amount::Exactly)];
+    let amount = one_of(options, 0, &amounts)?;
     let amount = amount(parse_positive(&options[1], "ERR count should be greater than 0")?);
-    let order = match (options.is(2, "OBO"), options.is(2, "BULK")) {
-        (true, _) => Order::OneByOne,
-        (_, true) => Order::Kept,
-        _ => return Err(CommandError::Syntax),
-    };
+    let order = one_of(options, 2, &[("OBO", Order::OneByOne), ("BULK", Order::Kept)])?;
     Ok(Transfer { amount, order, ..transfer })
 }
 

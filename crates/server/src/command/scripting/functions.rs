@@ -8,6 +8,7 @@ use super::{FLAGS, check_count};
 use crate::clock;
 use crate::command::definition::Command;
 use crate::command::help;
+use crate::command::keywords::is_flush_mode;
 use crate::command::registry::RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
@@ -197,7 +198,7 @@ fn delete(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`
 fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if args.len() > 3 || (args.len() == 3 && !args.is(2, "ASYNC") && !args.is(2, "SYNC")) {
+    if !is_flush_mode(args.from(2)) {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let clear = |_: &Server, libraries: &mut Libraries| {

@@ -27,8 +27,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let words: Vec<&[u8]> = args.iter().skip(2).collect();
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let values = cx.server().config.current().to_shared(&pairs).map_err(|it| refusal(&it))?;
     cx.offload_ok(reply, move |server| edit::set_settings(server, &values))
 }

@@ -80,8 +80,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let words: Vec<&[u8]> = args.iter().skip(2).collect();
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let server = cx.server();
     let changes = server.config.set(&pairs, |changes| server.reconfigure(changes));
     changes.map_err(|error| CommandError::new(error.to_string()))?;

@@ -4,6 +4,7 @@
 use aryavarth_topology::{Database, ShardId};
 
 use crate::command::definition::Command;
+use crate::command::keywords::is_flush_mode;
 use crate::data::all_keys;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
@@ -75,8 +76,7 @@ fn flush(
     if cx.session.sender == Sender::Node && args.is(1, "SHARDS") {
         return flush_shards(cx, args.from(2), databases, reply);
     }
-    let is_known = args.len() == 1 || args.is(1, "ASYNC") || args.is(1, "SYNC");
-    if args.len() > 2 || !is_known {
+    if !is_flush_mode(args.from(1)) {
         return Err(CommandError::Syntax);
     }
     if cx.mode == Mode::Transaction {

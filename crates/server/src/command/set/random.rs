@@ -1,5 +1,5 @@
 //! `SPOP` and `SRANDMEMBER`.
-use crate::command::counts::parse_pop_count;
+use crate::command::counts::parse_optional_pop_count;
 use crate::command::definition::Command;
 use crate::command::random_elements::Wanted;
 use crate::data::context::Context;
@@ -41,11 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `SPOP key [count]`
 fn spop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let count = match args.get(2) {
-        None => None,
-        Some(_) if args.len() > 3 => return Err(CommandError::Syntax),
-        Some(count) => Some(parse_pop_count(count)?),
-    };
+    let count = parse_optional_pop_count(args)?;
     let members = cx.set(&args[1]).pop(count.unwrap_or(1))?;
     if count.is_some() {
         reply.set(members.len());

@@ -6,6 +6,7 @@ use super::{Scores, replace, show};
 use crate::command::counts::parse_limit;
 use crate::command::definition::Command;
 use crate::command::distinct_keys::DistinctKeys;
+use crate::command::keywords::one_of;
 use crate::data::context::Context;
 use crate::data::operands::{Operands, add};
 use crate::error::{CommandError, CommandResult, whole};
@@ -28,6 +29,12 @@ const AGGREGATE: Argument = arg::one_of(
 )
 .token("AGGREGATE")
 .optional();
+const AGGREGATES: &[(&str, Aggregate)] = &[
+    ("SUM", Aggregate::Sum),
+    ("MIN", Aggregate::Min),
+    ("MAX", Aggregate::Max),
+    ("COUNT", Aggregate::Count),
+];
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zunion", zunion)
@@ -238,13 +245,7 @@ impl Request {
                 }
             } else if has_scores && behind >= 1 && args.is(number, "AGGREGATE") {
                 number += 1;
-                self.aggregate = match number {
-                    word if args.is(word, "SUM") => Aggregate::Sum,
-                    word if args.is(word, "MIN") => Aggregate::Min,
-                    word if args.is(word, "MAX") => Aggregate::Max,
-                    word if args.is(word, "COUNT") => Aggregate::Count,
-                    _ => return Err(CommandError::Syntax),
-                };
+                self.aggregate = one_of(args, number, AGGREGATES)?;
             } else if purpose == Purpose::Reply && args.is(number, "WITHSCORES") {
                 self.scores = Scores::Shown;
             } else if purpose == Purpose::Count && behind >= 1 && args.is(number, "LIMIT") {

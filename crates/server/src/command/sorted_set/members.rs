@@ -1,5 +1,7 @@
 //! Members of a sorted set: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
+use super::presence;
 use crate::command::definition::Command;
+use crate::command::keywords::leading_flags;
 use crate::data::context::Context;
 use crate::data::selection::Needed;
 use crate::data::sorted_set::{Direction, Members};
@@ -7,7 +9,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 use crate::value::score;
-use crate::value::sorted_set::{Comparison, Condition, Presence};
+use crate::value::sorted_set::{Comparison, Condition};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zadd", zadd)
@@ -148,23 +150,13 @@ fn add(
     meaning: Meaning,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    const WORDS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
-    let (mut given, mut first) = ([false; WORDS.len()], 2);
-    while let Some(word) = WORDS.iter().position(|word| args.is(first, word)) {
-        given[word] = true;
-        first += 1;
-    }
-    let [nx, xx, gt, lt, ch, incr] = given;
+    let ([nx, xx, gt, lt, ch, incr], rest) =
+        leading_flags(args.from(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
     let meaning = if incr { Meaning::Increment } else { meaning };
-    let rest = args.from(first);
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    if nx && xx {
-        return Err(CommandError::text(
-            "ERR XX and NX options at the same time are not compatible",
-        ));
-    }
+    let presence = presence(nx, xx)?;
     if [gt, lt, nx].iter().filter(|given| **given).count() > 1 {
         return Err(CommandError::text(
             "ERR GT, LT, and/or NX options at the same time are not compatible",
@@ -173,11 +165,6 @@ fn add(
     if meaning == Meaning::Increment && rest.len() > 2 {
         return Err(CommandError::text("ERR INCR option supports a single increment-element pair"));
     }
-    let presence = match (nx, xx) {
-        (true, _) => Presence::Absent,
-        (_, true) => Presence::Present,
-        _ => Presence::Any,
-    };
     let comparison = match (gt, lt) {
         (true, _) => Comparison::Greater,
         (_, true) => Comparison::Less,

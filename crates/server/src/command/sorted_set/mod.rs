@@ -19,12 +19,13 @@ pub(super) mod pops;
 pub(super) mod ranges;
 
 pub(crate) use self::members::{Answer, put};
+use crate::command::keywords::one_of;
 use crate::data::context::Context;
 use crate::data::sorted_set::{End, Span};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
-use crate::value::sorted_set::SortedSet;
 use crate::value::sorted_set::interval::Interval;
+use crate::value::sorted_set::{Presence, SortedSet};
 
 /// Whether a reply has the scores of its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,9 +100,17 @@ fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Span<'a>, Command
 
 /// Parses `MIN` or `MAX`, the argument with this number.
 fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
-    match (args.is(number, "MIN"), args.is(number, "MAX")) {
-        (true, _) => Ok(End::Min),
-        (_, true) => Ok(End::Max),
-        _ => Err(CommandError::Syntax),
+    one_of(args, number, &[("MIN", End::Min), ("MAX", End::Max)])
+}
+
+/// The condition that the options `NX` and `XX` state.
+fn presence(nx: bool, xx: bool) -> Result<Presence, CommandError> {
+    match (nx, xx) {
+        (false, false) => Ok(Presence::Any),
+        (true, false) => Ok(Presence::Absent),
+        (false, true) => Ok(Presence::Present),
+        (true, true) => {
+            Err(CommandError::text("ERR XX and NX options at the same time are not compatible"))
+        }
     }
 }

@@ -1,5 +1,5 @@
 //! `ZMOVE`, `BZMOVE` and `ZMOVEMEMBER` of Redis 8.12, which move members to another sorted set.
-use super::{parse_end, scores_between, show_pairs};
+use super::{parse_end, presence, scores_between, show_pairs};
 use crate::command::counts::parse_positive;
 use crate::command::definition::Command;
 use crate::data::context::Context;
@@ -167,15 +167,5 @@ fn parse_members(mut rest: Args<'_>) -> Result<(Args<'_>, Presence), CommandErro
         }
     }
     let members = members.ok_or(CommandError::text("ERR Mandatory argument MEMBERS is missing"))?;
-    let presence = match (nx, xx) {
-        (false, false) => Presence::Any,
-        (true, false) => Presence::Absent,
-        (false, true) => Presence::Present,
-        (true, true) => {
-            return Err(CommandError::text(
-                "ERR XX and NX options at the same time are not compatible",
-            ));
-        }
-    };
-    Ok((members, presence))
+    Ok((members, presence(nx, xx)?))
 }

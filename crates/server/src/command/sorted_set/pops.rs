@@ -1,6 +1,6 @@
 //! `ZPOPMIN ZPOPMAX ZMPOP`, and `BZPOPMIN BZPOPMAX BZMPOP`, which wait until there are members.
 use super::{Scores, parse_end, show, show_pairs};
-use crate::command::counts::{Pops, parse_pop_count};
+use crate::command::counts::{Pops, parse_optional_pop_count};
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::data::sorted_set::{End, Scored};
@@ -139,11 +139,7 @@ fn pop_from_one(
     end: End,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let count = match args.get(2) {
-        None => None,
-        Some(_) if args.len() > 3 => return Err(CommandError::Syntax),
-        Some(count) => Some(parse_pop_count(count)?),
-    };
+    let count = parse_optional_pop_count(args)?;
     let Some(popped) = pop(cx, &[&args[1]], end, count.unwrap_or(1))? else {
         reply.array(0);
         return Ok(());

@@ -1,13 +1,13 @@
 //! `XDELEX` and `XACKDEL`: delete entries with regard to the groups that refer to them.
 
 use super::entries::parse_ids;
+use crate::command::counts::parse_positive;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::data::stream::{Needed, OpenStream};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
-use crate::value::integer;
 use crate::value::stream::{DeletionPolicy, StreamId};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -60,8 +60,6 @@ pub(super) fn parse_policy(word: &[u8]) -> Option<DeletionPolicy> {
     found.map(|(_, policy)| *policy)
 }
 
-const INVALID_COUNT: CommandError =
-    CommandError::text("ERR Number of IDs must be a positive integer");
 const WRONG_COUNT: CommandError =
     CommandError::text("ERR The `numids` parameter must match the number of arguments");
 
@@ -77,8 +75,7 @@ fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), Comman
         } else if options.is(at, "IDS")
             && let Some(count) = options.get(at + 1)
         {
-            let count = integer::parse_i64(count).and_then(|count| usize::try_from(count).ok());
-            let count = count.filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
+            let count = parse_positive(count, "ERR Number of IDs must be a positive integer")?;
             let (named, _) = options.from(at + 2).split_at(count);
             if named.len() < count {
                 return Err(WRONG_COUNT);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Kind, present};
 use crate::clients::{Client, ClientId, Origin};
 use crate::clock;
+use crate::command::counts::parse_positive;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -74,10 +75,8 @@ fn parse(cx: &Context<'_, '_>, args: Args<'_>) -> Result<Filter, CommandError> {
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
         if args.is(at, "ID") {
-            let id = integer::parse_i64(value).and_then(|id| u64::try_from(id).ok());
-            let id = id.filter(|id| *id > 0);
-            let wrong = CommandError::text("ERR client-id should be greater than 0");
-            filter.id = Some(ClientId(id.ok_or(wrong)?));
+            let id = parse_positive(value, "ERR client-id should be greater than 0")?;
+            filter.id = Some(ClientId(id as u64));
         } else if args.is(at, "TYPE") {
             filter.kind = Some(Kind::parse(value)?);
         } else if args.is(at, "ADDR") {
