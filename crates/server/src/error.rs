@@ -11,8 +11,9 @@ use crate::cluster::NodeError;
 use crate::config::{ConfigError, Place};
 
 pub use command::{
-    CommandError, CommandResult, LEADERLESS, LOADING, LONG_REPLY, LOST, NO_MEMORY, NO_REPLICAS,
-    OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN, WRONG_LENGTH, whole,
+    BEYOND_RANGE, CommandError, CommandResult, IN_TRANSACTION, LEADERLESS, LOADING, LONG_REPLY,
+    LOST, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN,
+    WRONG_LENGTH, clipped, whole,
 };
 
 pub type Result<T> = std::result::Result<T, Error>;

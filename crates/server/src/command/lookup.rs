@@ -2,7 +2,7 @@
 
 use super::definition::Command;
 use super::{cluster, registry};
-use crate::error::CommandError;
+use crate::error::{CommandError, clipped};
 use crate::resp::Args;
 use crate::spec::absent;
 
@@ -26,7 +26,7 @@ pub(crate) fn resolve(name: &[u8], args: Args<'_>) -> Result<&'static Command, C
 /// The error for an unknown subcommand: that of Redis, or the reason if only Redis has it.
 fn unknown_subcommand(spec: &Command, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
-    let shown = String::from_utf8_lossy(&name[..name.len().min(128)]);
+    let shown = clipped(name);
     let reason = if spec.name == "cluster" { cluster::refusal(name) } else { None };
     CommandError::new(match reason {
         Some(reason) => format!("ERR {container} {} is not here: {reason}", shown.to_uppercase()),
@@ -42,16 +42,12 @@ fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
             String::from_utf8_lossy(name)
         ));
     }
-    let mut text = format!(
-        "ERR unknown command '{}', with args beginning with: ",
-        String::from_utf8_lossy(&name[..name.len().min(128)])
-    );
+    let mut text = format!("ERR unknown command '{}', with args beginning with: ", clipped(name));
     for arg in args.iter().skip(1) {
         if text.len() >= 128 {
             break;
         }
-        let shown = &arg[..arg.len().min(128)];
-        text.push_str(&format!("'{}' ", String::from_utf8_lossy(shown)));
+        text.push_str(&format!("'{}' ", clipped(arg)));
     }
     CommandError::new(text)
 }

@@ -194,13 +194,13 @@ pub(crate) fn refusal(session: &Session, spec: &Command) -> Option<CommandError>
 
 /// `SUBSCRIBE channel [channel …]`
 fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    begin(cx, args, Kind::Channel, "subscribe", reply);
+    begin(cx, args, Kind::Channel, reply);
     Ok(())
 }
 
 /// `PSUBSCRIBE pattern [pattern …]`
 fn psubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    begin(cx, args, Kind::Pattern, "psubscribe", reply);
+    begin(cx, args, Kind::Pattern, reply);
     Ok(())
 }
 
@@ -209,30 +209,30 @@ fn ssubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    begin(cx, args, Kind::Shard, "ssubscribe", reply);
+    begin(cx, args, Kind::Shard, reply);
     Ok(())
 }
 
 /// `UNSUBSCRIBE [channel …]`
 fn unsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    end(cx, args, Kind::Channel, "unsubscribe", reply);
+    end(cx, args, Kind::Channel, reply);
     Ok(())
 }
 
 /// `PUNSUBSCRIBE [pattern …]`
 fn punsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    end(cx, args, Kind::Pattern, "punsubscribe", reply);
+    end(cx, args, Kind::Pattern, reply);
     Ok(())
 }
 
 /// `SUNSUBSCRIBE [shardchannel …]`
 fn sunsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    end(cx, args, Kind::Shard, "sunsubscribe", reply);
+    end(cx, args, Kind::Shard, reply);
     Ok(())
 }
 
 /// Begins subscriptions, and confirms each.
-fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, word: &str, reply: &mut Reply<'_>) {
+fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
     let registry = &cx.server().notifier.registry;
     let Session { client, receiver, .. } = &mut *cx.session;
     let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
@@ -240,13 +240,13 @@ fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, word: &str, reply
         if let Some(name) = subscriptions.add(kind, name) {
             registry.add(kind, &name, client);
         }
-        confirm(reply, word, Some(name), subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, Some(name), subscriptions.told(kind));
     }
     client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
 }
 
 /// Ends the named subscriptions, or all of this kind, and confirms each.
-fn end(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, word: &str, reply: &mut Reply<'_>) {
+fn end(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
     let registry = &cx.server().notifier.registry;
     let Session { client, receiver, .. } = &mut *cx.session;
     let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
@@ -258,10 +258,10 @@ fn end(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, word: &str, reply: 
         if subscriptions.remove(kind, name) {
             registry.remove(kind, name, client);
         }
-        confirm(reply, word, Some(name), subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, Some(name), subscriptions.told(kind));
     }
     if names.is_empty() {
-        confirm(reply, word, None, subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, None, subscriptions.told(kind));
     }
     client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
     receiver.take_if(|receiver| receiver.is_idle());
@@ -324,10 +324,7 @@ fn shard_channels(
 
 fn list(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) -> CommandResult {
     if args.len() > 3 {
-        return Err(CommandError::new(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-            String::from_utf8_lossy(&args[1])
-        )));
+        return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
     }
     let pattern = args.get(2).map(Pattern::new);
     let names = cx.server().notifier.registry.names(kind, pattern.as_ref());

@@ -1,10 +1,6 @@
 //! What `HRANDFIELD`, `SRANDMEMBER`, `ZRANDMEMBER` and `SPOP` have in common.
-use crate::error::CommandError;
+use crate::error::{BEYOND_RANGE, CommandError};
 use crate::value::integer;
-
-const BEYOND_RANGE: CommandError = CommandError::text(
-    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-);
 
 /// What the argument `count` asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

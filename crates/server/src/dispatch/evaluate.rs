@@ -19,7 +19,9 @@ use crate::command::lookup::resolve;
 use crate::command::{Command, pubsub};
 use crate::data::context::{After, Context, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA};
+use crate::error::{
+    CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA,
+};
 use crate::metrics::Outcome;
 use crate::net::{MAX_FETCHES, Output};
 use crate::resp::{Args, OwnedRequest, Reply};
@@ -516,8 +518,7 @@ impl Turn<'_> {
         // The Sentinels of an old Redis send `REPLICAOF` and `CLIENT KILL` in one transaction. None of it may run.
         let names_source = matches!(spec.full_name, "replicaof" | "slaveof") && !args.is(1, "NO");
         if spec.flags.contains(Flags::NO_MULTI) || names_source {
-            let error = CommandError::text("ERR Command not allowed inside a transaction");
-            return self.reject(session, output, Some(spec), &error);
+            return self.reject(session, output, Some(spec), &IN_TRANSACTION);
         }
         if limit != 0 && transaction.commands().len() >= limit {
             let error = CommandError::new(format!(

@@ -80,6 +80,14 @@ impl CommandError {
         }
     }
 
+    /// The error for a subcommand with invalid options.
+    pub fn wrong_subcommand(container: &str, subcommand: &[u8]) -> CommandError {
+        CommandError::new(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
+            clipped(subcommand)
+        ))
+    }
+
     /// A formatted text, with its code.
     pub fn new(text: impl Into<String>) -> CommandError {
         CommandError::Text(Cow::Owned(text.into()))
@@ -134,6 +142,19 @@ pub const SCRIPT_NOT_RUN: CommandError = CommandError::retry(
 /// would be shorter or longer than it states.
 pub const WRONG_LENGTH: CommandError =
     CommandError::text("ERR a stored value is malformed; the connection is closed");
+
+pub const IN_TRANSACTION: CommandError =
+    CommandError::text("ERR Command not allowed inside a transaction");
+
+/// The reply to the smallest integer, in an argument whose sign selects a mode.
+pub const BEYOND_RANGE: CommandError = CommandError::text(
+    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+);
+
+/// The first 128 bytes of an argument, for the text of an error.
+pub fn clipped(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(128)])
+}
 
 /// Parses an integer argument.
 ///

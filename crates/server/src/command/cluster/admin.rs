@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardCount, ShardId, Sharding};
 
-use super::{cluster, without_cluster};
+use super::{cluster, running_node, without_cluster};
 use crate::cluster::{AdminRequest, ClusterNode, NodeError};
 use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, LOADING, whole};
+use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::value::integer;
 
@@ -21,10 +21,7 @@ fn have_done(
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
-    cx.offload_ok(reply, move |server| {
-        let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
-        work(node.ok_or(LOADING)?).map_err(CommandError::of_node)
-    })
+    cx.offload_ok(reply, move |server| work(running_node(server)?).map_err(CommandError::of_node))
 }
 
 fn grant(cx: &mut Context<'_, '_>, request: AdminRequest, reply: &mut Reply<'_>) -> CommandResult {
@@ -173,8 +170,7 @@ pub(in crate::command) fn init(
         }
     }
     cx.offload(reply, move |server, reply| {
-        let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
-        reply.count(node.ok_or(LOADING)?.init(shards, replicas).map_err(CommandError::of_node)?);
+        reply.count(running_node(server)?.init(shards, replicas).map_err(CommandError::of_node)?);
         Ok(())
     })
 }

@@ -16,15 +16,16 @@ mod replies;
 mod slots;
 mod text;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_topology::{NodeId, NodeName, RedisView, ShardId, Slot};
 
 use super::definition::Command;
 use super::help;
-use crate::cluster::{ClusterView, Clustered};
+use crate::cluster::{ClusterNode, ClusterView, Clustered};
 use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, LOADING, whole};
+use crate::error::{CommandError, CommandResult, LOADING, clipped, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::server::shared::compare;
@@ -311,6 +312,11 @@ fn sharded<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
     if cx.server().is_sharded() { cluster(cx) } else { Err(DISABLED) }
 }
 
+/// This node, once it has started.
+fn running_node(server: &Server) -> Result<&Arc<ClusterNode>, CommandError> {
+    server.cluster.as_ref().and_then(|cluster| cluster.node.get()).ok_or(LOADING)
+}
+
 /// Why this node knows no cluster: it is starting, or belongs to none.
 pub(crate) fn without_cluster(server: &Server) -> CommandError {
     match &server.cluster {
@@ -331,10 +337,7 @@ fn answer(
 
 /// The node that a word names: by its name of 40 digits, as in Redis, or by its id.
 fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
-    let unknown = || {
-        let word = String::from_utf8_lossy(&word[..word.len().min(128)]);
-        CommandError::new(format!("ERR Unknown node {word}"))
-    };
+    let unknown = || CommandError::new(format!("ERR Unknown node {}", clipped(word)));
     let text = std::str::from_utf8(word).map_err(|_| unknown())?.to_ascii_lowercase();
     let cluster = view.topology.cluster();
     let mut ids = view.topology.nodes().map(|node| node.id);
@@ -473,8 +476,7 @@ fn repair(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn status(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     cx.offload(reply, |server, reply| {
-        let node = server.cluster.as_ref().and_then(|cluster| cluster.node.get());
-        let node = node.ok_or(LOADING)?;
+        let node = running_node(server)?;
         let mut status = node.status().map_err(CommandError::of_node)?;
         status.configuration = Some(compare::status(server, &node.profiles(&status)));
         let text = serde_json::to_vec(&status).map_err(CommandError::because)?;

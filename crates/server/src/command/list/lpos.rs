@@ -3,7 +3,7 @@ use crate::command::counts::parse_limit;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::data::list::Search;
-use crate::error::{CommandError, CommandResult, whole};
+use crate::error::{BEYOND_RANGE, CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 use crate::value::list::End;
@@ -55,10 +55,7 @@ fn parse_rank(word: &[u8]) -> Result<i64, CommandError> {
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
              or use negative to start from the end of the list",
         )),
-        i64::MIN => Err(CommandError::text(
-            "ERR value is out of range, value must between -9223372036854775807 and \
-             9223372036854775807",
-        )),
+        i64::MIN => Err(BEYOND_RANGE),
         rank => Ok(rank),
     }
 }

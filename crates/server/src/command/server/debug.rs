@@ -8,7 +8,7 @@ use super::lifecycle;
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, clipped};
 use crate::resp::{Args, Protocol, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
@@ -24,9 +24,6 @@ const INTERNAL: &str = "\
     pause-cron populate quicklist quicklist-packed-threshold replicate replybuffer restart sdslen \
     segfault set-disable-deny-scripts set-skip-checksum-validation stringmatch-len stringmatch-test \
     structsize ziplist";
-
-/// Maximum length of a subcommand in an error.
-const MAX_SHOWN: usize = 128;
 
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
@@ -50,15 +47,13 @@ fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
-    let given = String::from_utf8_lossy(&given[..given.len().min(MAX_SHOWN)]);
     if INTERNAL.split(' ').any(|internal| internal.as_bytes() == subcommand) {
+        let given = clipped(given);
         return CommandError::new(format!(
             "ERR DEBUG {given} is not supported by this server. Try DEBUG HELP."
         ));
     }
-    CommandError::new(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{given}'. Try DEBUG HELP."
-    ))
+    CommandError::wrong_subcommand("DEBUG", given)
 }
 
 /// `DEBUG SLEEP seconds`

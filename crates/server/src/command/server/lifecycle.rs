@@ -11,7 +11,7 @@ use crate::cluster::NotWhole;
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
 use crate::dump_files;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
 use crate::metrics::Outcome;
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -146,7 +146,7 @@ fn background_save(
 fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     if cx.mode == Mode::Transaction {
         // It may take long, and would block all other writers.
-        return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+        return Err(IN_TRANSACTION);
     }
     let directory = std::str::from_utf8(directory);
     let directory = directory.map_err(|_| CommandError::text("ERR the directory must be UTF-8"))?;

@@ -2,7 +2,7 @@
 
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
 use crate::replica::{self, Order, Source};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -38,7 +38,7 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     if cx.mode == Mode::Transaction {
         // It waits for writes, which wait for the transaction.
-        return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+        return Err(IN_TRANSACTION);
     }
     let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
         true => Order::EndIfWhole,

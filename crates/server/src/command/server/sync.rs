@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::dump_files::{self, Content};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, clipped};
 use crate::replicas::{self, Request};
 use crate::resp::{Args, Reply};
 use crate::server::build::random_id;
@@ -74,7 +74,7 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
             // They describe the replica.
             b"ip-address" | b"version" => {}
             name => {
-                let name = String::from_utf8_lossy(&name[..name.len().min(128)]).into_owned();
+                let name = clipped(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
             }
         }

@@ -182,15 +182,17 @@ fn show(set: &Set, reply: &mut Reply<'_>) {
     set.iter().for_each(|member| reply.bulk(member.as_bytes()));
 }
 
-/// Replaces the value of `key` by a set, and replies with its length.
+/// Replaces the value of the first key by the combination of the others. Replies with its length.
 fn store(
     cx: &mut Context<'_, '_>,
-    key: &[u8],
-    set: &Set,
-    event: &'static str,
+    args: Args<'_>,
+    operation: Operation,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    cx.set(key).replace(set, event)?;
+    let set = combine(cx, operation, args.iter().skip(2), usize::MAX)?;
+    // The event has the name of the command.
+    let event = cx.spec.full_name;
+    cx.set(&args[1]).replace(&set, event)?;
     reply.count(set.len());
     Ok(())
 }
@@ -234,8 +236,7 @@ fn parse_counted<'a>(
 
 /// `SINTERSTORE destination key [key …]`
 fn sinterstore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let common = combine(cx, Operation::Intersection, args.iter().skip(2), usize::MAX)?;
-    store(cx, &args[1], &common, "sinterstore", reply)
+    store(cx, args, Operation::Intersection, reply)
 }
 
 /// `SUNION key [key …]`
@@ -253,8 +254,7 @@ fn sunioncard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `SUNIONSTORE destination key [key …]`
 fn sunionstore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let all = combine(cx, Operation::Union, args.iter().skip(2), usize::MAX)?;
-    store(cx, &args[1], &all, "sunionstore", reply)
+    store(cx, args, Operation::Union, reply)
 }
 
 /// `SDIFF key [key …]`
@@ -272,6 +272,5 @@ fn sdiffcard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `SDIFFSTORE destination key [key …]`
 fn sdiffstore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let left = combine(cx, Operation::Difference, args.iter().skip(2), usize::MAX)?;
-    store(cx, &args[1], &left, "sdiffstore", reply)
+    store(cx, args, Operation::Difference, reply)
 }

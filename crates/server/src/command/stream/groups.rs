@@ -1,7 +1,7 @@
 //! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
 
 use super::entries::parse_ids;
-use super::{enter, no_such_group, wrong_subcommand};
+use super::{enter, no_such_group};
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
@@ -119,7 +119,7 @@ impl Options {
                     count => Some(u64::try_from(count).map_err(|_| NEGATIVE_COUNT)?),
                 };
             } else {
-                return Err(wrong_subcommand("XGROUP", &args[1]));
+                return Err(CommandError::wrong_subcommand("XGROUP", &args[1]));
             }
             at += 1;
         }

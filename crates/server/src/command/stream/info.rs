@@ -1,6 +1,6 @@
 //! `XINFO`: a stream, its groups and their consumers.
 
-use super::{decode_groups, no_such_group, write_entries, write_entry, write_id, wrong_subcommand};
+use super::{decode_groups, no_such_group, write_entries, write_entry, write_id};
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
@@ -148,7 +148,7 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
             Ok(0) => usize::MAX,
             count => count.unwrap_or(DEFAULT_COUNT),
         })),
-        _ => Err(wrong_subcommand("XINFO", &args[1])),
+        _ => Err(CommandError::wrong_subcommand("XINFO", &args[1])),
     }
 }
 

@@ -79,14 +79,6 @@ fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
     ))
 }
 
-/// The error for a subcommand with invalid options.
-fn wrong_subcommand(container: &str, subcommand: &[u8]) -> CommandError {
-    CommandError::new(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
-        String::from_utf8_lossy(subcommand)
-    ))
-}
-
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {
     let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
     reply.bulk(&[millis.as_bytes(), b"-", sequence.as_bytes()].concat());
