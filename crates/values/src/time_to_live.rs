@@ -26,6 +26,19 @@ pub enum Base {
     Epoch,
 }
 
+/// The unit and the base of the option `EX`, `PX`, `EXAT` or `PXAT`, in any case.
+#[inline]
+pub fn parse_unit(option: &[u8]) -> Option<(Unit, Base)> {
+    const OPTIONS: [(&[u8], Unit, Base); 4] = [
+        (b"EX", Unit::Seconds, Base::Now),
+        (b"PX", Unit::Milliseconds, Base::Now),
+        (b"EXAT", Unit::Seconds, Base::Epoch),
+        (b"PXAT", Unit::Milliseconds, Base::Epoch),
+    ];
+    let named = OPTIONS.iter().find(|(name, ..)| option.eq_ignore_ascii_case(name));
+    named.map(|&(_, unit, base)| (unit, base))
+}
+
 /// The current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {

@@ -55,7 +55,7 @@ pub fn divide(
         return Ok(None);
     };
     elements.write(&batch)?;
-    let bytes = division.end.map_or_else(|| id.root().to_vec(), |end| id.expiring_root(end));
+    let bytes = id.root_until(division.end);
     let owner = (id.key(Part::Owner, &[]), owner(keyspace.number(), key));
     Ok(Some(Root { tag: value_type.root_tag(), bytes, owner }))
 }

@@ -13,9 +13,9 @@ use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::data::all_keys::{Found, Matches};
+use crate::data::all_keys::Matches;
 use crate::error::{CommandError, whole};
-use crate::resp::{Args, Reply};
+use crate::resp::{Args, CountedItems, Reply};
 use crate::value::integer::Text;
 
 /// The default of `COUNT`, as in Redis.
@@ -23,19 +23,61 @@ const DEFAULT_COUNT: u64 = 10;
 /// Number of hashes.
 const HASHES: u64 = 1 << 32;
 
+/// Whether a command has the option `NOVALUES`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NoValues {
+    Allowed,
+    Refused,
+}
+
+/// One call of `HSCAN`, `SSCAN` or `ZSCAN`.
+pub(super) struct ElementScan<'a> {
+    cursor: u64,
+    /// As in Redis, invalid options are an error only if the collection exists.
+    options: Result<ScanOptions<'a>, CommandError>,
+}
+
+impl<'a> ElementScan<'a> {
+    /// Parses a whole request. Fails only if the cursor is invalid.
+    pub(super) fn parse(args: Args<'a>, no_values: NoValues) -> Result<Self, CommandError> {
+        let cursor = parse_cursor(&args[2])?;
+        Ok(ElementScan { cursor, options: ScanOptions::parse(args.from(3), no_values) })
+    }
+
+    /// The range of hashes whose elements the call returns, if the collection has `length` elements.
+    /// Empty if the options are invalid.
+    pub(super) fn hashes(&self, length: usize) -> RangeInclusive<u64> {
+        let width = self.options.as_ref().map_or(0, |options| Page::width(options, length));
+        let end = self.cursor.saturating_add(width).min(HASHES);
+        if self.cursor >= end {
+            return RangeInclusive::new(1, 0);
+        }
+        self.cursor << 32..=((end - 1) << 32 | u64::from(u32::MAX))
+    }
+
+    /// Begins [the page](Page::new) of the call. Fails if the options are invalid.
+    pub(super) fn page(
+        &self,
+        length: Option<usize>,
+        reply: &Reply<'_>,
+    ) -> Result<Page, CommandError> {
+        Ok(Page::new(self.cursor, &self.options.clone()?, length, reply))
+    }
+}
+
 /// The arguments behind the cursor.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ScanOptions<'a> {
+struct ScanOptions<'a> {
     count: u64,
     pattern: Option<&'a [u8]>,
     /// `NOVALUES`: only the names are returned.
-    pub(super) is_without_values: bool,
+    is_without_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
     /// # Errors
     /// If an option is unknown or has no valid value.
-    pub(super) fn parse(args: Args<'a>) -> Result<ScanOptions<'a>, CommandError> {
+    fn parse(args: Args<'a>, no_values: NoValues) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
         let mut number = 0;
@@ -57,18 +99,10 @@ impl<'a> ScanOptions<'a> {
             }
             number += 2;
         }
-        Ok(options)
-    }
-
-    /// Refuses `NOVALUES`.
-    ///
-    /// # Errors
-    /// If it was given.
-    pub(super) fn expect_no_values(self) -> Result<ScanOptions<'a>, CommandError> {
-        if self.is_without_values {
+        if options.is_without_values && no_values == NoValues::Refused {
             return Err(CommandError::text("ERR NOVALUES option can only be used in HSCAN"));
         }
-        Ok(self)
+        Ok(options)
     }
 }
 
@@ -86,13 +120,14 @@ pub(super) struct Page {
     from: u64,
     to: u64,
     matches: Matches,
-    found: Found,
+    is_without_values: bool,
+    found: CountedItems,
 }
 
 impl Page {
     /// A page of a collection with `length` elements, or all that is left if Redis would store the
     /// collection in one piece, and `length` is `None`.
-    pub(super) fn new(
+    fn new(
         cursor: u64,
         options: &ScanOptions<'_>,
         length: Option<usize>,
@@ -103,7 +138,8 @@ impl Page {
             from: cursor,
             to: cursor.saturating_add(width),
             matches: Matches::new(options.pattern),
-            found: Found::new(reply.fragment()),
+            is_without_values: options.is_without_values,
+            found: CountedItems::new(reply),
         }
     }
 
@@ -120,40 +156,28 @@ impl Page {
             && self.matches.accept(name)
     }
 
-    /// Adds a name or a value.
-    pub(super) fn add(&mut self, text: &[u8]) {
-        self.found.add(text);
+    /// Adds the name of an element.
+    pub(super) fn add(&mut self, name: &[u8]) {
+        self.found.add().bulk(name);
     }
 
-    /// Replies with the next cursor and what was added.
-    pub(super) fn show(&self, reply: &mut Reply<'_>) {
-        let next = if self.to >= HASHES { 0 } else { self.to };
-        reply.array(2);
-        reply.bulk(Text::of_u64(next).as_bytes());
-        self.found.show(reply);
+    /// Adds the value of the last element, unless `NOVALUES` was given.
+    pub(super) fn add_value(&mut self, value: &[u8]) {
+        if !self.is_without_values {
+            self.found.add().bulk(value);
+        }
     }
 }
 
-/// The range of hashes whose elements one call returns, if the collection has `length` elements. Empty
-/// if the options are invalid.
-pub(super) fn page_hashes(
-    cursor: u64,
-    options: &Result<ScanOptions<'_>, CommandError>,
-    length: usize,
-) -> RangeInclusive<u64> {
-    let width = options.as_ref().map_or(0, |options| Page::width(options, length));
-    let end = cursor.saturating_add(width).min(HASHES);
-    if cursor >= end {
-        return RangeInclusive::new(1, 0);
-    }
-    cursor << 32..=((end - 1) << 32 | u64::from(u32::MAX))
-}
-
-/// The reply for a key that does not exist.
-pub(super) fn show_nothing(reply: &mut Reply<'_>) {
+/// Replies with the next cursor and the elements of a page. There is no page if the key does not exist.
+pub(super) fn show_page(page: Option<Page>, reply: &mut Reply<'_>) {
+    let next = page.as_ref().map(|page| page.to).filter(|to| *to < HASHES).unwrap_or(0);
     reply.array(2);
-    reply.bulk(b"0");
-    reply.array(0);
+    reply.bulk(Text::of_u64(next).as_bytes());
+    match page {
+        Some(page) => page.found.write_array(reply),
+        None => reply.array(0),
+    }
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 //! Redis caches an estimate in the value when `PFCOUNT` computes it. Here a read does not write, so
 //! only estimates that came with a value are used.
 
+use aryavarth::UnixMillis;
+
 use super::definition::Command;
 use super::distinct_keys::DistinctKeys;
-use crate::data::context::{Context, Value};
+use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -75,28 +77,27 @@ impl From<HyperLogLogError> for CommandError {
     }
 }
 
+/// The HyperLogLog at `key`, and its deadline.
 fn load(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-) -> Result<Option<(HyperLogLog, Value)>, CommandError> {
-    let Some(mut value) = cx.string(key).value()? else { return Ok(None) };
-    Ok(Some((HyperLogLog::new(std::mem::take(&mut value.bytes))?, value)))
+) -> Result<Option<(HyperLogLog, Option<UnixMillis>)>, CommandError> {
+    let Some(value) = cx.string(key).value()? else { return Ok(None) };
+    Ok(Some((HyperLogLog::new(value.bytes)?, value.expires_at)))
 }
 
-/// Stores a HyperLogLog in place of `old`, whose deadline remains.
 fn store(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     value: &HyperLogLog,
-    old: Option<Value>,
+    expires_at: Option<UnixMillis>,
 ) -> CommandResult {
-    let expires_at = old.and_then(|old| old.expires_at);
     cx.string(key).set(value.as_bytes(), expires_at, "pfadd")
 }
 
 /// `PFADD key [element [element …]]`
 fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (mut value, old) = load(cx, &args[1])?.unzip();
+    let (mut value, expires_at) = load(cx, &args[1])?.unzip();
     let mut is_changed = value.is_none();
     let value = value.get_or_insert_default();
     for element in args.iter().skip(2) {
@@ -104,7 +105,7 @@ fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     }
     if is_changed {
         value.outdate();
-        store(cx, &args[1], value, old)?;
+        store(cx, &args[1], value, expires_at.flatten())?;
     }
     reply.integer(i64::from(is_changed));
     Ok(())
@@ -137,28 +138,28 @@ fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool),
 /// `PFMERGE destkey [sourcekey [sourcekey …]]`
 fn pfmerge(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (registers, is_dense) = merged(cx, args.from(1))?;
-    let (value, old) = load(cx, &args[1])?.unzip();
+    let (value, expires_at) = load(cx, &args[1])?.unzip();
     let mut value = value.unwrap_or_default();
     if is_dense {
         value.make_dense()?;
     }
     value.merge(&registers)?;
     value.outdate();
-    store(cx, &args[1], &value, old)?;
+    store(cx, &args[1], &value, expires_at.flatten())?;
     reply.ok();
     Ok(())
 }
 
 /// `PFDEBUG GETREG|DECODE|ENCODING|TODENSE key`
 fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Some((mut value, old)) = load(cx, &args[2])? else {
+    let Some((mut value, expires_at)) = load(cx, &args[2])? else {
         return Err(CommandError::text("ERR The specified key does not exist"));
     };
     let was_dense = value.is_dense();
     let becomes_dense = args.is(1, "GETREG") || args.is(1, "TODENSE");
     if becomes_dense && !was_dense {
         value.make_dense()?;
-        store(cx, &args[2], &value, Some(old))?;
+        store(cx, &args[2], &value, expires_at)?;
     }
     if args.is(1, "GETREG") {
         let registers = value.registers()?;

@@ -1,16 +1,13 @@
 //! `MULTI EXEC DISCARD WATCH UNWATCH`: several commands as one step, and one batch on disk.
 //! [`crate::run::transaction`] runs them.
 
-use std::sync::atomic::Ordering;
-
 use super::definition::Command;
 use super::registry::RESOLVER;
-use crate::data::context::{After, Context};
+use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::run::transaction::{self, forget_watched};
 use crate::session::Transaction;
-use crate::session::watched_keys::Watched;
 use crate::spec::arg;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -58,9 +55,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("Forget about all watched keys", "2.2.0", "O(1)"),
 ];
 
-/// Maximum number of keys that `WATCH` passes before other connections are served.
-const WATCHED_AT_ONCE: usize = 8192;
-
 /// `MULTI`
 fn multi(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.session.transaction.is_some() {
@@ -88,30 +82,7 @@ fn watch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     if cx.session.transaction.is_some() {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
-    let (database, keyspace) = (cx.turn.database, cx.keyspace().number());
-    let passed = cx.session.waiting.watched;
-    for (number, key) in args.iter().skip(1).enumerate().skip(passed) {
-        if number == passed + WATCHED_AT_ONCE {
-            cx.session.waiting.watched = number;
-            cx.after = After::Turn;
-            return Ok(());
-        }
-        if cx.session.watched.contains(database, key) {
-            continue;
-        }
-        let flag = cx.session.watch_flag.clone();
-        // From here on, writes raise the flag. What is read next can only be newer.
-        cx.queue().watch(keyspace, key, &flag);
-        let expiry = cx.expiry(key);
-        // A key that cannot be read stays watched.
-        let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
-        let watched = Watched { queue_id: cx.queue_id, expires_at };
-        cx.session.watched.insert(database, key, watched);
-        cx.session.client.watched.store(cx.session.watched.len(), Ordering::Relaxed);
-        expiry?;
-    }
-    reply.ok();
-    Ok(())
+    transaction::watch(cx, args.from(1), reply)
 }
 
 /// `UNWATCH`

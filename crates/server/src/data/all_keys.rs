@@ -4,6 +4,7 @@ mod count;
 mod random;
 mod remove;
 mod scan;
+mod slot;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::{EntryRef, Error, Keyspace, ScanPosition};
 
-pub(crate) use self::count::show_count;
+pub(crate) use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
 pub(crate) use self::random::show_random;
 pub(crate) use self::remove::{remove, remove_in_transaction, remove_of_shards};
-pub(crate) use self::scan::{Found, Matches, Scan, Types, show_matching, show_page};
+pub(crate) use self::scan::{Matches, Scan, Types, show_matching, show_page};
+pub(crate) use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::clients::Client;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
@@ -30,14 +32,14 @@ const LEFT: CommandError = CommandError::text("ERR client disconnected");
 
 /// The command that scans all keys of its database, and its client.
 #[derive(Clone)]
-pub(crate) struct Asker {
+struct Asker {
     mode: Mode,
     keyspace: Keyspace,
     client: Arc<Client>,
 }
 
 impl Asker {
-    pub fn of(cx: &Context<'_, '_>) -> Asker {
+    fn of(cx: &Context<'_, '_>) -> Asker {
         let client = Arc::clone(&cx.session.client);
         Asker { mode: cx.mode, keyspace: cx.keyspace().clone(), client }
     }
@@ -59,7 +61,7 @@ impl Asker {
 /// # Errors
 /// If the server is closing or the client has left. If a key is corrupt, after all others were
 /// shown.
-pub(crate) fn each_entry(
+fn each_entry(
     server: &Server,
     asker: &Asker,
     mut show: impl FnMut(EntryRef<'_>) -> ControlFlow<()>,
@@ -85,10 +87,7 @@ pub(crate) fn each_entry(
 }
 
 /// Calls `show` for every key of a snapshot of the asker's database. Returns `false` if the snapshot has
-/// ended before, as on a full disk.
-///
-/// # Errors
-/// As [`each_entry`].
+/// ended before, as on a full disk. Fails as [`each_entry`] does.
 fn each_key_of_snapshot(
     server: &Server,
     asker: &Asker,

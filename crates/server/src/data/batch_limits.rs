@@ -17,11 +17,13 @@ const MAX_BEFORE_LAST: u64 = MAX_SEGMENT_SIZE - (1 << 20);
 /// The same in a cluster: the longest value, and room for earlier writes.
 const MAX_CLUSTERED: u64 = MAX_CLUSTERED_VALUE + (8 << 20);
 /// Maximum size of a record besides its key and its value, in bytes.
-const RECORD_OVERHEAD: u64 = 48;
+pub(super) const RECORD_OVERHEAD: u64 = 48;
 /// Maximum size of the record of an element besides its name and its value, in bytes.
 pub(crate) const ELEMENT_OVERHEAD: u64 = RECORD_OVERHEAD + elements::KEY_OVERHEAD as u64;
 
 /// Checks the writes of a command against the limits of a batch.
+///
+/// The error of a check names the limit that is exceeded. A check also fails if `open` refuses a key.
 pub(crate) struct BatchLimits<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -29,9 +31,6 @@ pub(crate) struct BatchLimits<'h, 'c, 's> {
 impl BatchLimits<'_, '_, '_> {
     /// Checks that the store accepts this key with a value of `length` bytes. Otherwise the whole
     /// batch would fail, including the commands of other clients.
-    ///
-    /// # Errors
-    /// Names the limit that is exceeded. Also if `open` refuses the key.
     #[inline]
     pub fn check(&mut self, key: &[u8], length: usize) -> CommandResult {
         self.cx.open(key, Opening::Write)?;
@@ -62,9 +61,6 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks several writes, each by itself and all together.
-    ///
-    /// # Errors
-    /// As [`check`](BatchLimits::check).
     pub fn check_all<'k>(
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
@@ -89,9 +85,6 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks that one batch can remove `from` and write `length` bytes to `to`.
-    ///
-    /// # Errors
-    /// As [`check`](BatchLimits::check).
     pub fn check_move(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
         self.check(to, length)?;
         let last = record(to, length);
@@ -99,9 +92,6 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks that one batch can remove all of `keys`.
-    ///
-    /// # Errors
-    /// As [`check`](BatchLimits::check).
     pub fn check_removals<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> CommandResult {
         let (total, last) =
             keys.fold((0, 0), |(total, _), key| (total + record(key, 0), record(key, 0)));
@@ -110,9 +100,6 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Checks that one batch can contain this number of changes of elements. `bytes` is the length of
     /// all their names and values.
-    ///
-    /// # Errors
-    /// As [`check`](BatchLimits::check).
     pub(crate) fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
         self.cx.work().expect_bytes(bytes)?;
         if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(TOO_MUCH) }
@@ -120,9 +107,6 @@ impl BatchLimits<'_, '_, '_> {
 
     /// As [`check_elements`](BatchLimits::check_elements), for commands that can write the collection
     /// in another way if one batch cannot contain the changes.
-    ///
-    /// # Errors
-    /// As [`find_room`](BatchLimits::find_room).
     pub(crate) fn has_room_for_elements(
         &mut self,
         changes: usize,

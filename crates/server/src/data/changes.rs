@@ -125,9 +125,6 @@ impl Change {
     }
 
     /// Runs `work`. If it writes, the commands stand for all its writes.
-    ///
-    /// # Errors
-    /// Those of `work`.
     #[inline]
     pub fn write<'c, 's, R>(
         self,
@@ -214,9 +211,7 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
 
 /// As [`whole`], for the large collection with this root.
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
-    let value_type = ValueType::of(root.tag)?;
-    let root = Root::read(value_type, &root.bytes, root.expires_at)?;
-    let packed = cx.collections().packed_by_root(value_type, root).ok()?;
+    let packed = cx.collections().packed_by_root(Root::of(root)?).ok()?;
     let mut description = Description::new(&cx.server().store, key);
     description.replace(packed.effect());
     description.finish()

@@ -41,6 +41,9 @@ enum Content<R> {
 }
 
 /// Finds and writes whole values, whether they are one record or many.
+///
+/// Reads fail as [`Context::read`] does, and with `WRONGTYPE` if they expect another type. Writes fail
+/// as [`Context::put`] does.
 pub(crate) struct Collections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -49,10 +52,6 @@ impl Collections<'_, '_, '_> {
     /// Calls `take` with the record of `key` if that is a small collection. If it is the root of a
     /// large one, locks the collection and returns the root. `take` may be called twice; the last
     /// result counts.
-    ///
-    /// # Errors
-    /// `WRONGTYPE` if the key has a value of another type. Otherwise as [`read`](Context::read),
-    /// also for the next functions.
     #[inline]
     pub(in crate::data) fn find_collection<R>(
         &mut self,
@@ -64,9 +63,6 @@ impl Collections<'_, '_, '_> {
     }
 
     /// As [`find_collection`](Collections::find_collection), for a collection of any of these types.
-    ///
-    /// # Errors
-    /// As [`find_collection`](Collections::find_collection).
     #[inline]
     pub(in crate::data) fn find_any_of<const N: usize, R>(
         &mut self,
@@ -102,9 +98,6 @@ impl Collections<'_, '_, '_> {
     }
 
     /// As [`find_collection`](Collections::find_collection), and decodes a small collection.
-    ///
-    /// # Errors
-    /// As [`find_collection`](Collections::find_collection).
     pub(in crate::data) fn find_decoded<C: Collection>(
         &mut self,
         key: &[u8],
@@ -121,9 +114,6 @@ impl Collections<'_, '_, '_> {
 
     /// The number of elements of the collection at `key`; 0 if there is none. `count` counts those of a
     /// small collection.
-    ///
-    /// # Errors
-    /// As [`find_collection`](Collections::find_collection).
     pub(in crate::data) fn length<C: Collection>(
         &mut self,
         key: &[u8],
@@ -138,9 +128,6 @@ impl Collections<'_, '_, '_> {
 
     /// A copy of the value of `key`, which has any type. A large collection is packed into one
     /// value.
-    ///
-    /// # Errors
-    /// As [`read`](Context::read).
     pub(in crate::data) fn whole_value(
         &mut self,
         key: &[u8],
@@ -175,17 +162,11 @@ impl Collections<'_, '_, '_> {
             Some(root) if is_root(root.tag) => root,
             latest => return Ok(latest),
         };
-        let value_type = ValueType::of(root.tag).ok_or(MALFORMED)?;
-        let root = Root::read(value_type, &root.bytes, root.expires_at).ok_or(MALFORMED)?;
-        self.packed_by_root(value_type, root).map(Some)
+        self.packed_by_root(Root::of(&root).ok_or(MALFORMED)?).map(Some)
     }
 
-    pub(in crate::data) fn packed_by_root(
-        &mut self,
-        value_type: ValueType,
-        root: Root,
-    ) -> Result<Value, CommandError> {
-        let Root { id, expires_at, .. } = root;
+    pub(in crate::data) fn packed_by_root(&mut self, root: Root) -> Result<Value, CommandError> {
+        let Root { value_type, id, expires_at, .. } = root;
         let parts = types::main_parts(value_type).ok_or(MALFORMED)?;
         let elements = Elements::in_parts(self.cx, id, parts).all()?;
         self.cx.work().expect_bytes(elements.iter().map(|element| element.value.len()).sum())?;
@@ -201,9 +182,6 @@ impl Collections<'_, '_, '_> {
     }
 
     /// As [`read`](Context::read), but `take` gets a large collection as one packed value.
-    ///
-    /// # Errors
-    /// As [`read`](Context::read).
     pub(crate) fn read_whole<R>(
         &mut self,
         key: &[u8],
@@ -225,9 +203,6 @@ impl Collections<'_, '_, '_> {
 
     /// Writes a whole collection, and publishes `event`. An empty one removes the key, which
     /// publishes `del`, too.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put).
     pub(in crate::data) fn store<C: Collection>(
         &mut self,
         key: &[u8],
@@ -244,9 +219,6 @@ impl Collections<'_, '_, '_> {
 
     /// Replaces the value of `key`, which may have any type, by a collection that never expires. An
     /// empty one removes the key, which publishes only `del`.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put).
     pub(in crate::data) fn replace<C: Collection>(
         &mut self,
         key: &[u8],
@@ -263,9 +235,6 @@ impl Collections<'_, '_, '_> {
     }
 
     /// As [`store`](Collections::store), but an empty collection remains.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put).
     pub(in crate::data) fn store_even_empty<C: Collection>(
         &mut self,
         key: &[u8],
@@ -289,9 +258,6 @@ impl Collections<'_, '_, '_> {
 
     /// Called after a command has changed elements of the collection at `key`. Removes the key if
     /// the collection is empty now. Publishes `event`.
-    ///
-    /// # Errors
-    /// If the collection cannot be read.
     pub(in crate::data) fn changed<C: Collection>(
         &mut self,
         key: &[u8],

@@ -118,6 +118,8 @@ pub enum After {
 pub type Handler = fn(&mut Context<'_, '_>, Args<'_>, &mut Reply<'_>) -> CommandResult;
 
 /// One call of a command, and its way to the data.
+///
+/// All functions that read a key fail as [`read`](Context::read) does.
 pub struct Context<'c, 's> {
     pub(crate) turn: &'c mut Turn<'s>,
     pub session: &'c mut Session,
@@ -318,9 +320,6 @@ impl<'s> Context<'_, 's> {
     }
 
     /// As [`read`](Context::read), without counting a hit or a miss.
-    ///
-    /// # Errors
-    /// As [`read`](Context::read).
     #[inline]
     pub(super) fn look_up<R>(
         &mut self,
@@ -417,9 +416,6 @@ impl<'s> Context<'_, 's> {
     /// A copy of the value of `key`, which has any type. Of a large collection, this is only the
     /// root, which can be moved to another key but not copied. See also
     /// [`whole_value`](crate::data::collections::Collections::whole_value).
-    ///
-    /// # Errors
-    /// As [`read`](Context::read), also for the next functions.
     pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
         self.read(key, Value::of)
     }

@@ -129,9 +129,6 @@ impl<'e> Difference<'e> {
 
 impl Selections<'_, '_, '_> {
     /// Whether one batch can contain the difference.
-    ///
-    /// # Errors
-    /// As [`has_room_for_elements`](crate::data::batch_limits::BatchLimits::has_room_for_elements).
     pub(in crate::data) fn has_room_for_difference(
         &mut self,
         key: &[u8],
@@ -144,9 +141,7 @@ impl Selections<'_, '_, '_> {
     }
 
     /// Writes the changed elements of the large collection at `key`.
-    ///
-    /// # Errors
-    /// As [`put`](crate::data::context::Context::put); nothing is written then.
+    /// If it fails, nothing was written.
     pub(in crate::data) fn write_difference<C: Collection>(
         &mut self,
         key: &[u8],

@@ -42,9 +42,6 @@ const MAX_PORTION_BYTES: u64 = 4 << 20;
 impl Collections<'_, '_, '_> {
     /// Writes a value of any type that another key had, or another program has sent. A large one is
     /// stored by elements.
-    ///
-    /// # Errors
-    /// As [`put`](crate::data::context::Context::put).
     pub(super) fn put_whole(&mut self, key: &[u8], value: &Value, event: Event) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
         let Some(value_type) = ValueType::of(*tag).filter(|_| !is_root(*tag)) else {
@@ -72,9 +69,6 @@ impl Collections<'_, '_, '_> {
 
     /// Writes the elements of a value of `length` bytes. Returns the root, which the caller must write
     /// next, or `None` if the value must remain one record.
-    ///
-    /// # Errors
-    /// As [`put`](crate::data::context::Context::put).
     pub(in crate::data) fn divide(
         &mut self,
         key: &[u8],
@@ -123,7 +117,7 @@ impl Collections<'_, '_, '_> {
         if division.scattered == Scattered::No {
             return Ok(None);
         }
-        let root = division.end.map_or_else(|| id.root().to_vec(), |end| id.expiring_root(end));
+        let root = id.root_until(division.end);
         Ok(Some(Value { bytes: root, tag: value_type.root_tag(), expires_at: None }))
     }
 
@@ -147,9 +141,6 @@ impl Collections<'_, '_, '_> {
     /// The value of `from`, which was just read, as it is written to `to`. The elements of a large
     /// collection are copied, so a string with few chunks keeps few. The caller must write the value
     /// next. `None` if there is no value any more.
-    ///
-    /// # Errors
-    /// As [`put`](crate::data::context::Context::put).
     pub(crate) fn copy_of(
         &mut self,
         from: &[u8],

@@ -24,9 +24,6 @@ pub(crate) struct Draws {
 impl Draws {
     /// Draws `count` elements of the collection at `key`. Also returns a selection that contains
     /// them; it is empty if the key does not exist.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(super) fn of<C: Named>(
         cx: &mut Context<'_, '_>,
         key: &[u8],

@@ -38,11 +38,11 @@ use aryavarth::{EntryRef, RangeEnd, UnixMillis};
 use self::stored::StoredElements;
 use self::walk::Walk;
 use super::collections::MALFORMED;
-use super::context::Context;
+use super::context::{Context, Value};
 use crate::error::CommandError;
 use crate::value::elements::{CollectionId, Element, MainParts, Part, root};
 use crate::value::list::End;
-use crate::value::stream::ElementKey;
+use crate::value::stream::{ElementKey, Stream};
 use crate::value::types::{Collection, ValueType};
 use crate::write_path::{BatchId, ElementChange, State, Summary};
 
@@ -67,9 +67,17 @@ impl Root {
         let id = CollectionId::of_root(bytes)?;
         Some(Root { value_type, id, expires_at, end: root::end(bytes) })
     }
+
+    /// As [`read`](Root::read), for a value with the tag of a root.
+    pub(super) fn of(value: &Value) -> Option<Root> {
+        Root::read(ValueType::of(value.tag)?, &value.bytes, value.expires_at)
+    }
 }
 
 /// The elements of a large collection, as a command sees them.
+///
+/// All functions fail if the store cannot be read; a write then changes nothing. Before a write, the
+/// caller must [check](super::batch_limits::BatchLimits::check_elements) that it fits into a batch.
 pub struct Elements<'e, 'c, 's> {
     cx: &'e mut Context<'c, 's>,
     id: CollectionId,
@@ -83,6 +91,10 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         id: CollectionId,
     ) -> Self {
         Elements::in_parts(cx, id, MainParts { main: C::MAIN, last: C::LAST })
+    }
+
+    pub(in crate::data) fn of_stream(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
+        Elements::of::<Stream<'static>>(cx, id)
     }
 
     /// The elements of a collection with these main parts.
@@ -126,9 +138,6 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// The value of an element.
-    ///
-    /// # Errors
-    /// If the store cannot be read, as for all functions here.
     pub fn get(&mut self, part: Part, suffix: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let key = self.id.key(part, suffix);
         self.value(&key)
@@ -366,26 +375,16 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Adds an element that does not exist.
-    ///
-    /// # Errors
-    /// If the collection cannot be read; nothing is written then. The caller must have checked that the
-    /// changes fit into a batch, see [`check_elements`](crate::data::batch_limits::BatchLimits::check_elements).
     pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> Result<(), CommandError> {
         self.change(part, suffix, Some(value), false)
     }
 
     /// Replaces the value of an element that exists.
-    ///
-    /// # Errors
-    /// As [`add`](Elements::add).
     pub fn replace(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> Result<(), CommandError> {
         self.change(part, suffix, Some(value), true)
     }
 
     /// Removes an element that exists.
-    ///
-    /// # Errors
-    /// As [`add`](Elements::add).
     pub fn remove(&mut self, part: Part, suffix: &[u8]) -> Result<(), CommandError> {
         self.change(part, suffix, None, true)
     }

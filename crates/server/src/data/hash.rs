@@ -99,15 +99,20 @@ impl HashAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` for one call of `HSCAN`: with the whole hash, or with its length and the part whose
-    /// hashes are in the range that `hashes` returns for that length. `None` if the hash does not exist.
-    pub fn page(
+    /// Calls `take` for one call of `HSCAN`, with at least the elements whose hashes are in the range that
+    /// `hashes` returns for the length. `take` also gets the length, unless Redis would return the whole
+    /// hash at once. It may be called twice; the last result counts. `None` if the hash does not exist.
+    pub fn page<R>(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,
-        mut take: impl FnMut(Fields<'_>, Option<usize>),
-    ) -> Result<Option<()>, CommandError> {
+        mut take: impl FnMut(Fields<'_>, Option<usize>) -> R,
+    ) -> Result<Option<R>, CommandError> {
         let now = self.cx.now();
-        let take = |packed: &[u8], length| take(Fields::of(packed, now), length);
+        let take = |packed: &[u8], length: Option<usize>| {
+            let fields = Fields::of(packed, now);
+            let length = length.or_else(|| (!fields.is_compact()).then(|| fields.count_all()));
+            take(fields, length)
+        };
         self.cx.selections().packed_page::<Hash, _>(self.key, hashes, take)
     }
 
@@ -169,9 +174,7 @@ impl HashAt<'_, '_, '_> {
                 }));
                 it.remove_fields(absent);
             });
-            change.write(self.cx, |cx| {
-                cx.selections().save_named(self.key, &fields, (KeyEvents::HASH, event))
-            })?;
+            self.cx.selections().save_named(self.key, &fields, change, (KeyEvents::HASH, event))?;
         }
         Ok(result)
     }
@@ -193,7 +196,7 @@ impl HashAt<'_, '_, '_> {
             it.set_fields(fields.value.fields());
             it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
         });
-        change.write(self.cx, |cx| cx.selections().save(self.key, fields, (KeyEvents::HASH, event)))
+        self.cx.selections().save(self.key, fields, change, (KeyEvents::HASH, event))
     }
 
     /// Sets [loaded](HashAt::load) fields with a deadline. If the deadline has passed, removes the

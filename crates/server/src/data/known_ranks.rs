@@ -24,9 +24,6 @@ pub(crate) struct KnownRank {
 
 impl KnownRank {
     /// The rank of `key`. Searches for it only if the last call had another key or another version.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn find(&mut self, view: &OrderedView<'_>, key: &[u8]) -> aryavarth::Result<u64> {
         match self.found {
             Some((version, rank)) if version == view.version() && self.key == key => Ok(rank),
@@ -43,9 +40,6 @@ impl KnownRank {
 impl KnownRanks {
     /// The ranks of the elements in each of `ranges`. Searches for them only if the last call had
     /// other ranges or another version.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn find(
         &mut self,
         view: &OrderedView<'_>,

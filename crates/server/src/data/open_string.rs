@@ -51,44 +51,6 @@ enum Content {
     },
 }
 
-/// Calls `take` with a part of the string at `key`. `part` returns the range for the length of the
-/// string. `take` may be called twice; the last result counts.
-///
-/// # Errors
-/// As [`find_collection`](crate::data::collections::Collections::find_collection), also for the next functions.
-#[inline]
-pub(crate) fn view<R>(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    part: impl Fn(usize) -> Range<usize>,
-    mut take: impl FnMut(&[u8]) -> R,
-) -> Result<Option<R>, CommandError> {
-    let found = cx.collections().find_collection(key, ValueType::String, |entry| {
-        take(&entry.value[part(entry.value.len())])
-    })?;
-    match found {
-        Found::Missing => Ok(None),
-        Found::Small(taken) => Ok(Some(taken)),
-        Found::Large(root) => {
-            let mut string = OpenString::of_root(cx, root)?;
-            let part = part(string.length());
-            cx.work().expect_bytes(part.len())?;
-            cx.charge(part.len())?;
-            string.load(cx, &part)?;
-            Ok(Some(take(&string.read(part))))
-        }
-    }
-}
-
-/// The length of the string at `key`; 0 if there is none.
-pub(crate) fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
-    match cx.collections().find_collection(key, ValueType::String, |entry| entry.value.len())? {
-        Found::Missing => Ok(0),
-        Found::Small(length) => Ok(length),
-        Found::Large(root) => Ok(OpenString::of_root(cx, root)?.length()),
-    }
-}
-
 /// A long string, whose chunks are read one by one.
 pub(super) struct LongString {
     root: Root,
@@ -97,8 +59,6 @@ pub(super) struct LongString {
 }
 
 impl LongString {
-    /// # Errors
-    /// As [`view`], also for the next functions.
     pub fn of_root(cx: &mut Context<'_, '_>, root: Root) -> Result<LongString, CommandError> {
         Ok(LongString { root, length: OpenString::of_root(cx, root)?.length() })
     }
@@ -215,9 +175,7 @@ impl OpenString {
     }
 
     /// Writes the changes, and publishes `event`. The deadline of the key remains.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put); nothing is written then.
+    /// If it fails, nothing was written.
     pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         let change = Change::partial(cx, key, |it| match &self.written {
             // `SETRANGE` creates no empty string.

@@ -23,6 +23,9 @@ use crate::value::table::Table;
 use crate::value::types::{Collection, ValueType};
 
 /// The sets of a command, in the order of its keys. Members of plain sets have a score of 1.
+///
+/// All functions fail if the store cannot be read; `visit` may have been called by then.
+/// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the given types.
 pub(crate) struct Operands(Vec<Operand>);
 
 struct Operand {
@@ -44,10 +47,6 @@ enum Members {
 
 impl Operands {
     /// The sets at `keys`, all as of the same moment. A key that does not exist counts as an empty set.
-    ///
-    /// # Errors
-    /// `WRONGTYPE` if a value has none of these types. Otherwise as [`read`](Context::read), also for
-    /// the next functions.
     pub fn open<'k, const N: usize>(
         cx: &mut Context<'_, '_>,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -67,9 +66,6 @@ impl Operands {
 
     /// Calls `visit` with each member that all sets have, and its scores in the order of the sets.
     /// `most` is the number of members after which `visit` ends the search.
-    ///
-    /// # Errors
-    /// As [`open`](Operands::open). `visit` may have been called.
     pub fn intersect(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -94,9 +90,6 @@ impl Operands {
 
     /// Calls `visit` with each member of the first set that no other one has, and with its score. For
     /// `most`, see [`intersect`](Operands::intersect).
-    ///
-    /// # Errors
-    /// As [`intersect`](Operands::intersect).
     pub fn subtract(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -118,9 +111,6 @@ impl Operands {
 
     /// Calls `visit` with the members of the set at `place`, which is empty afterwards. For `most`, see
     /// [`intersect`](Operands::intersect).
-    ///
-    /// # Errors
-    /// As [`intersect`](Operands::intersect).
     pub fn each(
         &mut self,
         cx: &mut Context<'_, '_>,

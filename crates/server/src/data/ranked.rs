@@ -14,12 +14,9 @@ use crate::value::sorted_set::SortedSet;
 use crate::value::sorted_set::interval::{Bound, Interval};
 use crate::value::types::Collection;
 
-/// A sorted set that finds the places of members.
+/// A sorted set that finds the places of members. All functions fail if the store cannot be read.
 pub trait Ranked {
     /// Number of members.
-    ///
-    /// # Errors
-    /// If the store cannot be read, also for the next functions.
     fn count(&mut self) -> Result<usize, CommandError>;
 
     /// The places of scores.
@@ -31,9 +28,6 @@ pub trait Ranked {
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError>;
-
-    /// The place of a member, and its score.
-    fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError>;
 }
 
 impl Ranked for SortedSet {
@@ -50,11 +44,6 @@ impl Ranked for SortedSet {
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
         Ok(SortedSet::places_of_members(self, interval))
-    }
-
-    fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
-        let place = self.iter().position(|(other, _)| other == member);
-        Ok(place.map(|place| (place, self.score_at(place))))
     }
 }
 
@@ -74,6 +63,16 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         let start = self.elements.rank(Part::Scores, &from)? as usize;
         let length = self.elements.count_between(Part::Scores, &from, to.as_deref())? as usize;
         Ok(start..start + length)
+    }
+
+    /// The place of a member, and its score.
+    pub fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
+        let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
+            return Ok(None);
+        };
+        let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
+        let place = self.elements.rank(Part::Scores, &score_suffix(score, member))?;
+        Ok(Some((place as usize, score)))
     }
 
     /// The members at `places`, which must exist.
@@ -155,14 +154,5 @@ impl Ranked for LargeSortedSet<'_, '_, '_> {
         let behind = |member: &[u8]| [&score_suffix(score, member)[..], &[0]].concat();
         let suffixes = suffixes(interval, |member| score_suffix(score, member), behind);
         self.places(suffixes)
-    }
-
-    fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
-        let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
-            return Ok(None);
-        };
-        let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
-        let place = self.elements.rank(Part::Scores, &score_suffix(score, member))?;
-        Ok(Some((place as usize, score)))
     }
 }

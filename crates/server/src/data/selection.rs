@@ -17,6 +17,7 @@ use std::ops::{Range, RangeInclusive};
 use aryavarth::UnixMillis;
 
 pub use self::named::NamedElements;
+use super::changes::Change;
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use super::difference::{Difference, ElementList, scatter};
@@ -98,15 +99,15 @@ impl<C: Named> Selection<C> {
 }
 
 /// Reads the elements that a command needs, and writes those that it has changed.
+///
+/// Reads fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be read.
+/// Writes fail as [`Context::put`] does.
 pub(crate) struct Selections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
 
 impl Selections<'_, '_, '_> {
     /// The needed elements of a large collection.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub(in crate::data) fn gather<C: Named>(
         &mut self,
         id: CollectionId,
@@ -127,9 +128,6 @@ impl Selections<'_, '_, '_> {
 
     /// The needed elements of the collection at `key`. An empty selection if the key does not
     /// exist.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection), also for the next functions.
     pub(in crate::data) fn select<C: Named>(
         &mut self,
         key: &[u8],
@@ -145,9 +143,6 @@ impl Selections<'_, '_, '_> {
     }
 
     /// As [`select`](Selections::select), for commands that change nothing.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn read_selection<C: Named>(
         &mut self,
         key: &[u8],
@@ -163,9 +158,6 @@ impl Selections<'_, '_, '_> {
     /// Calls `take` with the content of the element `name` of the collection at `key`, see
     /// [`Named::find_packed`]: `None` if it does not exist. `take` may be called twice; the last
     /// result counts.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn named_element<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -193,9 +185,6 @@ impl Selections<'_, '_, '_> {
 
     /// Calls `take` with a packed collection that contains the needed elements of the collection at
     /// `key`. `None` if the key does not exist. `take` may be called twice; the last result counts.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn packed_selection<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -216,9 +205,6 @@ impl Selections<'_, '_, '_> {
     /// Calls `take` with a packed collection for one call of `HSCAN`, `SSCAN` or `ZSCAN`. For a large
     /// collection, `take` also gets the length. The packed collection then contains only the elements
     /// whose hashes are in the range that `hashes` returns for this length.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn packed_page<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -246,9 +232,6 @@ impl Selections<'_, '_, '_> {
 
     /// The members of the sorted set at `key` at the places that `places` returns. Also returns their
     /// places in the selection.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn select_places(
         &mut self,
         key: &[u8],
@@ -270,12 +253,19 @@ impl Selections<'_, '_, '_> {
         Ok((Selection { value, expires_at, large: None }, places))
     }
 
-    /// Writes the changes of a selection, and publishes `event`. If the collection becomes empty, removes
-    /// the key, which also publishes `del`.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put).
+    /// Writes the changes of a selection, which `change` describes, and publishes `event`. If the
+    /// collection becomes empty, removes the key, which also publishes `del`.
     pub(in crate::data) fn save<C: Named>(
+        &mut self,
+        key: &[u8],
+        selection: &Selection<C>,
+        change: Change,
+        event: Event,
+    ) -> CommandResult {
+        change.write(self.cx, |cx| cx.selections().write_selection(key, selection, event))
+    }
+
+    fn write_selection<C: Named>(
         &mut self,
         key: &[u8],
         selection: &Selection<C>,

@@ -41,9 +41,6 @@ pub(crate) fn elements(
 
 /// Elements of a large list or sorted set, beginning at an end: those at `places`, which gets the length.
 /// Reads only these. `None` if there is no such list or set.
-///
-/// # Errors
-/// If the store cannot be read.
 pub(crate) fn elements_at(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::draws::Draws;
 use super::elements::Elements;
 use super::random::generator;
-use super::selection::{Needed, Selection};
+use super::selection::Needed;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -78,14 +78,19 @@ impl SetAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` for one call of `SSCAN`: with the whole set, or with its length and the part whose
-    /// hashes are in the range that `hashes` returns for that length. `None` if the set does not exist.
-    pub fn page(
+    /// Calls `take` for one call of `SSCAN`, with at least the elements whose hashes are in the range that
+    /// `hashes` returns for the length. `take` also gets the length, unless Redis would return the whole
+    /// set at once. It may be called twice; the last result counts. `None` if the set does not exist.
+    pub fn page<R>(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,
-        mut take: impl FnMut(Members<'_>, Option<usize>),
-    ) -> Result<Option<()>, CommandError> {
-        let take = |packed: &[u8], length| take(Members::of(packed), length);
+        mut take: impl FnMut(Members<'_>, Option<usize>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let take = |packed: &[u8], length: Option<usize>| {
+            let members = Members::of(packed);
+            let length = length.or_else(|| (!members.is_compact()).then(|| members.len()));
+            take(members, length)
+        };
         self.cx.selections().packed_page::<Set, _>(self.key, hashes, take)
     }
 
@@ -99,10 +104,8 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
         if added > 0 {
-            Change::partial(self.cx, self.key, |it| it.add_members(members.iter()))
-                .write(self.cx, |cx| {
-                    cx.selections().save_named(self.key, &stored, (KeyEvents::SET, "sadd"))
-                })?;
+            let change = Change::partial(self.cx, self.key, |it| it.add_members(members.iter()));
+            self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "sadd"))?;
         }
         Ok(added)
     }
@@ -112,10 +115,8 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
-            Change::partial(self.cx, self.key, |it| it.remove_members(members.iter()))
-                .write(self.cx, |cx| {
-                    cx.selections().save_named(self.key, &stored, (KeyEvents::SET, "srem"))
-                })?;
+            let change = Change::partial(self.cx, self.key, |it| it.remove_members(members.iter()));
+            self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "srem"))?;
         }
         Ok(removed)
     }
@@ -130,8 +131,8 @@ impl SetAt<'_, '_, '_> {
         let members = picks::at(&picked, stored.value.iter());
         let members: Vec<Vec<u8>> = members.map(|member| member.as_bytes().to_vec()).collect();
         stored.value.remove_at(&picked);
-        Change::partial(self.cx, self.key, |it| it.remove_members(&members))
-            .write(self.cx, |cx| save(cx, self.key, &stored, "spop"))?;
+        let change = Change::partial(self.cx, self.key, |it| it.remove_members(&members));
+        self.cx.selections().save(self.key, &stored, change, (KeyEvents::SET, "spop"))?;
         Ok(members)
     }
 
@@ -153,13 +154,13 @@ impl SetAt<'_, '_, '_> {
         let lengths = [(source, from.written_length()), (target, to.written_length())];
         cx.limits().check_all(lengths.into_iter())?;
         cx.write_together(|cx| {
-            Change::partial(cx, source, |it| it.remove_members([member]))
-                .write(cx, |cx| save(cx, source, &from, "srem"))?;
+            let change = Change::partial(cx, source, |it| it.remove_members([member]));
+            cx.selections().save(source, &from, change, (KeyEvents::SET, "srem"))?;
             if !is_new {
                 return Ok(());
             }
-            Change::partial(cx, target, |it| it.add_members([member]))
-                .write(cx, |cx| save(cx, target, &to, "sadd"))
+            let change = Change::partial(cx, target, |it| it.add_members([member]));
+            cx.selections().save(target, &to, change, (KeyEvents::SET, "sadd"))
         })?;
         Ok(true)
     }
@@ -168,13 +169,4 @@ impl SetAt<'_, '_, '_> {
     pub fn replace(&mut self, set: &Set, event: &'static str) -> CommandResult {
         self.cx.collections().replace(self.key, set, (KeyEvents::SET, event))
     }
-}
-
-fn save(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    stored: &Selection<Set>,
-    event: &'static str,
-) -> CommandResult {
-    cx.selections().save(key, stored, (KeyEvents::SET, event))
 }

@@ -189,14 +189,19 @@ impl SortedSetAt<'_, '_, '_> {
         Draws::of(self.cx, self.key, count)
     }
 
-    /// Calls `take` for one call of `ZSCAN`: with the whole set, or with its length and the part whose
-    /// hashes are in the range that `hashes` returns for that length. `None` if the set does not exist.
-    pub fn page(
+    /// Calls `take` for one call of `ZSCAN`, with at least the elements whose hashes are in the range that
+    /// `hashes` returns for the length. `take` also gets the length, unless Redis would return the whole
+    /// set at once. It may be called twice; the last result counts. `None` if the set does not exist.
+    pub fn page<R>(
         &mut self,
         hashes: impl Fn(usize) -> RangeInclusive<u64>,
-        mut take: impl FnMut(Entries<'_>, Option<usize>),
-    ) -> Result<Option<()>, CommandError> {
-        let take = |packed: &[u8], length| take(Entries::of(packed), length);
+        mut take: impl FnMut(Entries<'_>, Option<usize>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let take = |packed: &[u8], length: Option<usize>| {
+            let entries = Entries::of(packed);
+            let length = length.or_else(|| (!entries.is_compact()).then(|| entries.len()));
+            take(entries, length)
+        };
         self.cx.selections().packed_page::<SortedSet, _>(self.key, hashes, take)
     }
 }
@@ -217,9 +222,12 @@ impl SortedSetAt<'_, '_, '_> {
                 let names: Vec<&[u8]> = members.iter().map(|(member, _)| *member).collect();
                 it.set_scores(stored.scores(&names));
             });
-            change.write(self.cx, |cx| {
-                cx.selections().save_named(self.key, &stored, (KeyEvents::SORTED_SET, "zadd"))
-            })?;
+            self.cx.selections().save_named(
+                self.key,
+                &stored,
+                change,
+                (KeyEvents::SORTED_SET, "zadd"),
+            )?;
         }
         Ok(changes)
     }
@@ -241,8 +249,8 @@ impl SortedSetAt<'_, '_, '_> {
         let Some((score, changes)) = done else { return Ok(None) };
         if changes.total() > 0 {
             let event = (KeyEvents::SORTED_SET, "zincr");
-            Change::partial(self.cx, self.key, |it| it.set_scores([(member, score)]))
-                .write(self.cx, |cx| cx.selections().save_named(self.key, &stored, event))?;
+            let change = Change::partial(self.cx, self.key, |it| it.set_scores([(member, score)]));
+            self.cx.selections().save_named(self.key, &stored, change, event)?;
         }
         Ok(Some(score))
     }
@@ -261,8 +269,8 @@ impl SortedSetAt<'_, '_, '_> {
         let removed = stored.remove(members.iter());
         if removed > 0 {
             let event = (KeyEvents::SORTED_SET, "zrem");
-            Change::partial(self.cx, self.key, |it| it.remove_scores(members.iter()))
-                .write(self.cx, |cx| cx.selections().save_named(self.key, &stored, event))?;
+            let change = Change::partial(self.cx, self.key, |it| it.remove_scores(members.iter()));
+            self.cx.selections().save_named(self.key, &stored, change, event)?;
         }
         Ok(removed)
     }
@@ -315,20 +323,11 @@ impl SortedSetAt<'_, '_, '_> {
             it.remove_scores(stored.value.slice(places.clone()).map(|(member, _)| member));
         });
         stored.value.remove_places(places);
-        change.write(self.cx, |cx| save(cx, self.key, &stored, event))
+        self.cx.selections().save(self.key, &stored, change, (KeyEvents::SORTED_SET, event))
     }
 
     /// Replaces the value of the key, which may have any type.
     pub fn replace(&mut self, set: &SortedSet, event: &'static str) -> CommandResult {
         self.cx.collections().replace(self.key, set, (KeyEvents::SORTED_SET, event))
     }
-}
-
-fn save(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    stored: &Selection<SortedSet>,
-    event: &'static str,
-) -> CommandResult {
-    cx.selections().save(key, stored, (KeyEvents::SORTED_SET, event))
 }

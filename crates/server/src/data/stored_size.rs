@@ -9,17 +9,19 @@ use crate::error::CommandError;
 use crate::value::elements::CollectionId;
 use crate::value::types::{self, ValueType};
 
-/// The size of all records of `key` in bytes, with `share` for each record. `None` if the key does not
-/// exist. Of a large collection, measures only the first `samples` elements; all if that is 0.
-///
-/// # Errors
-/// If the store cannot be read.
+/// Maximum memory of the index that is attributed to one record, in bytes.
+const MAX_SHARE: f64 = 16.0;
+
+/// The size of all records of `key` in bytes, each with its share of the index. `None` if the key
+/// does not exist. Of a large collection, measures the first `samples` elements; all if that is 0.
 pub(crate) fn stored_size(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     samples: u64,
-    share: u64,
 ) -> Result<Option<u64>, CommandError> {
+    // A nearly empty index has free slots that belong to no key.
+    let share = cx.server().store.stats().index_bytes_per_key().unwrap_or(0.0);
+    let share = share.ceil().min(MAX_SHARE) as u64;
     let found = cx.read(key, |entry| (entry.stored_bytes(), is_root(entry.tag)))?;
     let Some((bytes, is_large)) = found else { return Ok(None) };
     let elements = if is_large { elements_size(cx, key, samples, share)? } else { 0 };

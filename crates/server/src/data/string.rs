@@ -7,7 +7,7 @@ use aryavarth_topology::is_root;
 
 use super::collections::Found;
 use super::context::{Context, LARGE, Value};
-use super::open_string::{self, LongString, OpenString};
+use super::open_string::{LongString, OpenString};
 use super::write::{EXPIRE, Event};
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
@@ -48,7 +48,12 @@ enum Record {
 impl StringAt<'_, '_, '_> {
     /// Length in bytes; 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        open_string::length(self.cx, self.key)
+        let length = |entry: EntryRef<'_>| entry.value.len();
+        match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
+            Found::Missing => Ok(0),
+            Found::Small(length) => Ok(length),
+            Found::Large(root) => Ok(OpenString::of_root(self.cx, root)?.length()),
+        }
     }
 
     /// As [`len`](StringAt::len), without counting a hit or a miss. `None` if the value has another type.
@@ -61,25 +66,30 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// Calls `take` with the whole string.
+    /// Calls `take` with the whole string and its deadline.
     #[inline]
     pub fn read<R>(
         &mut self,
-        mut take: impl FnMut(EntryRef<'_>) -> R,
+        mut take: impl FnMut(&[u8], Option<UnixMillis>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        match self.cx.collections().find_collection(self.key, ValueType::String, &mut take)? {
+        let small = |entry: EntryRef<'_>| take(entry.value, entry.expires_at);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
             Found::Missing => Ok(None),
             Found::Small(taken) => Ok(Some(taken)),
             Found::Large(root) => {
-                let value = self.cx.collections().packed_by_root(ValueType::String, root)?;
-                Ok(Some(take(value.entry(self.cx.keyspace().number(), self.key))))
+                let value = self.cx.collections().packed_by_root(root)?;
+                Ok(Some(take(&value.bytes, value.expires_at)))
             }
         }
     }
 
     /// A copy of the string.
     pub fn value(&mut self) -> Result<Option<Value>, CommandError> {
-        self.read(Value::of)
+        self.read(|bytes, expires_at| Value {
+            bytes: bytes.to_vec(),
+            tag: ValueTag::PLAIN,
+            expires_at,
+        })
     }
 
     /// Calls `parse` with a string that should be a number. Also returns its deadline.
@@ -102,9 +112,21 @@ impl StringAt<'_, '_, '_> {
     pub fn part<R>(
         &mut self,
         part: impl Fn(usize) -> Range<usize>,
-        take: impl FnMut(&[u8]) -> R,
+        mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
-        open_string::view(self.cx, self.key, part, take)
+        let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) => {
+                let mut string = OpenString::of_root(self.cx, root)?;
+                let part = part(string.length());
+                self.cx.work().expect_bytes(part.len())?;
+                self.cx.charge(part.len())?;
+                string.load(self.cx, &part)?;
+                Ok(Some(take(&string.read(part))))
+            }
+        }
     }
 
     /// Calls `take` with each of `parts`, up to the end of the string, and with its number.

@@ -10,6 +10,7 @@ use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteB
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::{Database, ELEMENTS};
 
+use super::batch_limits::RECORD_OVERHEAD;
 use crate::config::MAX_CLUSTERED_VALUE;
 use crate::error::{CommandError, CommandResult, LOST};
 use crate::server::Server;
@@ -19,8 +20,6 @@ use crate::write_path::{Commands, Note, QueueId, State};
 
 /// Keys of one step of the scan.
 const STEP: usize = 1024;
-/// Bytes of a record besides its key and value, at most.
-const RECORD_OVERHEAD: u64 = 48;
 
 const TOO_LARGE: CommandError = CommandError::text(
     "ERR SWAPDB of a replicated server writes both databases as one entry of at most 64 MiB; nothing \
@@ -28,9 +27,6 @@ const TOO_LARGE: CommandError = CommandError::text(
 );
 
 /// Exchanges the keys of two databases. Not for workers.
-///
-/// # Errors
-/// As [`swap_keys`] or [`swap_keyspaces`].
 pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
     let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
     // Clients that cache keys forget them.

@@ -137,9 +137,6 @@ impl Work<'_, '_, '_> {
     }
 
     /// Called for each element that a command reads.
-    ///
-    /// # Errors
-    /// As [`expect_elements`](Work::expect_elements).
     #[inline]
     pub(crate) fn count_element(&mut self) -> CommandResult {
         self.expect_elements(1)?;

@@ -31,9 +31,7 @@ const NEW: Event = (KeyEvents::NEW, "new");
 impl Context<'_, '_> {
     /// Writes a value of any type, and publishes `events`. With a deadline that has passed, it
     /// [removes](Context::remove) the key instead.
-    ///
-    /// # Errors
-    /// As [`check`](super::batch_limits::BatchLimits::check); nothing is written then.
+    /// Writes nothing if the [check](super::batch_limits::BatchLimits::check) fails.
     pub(super) fn put(&mut self, key: &[u8], value: &Value, events: &[Event]) -> CommandResult {
         self.write(key, value.effect(), events)
     }
@@ -59,9 +57,6 @@ impl Context<'_, '_> {
     /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
     /// The batch cannot make room meanwhile: before long values, call
     /// [`check_all`](super::batch_limits::BatchLimits::check_all).
-    ///
-    /// # Errors
-    /// Those of `work`.
     pub(crate) fn write_together<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
@@ -122,7 +117,7 @@ impl Context<'_, '_> {
         event: Event,
     ) {
         let Root { id, expires_at, end, .. } = root;
-        let bytes = end.map_or_else(|| id.root().to_vec(), |end| id.expiring_root(end));
+        let bytes = id.root_until(end);
         let tag = value_type.root_tag();
         let (value, expires_at) = types::record(tag, bytes, expires_at);
         self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);

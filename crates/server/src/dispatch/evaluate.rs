@@ -398,7 +398,9 @@ impl Turn<'_> {
         }
         match &after {
             After::Job(_) => {}
-            After::Keys(_) if outcome != Outcome::Failed => self.note_waiting(spec, outcome),
+            After::Keys(_) if outcome != Outcome::Failed => {
+                self.note_waiting(spec, outcome);
+            }
             _ if depends.is_some() && kind == Some(Kind::Write) => {
                 self.note_write(output, spec, args, outcome);
             }

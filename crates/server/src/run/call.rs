@@ -46,6 +46,20 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
+    /// Records the time and the outcome of `work` as those of a command within this one.
+    pub(super) fn time_part(
+        &mut self,
+        spec: &'static Spec,
+        args: Args<'_>,
+        work: impl FnOnce(&mut Self) -> CommandResult,
+    ) -> CommandResult {
+        let began = self.turn.begin_part();
+        let result = work(self);
+        self.turn.note(self.session, spec, args, (&result).into());
+        self.turn.began = began;
+        result
+    }
+
     /// Runs a command as a part of this one, which is `EXEC` or a script. `first_own` is the number of
     /// operations in the open batch before those of the whole.
     pub(super) fn run_part(

@@ -18,7 +18,7 @@ use crate::acl::Login;
 use crate::clients::{Client, Publication, Receiver, TrackingMode};
 use crate::data::context::{Context, Handler, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, LOST};
+use crate::error::{CommandError, CommandResult, LOST};
 use crate::net::ColdReads;
 use crate::server::Server;
 use crate::session::{ReadFrom, Sender, Session};
@@ -159,6 +159,20 @@ impl Detached {
         }
         Ok(Some(state.propose_noted(batch, notes)))
     }
+}
+
+/// Waits until the [proposed](Detached::propose) batch, if any, is committed. Then publishes the
+/// messages of its commands. Publishes nothing if the batch fails.
+pub(super) fn publish_after_commit(
+    server: &Arc<Server>,
+    batch: Option<BatchId>,
+    messages: Vec<Publication>,
+) -> CommandResult {
+    if let Some(batch) = batch {
+        server.await_commit(batch)?;
+    }
+    messages.into_iter().for_each(|message| server.publish(message));
+    Ok(())
 }
 
 /// Stops this node from applying entries of a shard. For threads other than workers, as it waits.

@@ -58,10 +58,13 @@ impl Turn<'_> {
     }
 
     /// The same for a command that begins to wait for keys. `SLOWLOG` shows it once it has ended.
-    pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) {
+    /// Returns how long it took.
+    #[inline]
+    pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) -> Duration {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
         self.server.note_time(took, || None);
+        took
     }
 
     /// Records how long a command took that has waited for keys. It was counted before it waited.
@@ -80,9 +83,7 @@ impl Turn<'_> {
         args: Args<'_>,
         outcome: Outcome,
     ) {
-        let (_, took) = self.end_of_run();
-        self.stats.ran(spec.id, took, outcome);
-        self.server.note_time(took, || None);
+        let took = self.note_waiting(spec, outcome);
         if let Some(slow_from) = self.server.config.hot().slow_from() {
             output.keep_write(self.read_at, took >= slow_from, || slow_words(args));
         }

@@ -12,12 +12,14 @@ mod long;
 
 pub(crate) use self::long::is_long;
 
+use std::sync::atomic::Ordering;
+
 use aryavarth::UnixMillis;
 use aryavarth_topology::Database;
 
 use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
-use crate::data::context::Context;
+use crate::data::context::{After, Context};
 use crate::data::turn::Source;
 use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
@@ -32,6 +34,42 @@ use crate::write_path::{QueueGuard, State, WatchFlag};
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+
+/// Maximum number of keys that `WATCH` passes before other connections are served.
+const WATCHED_AT_ONCE: usize = 8192;
+
+/// Watches keys, and replies once all are watched. With many keys, the command runs again after other
+/// connections were served, and continues.
+pub(crate) fn watch(
+    cx: &mut Context<'_, '_>,
+    keys: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (database, keyspace) = (cx.turn.database, cx.keyspace().number());
+    let passed = cx.session.waiting.watched;
+    for (number, key) in keys.iter().enumerate().skip(passed) {
+        if number == passed + WATCHED_AT_ONCE {
+            cx.session.waiting.watched = number;
+            cx.after = After::Turn;
+            return Ok(());
+        }
+        if cx.session.watched.contains(database, key) {
+            continue;
+        }
+        let flag = cx.session.watch_flag.clone();
+        // From here on, writes raise the flag. What is read next can only be newer.
+        cx.queue().watch(keyspace, key, &flag);
+        let expiry = cx.expiry(key);
+        // A key that cannot be read stays watched.
+        let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
+        let watched = Watched { queue_id: cx.queue_id, expires_at };
+        cx.session.watched.insert(database, key, watched);
+        cx.session.client.watched.store(cx.session.watched.len(), Ordering::Relaxed);
+        expiry?;
+    }
+    reply.ok();
+    Ok(())
+}
 
 /// Runs a transaction on the worker, or on another thread if it is long. Ends the watch of its keys.
 pub(crate) fn run(
@@ -159,11 +197,10 @@ fn are_unchanged(
 /// Runs a command of the transaction and writes its reply or its error.
 fn run_queued(cx: &mut Context<'_, '_>, entry: Entry, args: Args<'_>, reply: &mut Reply<'_>) {
     let start = reply.buffer().len();
-    let (spec, began) = (entry.0, cx.turn.begin_part());
-    let result =
-        permit(cx, spec, args).and_then(|()| cx.run_part(entry, cx.first_own, args, reply));
-    cx.turn.note(cx.session, spec, args, (&result).into());
-    cx.turn.began = began;
+    let result = cx.time_part(entry.0, args, |cx| {
+        permit(cx, entry.0, args)?;
+        cx.run_part(entry, cx.first_own, args, reply)
+    });
     if let Err(error) = result {
         let text = error.to_string();
         cx.turn.stats.error(&text);

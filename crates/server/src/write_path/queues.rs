@@ -209,6 +209,25 @@ impl WriteQueues {
         self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
     }
 
+    /// Whether a batch was committed or has failed.
+    pub fn is_complete(&self, batch: BatchId) -> bool {
+        self.of(batch.queue_id).outcomes().completed() >= batch.number
+    }
+
+    pub fn has_failed(&self, batch: BatchId) -> bool {
+        self.of(batch.queue_id).outcomes().failure(batch.number).is_some()
+    }
+
+    /// Waits until a batch [is complete](WriteQueues::is_complete).
+    pub async fn completion(&self, batch: BatchId) {
+        self.of(batch.queue_id).outcomes().wait_for(batch.number).await;
+    }
+
+    /// Blocks the thread until `is_done`, which is called with the queue locked.
+    pub fn block_until(&self, queue_id: QueueId, mut is_done: impl FnMut() -> bool) {
+        drop(self.of(queue_id).lock_when(|_| is_done()));
+    }
+
     /// Proposes the open batches of all queues.
     pub fn flush(&self) {
         self.queue_ids().for_each(|queue_id| self.of(queue_id).flush());

@@ -38,6 +38,11 @@ impl CollectionId {
         root
     }
 
+    /// The [expiring root](CollectionId::expiring_root) if there is an `end`, otherwise the plain one.
+    pub fn root_until(self, end: Option<UnixMillis>) -> Vec<u8> {
+        end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end))
+    }
+
     /// A root with the same deadlines as another one.
     pub fn root_like(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();

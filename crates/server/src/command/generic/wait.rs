@@ -132,8 +132,8 @@ fn wait_aof(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     let awaited = Awaited::of(cx, 0, longest);
     cx.offload(reply, move |server, reply| {
-        let queue = server.write_queues.of(QueueId::FIRST);
-        drop(queue.lock_when(|_| awaited.is_complete() || awaited.is_over()));
+        let is_done = || awaited.is_complete() || awaited.is_over();
+        server.write_queues.block_until(QueueId::FIRST, is_done);
         let left = awaited.until.map(|until| until.saturating_sub(clock::monotonic()));
         answer(reply, awaited.has_succeeded() && server.sync_queue.sync_now(left), 0);
         Ok(())
@@ -213,26 +213,21 @@ impl Awaited {
 
     /// Waits until all earlier writes have completed, at most until the timeout.
     async fn completed(&self) {
-        for batch in &self.written {
-            let outcomes = self.server.write_queues.of(batch.queue_id).outcomes();
-            while outcomes.completed() < batch.number && !self.is_over() {
-                let _ = tokio::time::timeout(self.pause(), outcomes.wait_for(batch.number)).await;
+        let queues = &self.server.write_queues;
+        for &batch in &self.written {
+            while !queues.is_complete(batch) && !self.is_over() {
+                let _ = tokio::time::timeout(self.pause(), queues.completion(batch)).await;
             }
         }
     }
 
     fn is_complete(&self) -> bool {
-        let is_complete = |batch: &BatchId| {
-            self.server.write_queues.of(batch.queue_id).outcomes().completed() >= batch.number
-        };
-        self.written.iter().all(is_complete)
+        self.written.iter().all(|batch| self.server.write_queues.is_complete(*batch))
     }
 
     /// Whether all earlier writes are committed.
     fn has_succeeded(&self) -> bool {
-        let has_failed = |batch: &BatchId| {
-            self.server.write_queues.of(batch.queue_id).outcomes().failure(batch.number).is_some()
-        };
+        let has_failed = |batch: &BatchId| self.server.write_queues.has_failed(*batch);
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 

@@ -58,17 +58,6 @@ pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest>
     Some(OwnedRequest::of(first.iter().chain(options.iter()).chain(fields.iter())))
 }
 
-/// What the options `EX`, `PX`, `EXAT` and `PXAT` count.
-pub(super) fn parse_unit(option: &[u8]) -> Option<(Unit, Base)> {
-    match option.to_ascii_uppercase().as_slice() {
-        b"EX" => Some((Unit::Seconds, Base::Now)),
-        b"PX" => Some((Unit::Milliseconds, Base::Now)),
-        b"EXAT" => Some((Unit::Seconds, Base::Epoch)),
-        b"PXAT" => Some((Unit::Milliseconds, Base::Epoch)),
-        _ => None,
-    }
-}
-
 /// Parses the deadline of a field, which may have passed.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 use aryavarth::UnixMillis;
 
-use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names, parse_unit};
+use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names};
 use super::load_named;
 use crate::command::definition::Command;
 use crate::data::context::Context;
@@ -11,6 +11,7 @@ use crate::resp::{Args, OwnedRequest, Reply};
 use crate::spec::arg;
 use crate::value::hash::Hash;
 use crate::value::integer;
+use crate::value::time_to_live::parse_unit;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hgetex", hgetex)

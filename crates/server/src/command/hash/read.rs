@@ -1,6 +1,6 @@
 //! Reads hashes: `HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN`.
 use crate::command::definition::Command;
-use crate::command::element_scan::{Page, ScanOptions, page_hashes, parse_cursor, show_nothing};
+use crate::command::element_scan::{ElementScan, NoValues, show_page};
 use crate::command::random_elements::Wanted;
 use crate::data::context::Context;
 use crate::data::draws::OUT_OF_RANGE;
@@ -246,33 +246,20 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(&args[2])?;
-    // If the key does not exist, Redis does not check the options.
-    let options = ScanOptions::parse(args.from(3));
-    let start = reply.buffer().len();
-    let hashes = |length| page_hashes(cursor, &options, length);
-    let found = cx.hash(&args[1]).page(hashes, |fields, length| {
-        let Ok(options) = &options else { return };
-        reply.buffer().truncate(start);
-        let length = length.or_else(|| (!fields.is_compact()).then(|| fields.count_all()));
-        let mut page = Page::new(cursor, options, length, reply);
+    let scan = ElementScan::parse(args, NoValues::Allowed)?;
+    let hashes = |length| scan.hashes(length);
+    let page = cx.hash(&args[1]).page(hashes, |fields, length| {
+        let mut page = scan.page(length, reply)?;
         for field in fields {
             if page.has(field.name) {
                 page.add(field.name);
-                if !options.is_without_values {
-                    page.add(field.value);
-                }
+                page.add_value(field.value);
             }
         }
-        page.show(reply);
+        Ok::<_, CommandError>(page)
     })?;
-    match found {
-        Some(()) => options.map(|_| ()),
-        None => {
-            show_nothing(reply);
-            Ok(())
-        }
-    }
+    show_page(page.transpose()?, reply);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -268,8 +268,8 @@ fn parse_transfer(ends: (End, End), options: Args<'_>) -> Result<Transfer, Comma
     if options.len() != 3 {
         return Err(CommandError::Syntax);
     }
-    let amounts: [(_, fn(usize) -> Amount); 2] =
-        [("COUNT", Amount::UpTo), ("EXACTLY", Amount::Exactly)];
+    type OfCount = fn(usize) -> Amount;
+    let amounts: [(_, OfCount); 2] = [("COUNT", Amount::UpTo), ("EXACTLY", Amount::Exactly)];
     let amount = one_of(options, 0, &amounts)?;
     let amount = amount(parse_positive(&options[1], "ERR count should be greater than 0")?);
     let order = one_of(options, 2, &[("OBO", Order::OneByOne), ("BULK", Order::Kept)])?;

@@ -15,6 +15,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
 use crate::command::definition::Command;
+use crate::data::all_keys;
 use crate::data::context::Context;
 use crate::error::{CommandResult, whole};
 use crate::resp::{Args, Reply};
@@ -150,7 +151,7 @@ fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         .collect();
     let (server, refused, awaited_keys) = (cx.server(), cx.refusal(), cx.awaited_keys());
     let samples_keys = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
-        && server.store.may_expire();
+        && all_keys::samples_deadlines(server);
     let followed = server.replicated.as_ref().and_then(|it| it.followed(cx.session));
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         let page = Page { text: String::new(), refused, awaited_keys, followed };

@@ -82,7 +82,7 @@ const BUSY: CommandError = CommandError::text("ERR Background save already in pr
 /// `SAVE`
 pub(crate) fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.server().checkpoints.begin().map_err(|Busy| BUSY)?;
-    cx.offload_ok(reply, |server| write_files(server))
+    cx.offload_ok(reply, write_files)
 }
 
 /// Writes a checkpoint and the dump file, after

@@ -3,9 +3,8 @@
 //! Values are on disk, so the memory of a key is the size of its record in the log and its share of
 //! the index. A large collection has a record for each element.
 
-use aryavarth_topology::Database;
-
 use crate::command::definition::Command;
+use crate::data::all_keys;
 use crate::data::context::Context;
 use crate::data::stored_size::stored_size;
 use crate::error::{CommandError, CommandResult, whole};
@@ -61,8 +60,6 @@ const SUBCOMMANDS: &[Command] = &[
     ),
 ];
 
-/// Maximum memory of the index that is attributed to one record, in bytes.
-const MAX_SHARE: f64 = 16.0;
 /// Number of elements of a large collection whose size is measured by default.
 const SAMPLES: u64 = 5;
 
@@ -75,10 +72,7 @@ fn usage(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         };
         samples = u64::try_from(whole(count)?).map_err(|_| CommandError::Syntax)?;
     }
-    // A nearly empty index has free slots that belong to no key.
-    let share = cx.server().store.stats().index_bytes_per_key().unwrap_or(0.0);
-    let share = share.ceil().min(MAX_SHARE) as u64;
-    match stored_size(cx, &args[2], samples, share)? {
+    match stored_size(cx, &args[2], samples)? {
         Some(bytes) => reply.integer(bytes as i64),
         None => reply.null(),
     }
@@ -116,12 +110,7 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
         ("rss-overhead.bytes", resident.saturating_sub(used)),
         ("fragmentation.bytes", resident.saturating_sub(used)),
     ];
-    let databases: Vec<(Database, u64)> = server
-        .databases
-        .all()
-        .map(|database| (database, server.databases.keyspace(database).len()))
-        .filter(|(_, keys)| *keys > 0)
-        .collect();
+    let databases = all_keys::record_counts(server);
     let ratio = if used == 0 { 0.0 } else { resident as f64 / used as f64 };
     let peak = 100.0 * used as f64 / process::peak_memory().max(1) as f64;
     let ratios = [

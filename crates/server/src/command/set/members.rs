@@ -1,9 +1,9 @@
 //! Members of a set: `SADD SREM SMOVE SMEMBERS SISMEMBER SMISMEMBER SCARD SSCAN`.
 use crate::command::definition::Command;
-use crate::command::element_scan::{Page, ScanOptions, page_hashes, parse_cursor, show_nothing};
+use crate::command::element_scan::{ElementScan, NoValues, show_page};
 use crate::data::context::Context;
 use crate::data::selection::Needed;
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
 
@@ -142,28 +142,17 @@ fn smove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(&args[2])?;
-    // If the key does not exist, Redis does not check the options.
-    let options = ScanOptions::parse(args.from(3)).and_then(ScanOptions::expect_no_values);
-    let start = reply.buffer().len();
-    let hashes = |length| page_hashes(cursor, &options, length);
-    let found = cx.set(&args[1]).page(hashes, |members, length| {
-        let Ok(options) = &options else { return };
-        reply.buffer().truncate(start);
-        let length = length.or_else(|| (!members.is_compact()).then(|| members.len()));
-        let mut page = Page::new(cursor, options, length, reply);
+    let scan = ElementScan::parse(args, NoValues::Refused)?;
+    let hashes = |length| scan.hashes(length);
+    let page = cx.set(&args[1]).page(hashes, |members, length| {
+        let mut page = scan.page(length, reply)?;
         for member in members {
             if page.has(member.as_bytes()) {
                 page.add(member.as_bytes());
             }
         }
-        page.show(reply);
+        Ok::<_, CommandError>(page)
     })?;
-    match found {
-        Some(()) => options.map(|_| ()),
-        None => {
-            show_nothing(reply);
-            Ok(())
-        }
-    }
+    show_page(page.transpose()?, reply);
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `ZRANDMEMBER` and `ZSCAN`.
 use super::{Scores, show};
 use crate::command::definition::Command;
-use crate::command::element_scan::{Page, ScanOptions, page_hashes, parse_cursor, show_nothing};
+use crate::command::element_scan::{ElementScan, NoValues, show_page};
 use crate::command::random_elements::Wanted;
 use crate::data::context::Context;
 use crate::data::draws::OUT_OF_RANGE;
@@ -96,32 +96,21 @@ fn repeat(
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
 fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let cursor = parse_cursor(&args[2])?;
-    // If the key does not exist, Redis does not check the options.
-    let options = ScanOptions::parse(args.from(3)).and_then(ScanOptions::expect_no_values);
-    let start = reply.buffer().len();
-    let hashes = |length| page_hashes(cursor, &options, length);
-    let found = cx.sorted_set(&args[1]).page(hashes, |entries, length| {
-        let Ok(options) = &options else { return };
-        reply.buffer().truncate(start);
-        let length = length.or_else(|| (!entries.is_compact()).then(|| entries.len()));
-        let mut page = Page::new(cursor, options, length, reply);
+    let scan = ElementScan::parse(args, NoValues::Refused)?;
+    let hashes = |length| scan.hashes(length);
+    let page = cx.sorted_set(&args[1]).page(hashes, |entries, length| {
+        let mut page = scan.page(length, reply)?;
         let mut text = Vec::new();
         for (member, score) in entries {
             if page.has(member) {
                 text.clear();
                 write_f64(&mut text, score);
                 page.add(member);
-                page.add(&text);
+                page.add_value(&text);
             }
         }
-        page.show(reply);
+        Ok::<_, CommandError>(page)
     })?;
-    match found {
-        Some(()) => options.map(|_| ()),
-        None => {
-            show_nothing(reply);
-            Ok(())
-        }
-    }
+    show_page(page.transpose()?, reply);
+    Ok(())
 }

@@ -5,7 +5,7 @@ use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::data::stream::{Needed, OpenStream, PendingRange, is_idle};
 use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Fragment, Reply};
+use crate::resp::{Args, CountedItems, Reply};
 use crate::spec::arg;
 use crate::value::integer;
 use crate::value::stream::{Group, Groups, Pending, StreamId};
@@ -130,13 +130,13 @@ impl Claim {
         Claim { min_idle, is_forced, shown, now, delivered_at: now, deliveries: None }
     }
 
-    /// Gives an entry to a consumer, and writes it to `reply`. The entry must be loaded.
+    /// Gives an entry to a consumer, and adds it to `claimed`. The entry must be loaded.
     fn take(
         &self,
         target: &mut Target,
         consumer: usize,
         id: StreamId,
-        reply: &mut Reply<'_>,
+        claimed: &mut CountedItems,
     ) -> Outcome {
         let group = &mut target.group;
         let Some(entry) = target.found.value.entry(id) else {
@@ -157,8 +157,8 @@ impl Claim {
         pending.deliveries = self.deliveries.unwrap_or(pending.deliveries.saturating_add(counted));
         group.consumers[consumer].active_at = Some(self.now);
         match self.shown {
-            Shown::Entry => write_entry(reply, &entry),
-            Shown::Id => write_id(reply, id),
+            Shown::Entry => write_entry(&mut claimed.add(), &entry),
+            Shown::Id => write_id(&mut claimed.add(), id),
         }
         Outcome::Claimed
     }
@@ -177,15 +177,15 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     target.group.last_id = target.group.last_id.max(last_id);
     let (consumer, event) = enter(&mut target.group, &args[3], now.time);
     is_changed |= event.is_some() | note_seen(&mut target.group, consumer, now.time);
-    let mut claimed = Claimed::new(reply.fragment());
+    let mut claimed = CountedItems::new(reply);
     for id in ids {
         target.found.load(cx, Needed::Entries(&[id]))?;
-        is_changed |= claimed.add(&claim, &mut target, consumer, id) != Outcome::Unchanged;
+        is_changed |= claim.take(&mut target, consumer, id, &mut claimed) != Outcome::Unchanged;
     }
     if is_changed {
         target.save(cx, args, event)?;
     }
-    claimed.write(reply);
+    claimed.write_array(reply);
     Ok(())
 }
 
@@ -243,36 +243,6 @@ fn parse_i64(text: &[u8], error: &'static str) -> Result<i64, CommandError> {
     integer::parse_i64(text).ok_or(CommandError::text(error))
 }
 
-/// The claimed entries of a reply.
-struct Claimed {
-    count: usize,
-    entries: Fragment,
-}
-
-impl Claimed {
-    fn new(entries: Fragment) -> Claimed {
-        Claimed { count: 0, entries }
-    }
-
-    fn add(
-        &mut self,
-        claim: &Claim,
-        target: &mut Target,
-        consumer: usize,
-        id: StreamId,
-    ) -> Outcome {
-        let mut reply = self.entries.reply();
-        let outcome = claim.take(target, consumer, id, &mut reply);
-        self.count += usize::from(outcome == Outcome::Claimed);
-        outcome
-    }
-
-    fn write(&self, reply: &mut Reply<'_>) {
-        reply.array(self.count);
-        reply.append(&self.entries);
-    }
-}
-
 /// Number of pending entries that `XAUTOCLAIM` checks for each entry that it may return.
 const ATTEMPTS: usize = 10;
 const DEFAULT_COUNT: usize = 100;
@@ -305,15 +275,15 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
     let candidates = target.group.pending.range(start..).map(|(id, _)| *id).take(attempts + 1);
     let candidates: Vec<StreamId> = candidates.collect();
-    let (mut claimed, mut deleted) = (Claimed::new(reply.fragment()), Vec::new());
+    let (mut claimed, mut deleted) = (CountedItems::new(reply), Vec::new());
     let mut next = StreamId::MIN;
     for (attempt, id) in candidates.into_iter().enumerate() {
-        if attempt == attempts || claimed.count + deleted.len() == count {
+        if attempt == attempts || claimed.count() + deleted.len() == count {
             next = id;
             break;
         }
         target.found.load(cx, Needed::Entries(&[id]))?;
-        let outcome = claimed.add(&claim, &mut target, consumer, id);
+        let outcome = claim.take(&mut target, consumer, id, &mut claimed);
         is_changed |= outcome != Outcome::Unchanged;
         if outcome == Outcome::Deleted {
             deleted.push(id);
@@ -324,7 +294,7 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     reply.array(3);
     write_id(reply, next);
-    claimed.write(reply);
+    claimed.write_array(reply);
     reply.array(deleted.len());
     deleted.into_iter().for_each(|id| write_id(reply, id));
     Ok(())

@@ -8,13 +8,13 @@
 //! ```
 
 use super::read_group::xreadgroup;
-use super::read_request::{Parts, Reader, Request, first_key};
+use super::read_request::{Reader, Request, begin_part, first_key, write_parts};
 use super::write_entries;
 use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::data::stream::EntryRange;
 use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, OwnedRequest, Reply};
+use crate::resp::{Args, CountedItems, OwnedRequest, Reply};
 use crate::run::waiting::Nil;
 use crate::spec::arg;
 use crate::value::stream::StreamId;
@@ -90,18 +90,17 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
         reads.push(find(cx, key, id)?);
     }
-    let mut parts = Parts::new(reply.fragment());
+    let mut parts = CountedItems::new(reply);
     for read in reads.iter().filter(|read| read.has_entries) {
         let Some(from) = read.after.next() else { continue };
-        let (count, start) = (parts.count, parts.bytes.len());
+        let end = parts.end();
         cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
-            parts.count = count;
-            parts.bytes.truncate(start);
-            write_entries(&mut parts.begin(read.key), entries);
+            parts.truncate(end);
+            write_entries(&mut begin_part(&mut parts, read.key), entries);
         })?;
     }
     match request.timeout {
-        _ if parts.count > 0 => parts.write(reply),
+        _ if parts.count() > 0 => write_parts(&parts, reply),
         None => reply.null_array(),
         Some(timeout) => {
             cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::read_request::{Delivery, Parts, Reader, Request};
+use super::read_request::{Delivery, Reader, Request, begin_part, write_parts};
 use super::{enter, note_seen, write_content, write_entry, write_id};
 use crate::data::context::{Context, Mode};
 use crate::data::stream::{Needed, OpenStream, PendingRange, Wanted, is_idle};
 use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
+use crate::resp::{Args, CountedItems, Reply};
 use crate::run::waiting::Nil;
 use crate::value::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
 use crate::write_path::{Awaited, planted};
@@ -54,7 +54,7 @@ pub(super) fn xreadgroup(
         reads.push((place, parse_wanted(id)?));
     }
     let now = cx.beginning().time;
-    let mut parts = Parts::new(reply.fragment());
+    let mut parts = CountedItems::new(reply);
     // Milliseconds until an entry can be claimed.
     let mut pause = request.min_idle;
     for (place, wanted) in reads {
@@ -75,7 +75,7 @@ pub(super) fn xreadgroup(
         let mut read = Read { stream, group: &mut *group, consumer, now, request: &request };
         let delivered = match wanted {
             Wanted::New => read.deliver(held.key, &mut parts),
-            Wanted::Pending(after) => read.repeat(after, &mut parts.begin(held.key)),
+            Wanted::Pending(after) => read.repeat(after, &mut begin_part(&mut parts, held.key)),
         };
         // A command that waits runs again after each write. That must not write the stream each
         // time.
@@ -87,7 +87,7 @@ pub(super) fn xreadgroup(
     }
     save_all(cx, streams)?;
     match request.timeout {
-        _ if parts.count > 0 => parts.write(reply),
+        _ if parts.count() > 0 => write_parts(&parts, reply),
         None => reply.null_array(),
         Some(timeout) => {
             cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
@@ -183,7 +183,7 @@ struct Claims<'r> {
 impl<'r> Read<'r, '_> {
     /// Delivers idle entries if the client claims them, and then new ones. Returns how many entries
     /// were delivered, or are no longer pending.
-    fn deliver(&mut self, key: &[u8], parts: &mut Parts) -> usize {
+    fn deliver(&mut self, key: &[u8], parts: &mut CountedItems) -> usize {
         let min_idle = self.request.min_idle;
         let Claims { entries: claimed, removed } =
             min_idle.map(|min_idle| self.claim(min_idle)).unwrap_or_default();
@@ -192,7 +192,7 @@ impl<'r> Read<'r, '_> {
         if delivered == 0 {
             return removed;
         }
-        let mut reply = parts.begin(key);
+        let mut reply = begin_part(parts, key);
         reply.array(delivered);
         let new = new.into_iter().map(|entry| (entry, 0, 0));
         for (entry, idle, deliveries) in claimed.into_iter().chain(new) {

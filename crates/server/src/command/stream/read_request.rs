@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::error::{CommandError, whole};
-use crate::resp::{Args, Arguments, Fragment, OwnedRequest, Protocol, Reply};
+use crate::resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
 use crate::run::waiting::BlockTimeout;
 use crate::value::integer;
 
@@ -153,33 +153,20 @@ fn unbalanced(reader: Reader) -> CommandError {
     ))
 }
 
-/// The replies of several streams.
-pub(super) struct Parts {
-    pub count: usize,
-    pub bytes: Fragment,
+/// Begins the reply of one of several streams. An array of entries must follow.
+pub(super) fn begin_part<'p>(parts: &'p mut CountedItems, key: &[u8]) -> Reply<'p> {
+    let mut reply = parts.add();
+    if reply.protocol() == Protocol::Two {
+        reply.array(2);
+    }
+    reply.bulk(key);
+    reply
 }
 
-impl Parts {
-    pub fn new(bytes: Fragment) -> Parts {
-        Parts { count: 0, bytes }
-    }
-
-    /// Begins the reply of a stream. An array of entries must follow.
-    pub fn begin(&mut self, key: &[u8]) -> Reply<'_> {
-        self.count += 1;
-        let mut reply = self.bytes.reply();
-        if reply.protocol() == Protocol::Two {
-            reply.array(2);
-        }
-        reply.bulk(key);
-        reply
-    }
-
-    pub fn write(&self, reply: &mut Reply<'_>) {
-        match reply.protocol() {
-            Protocol::Two => reply.array(self.count),
-            Protocol::Three => reply.map(self.count),
-        }
-        reply.append(&self.bytes);
+/// Writes the replies of several streams.
+pub(super) fn write_parts(parts: &CountedItems, reply: &mut Reply<'_>) {
+    match reply.protocol() {
+        Protocol::Two => parts.write_array(reply),
+        Protocol::Three => parts.write_map(reply),
     }
 }

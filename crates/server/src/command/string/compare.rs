@@ -57,7 +57,7 @@ fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             let comparison = Comparison::parse(name, with);
             let unknown =
                 CommandError::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
-            cx.string(key).read(|entry| comparison.ok_or(unknown.clone())?.holds(entry.value))?
+            cx.string(key).read(|value, _| comparison.ok_or(unknown.clone())?.holds(value))?
         }
         _ => return Err(CommandError::WrongArguments("delex")),
     };
@@ -80,7 +80,7 @@ fn delex_flags(args: &dyn Arguments) -> KeyFlags {
 /// `DIGEST key`
 fn digest(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.work().expect_value(&args[1])?;
-    match cx.string(&args[1]).read(|entry| Digest::of(entry.value))? {
+    match cx.string(&args[1]).read(|value, _| Digest::of(value))? {
         Some(digest) => reply.bulk(&digest.to_hex()),
         None => reply.null(),
     }

@@ -19,7 +19,7 @@ use aryavarth::UnixMillis;
 use crate::error::{CommandError, whole};
 use crate::resp::Args;
 use crate::value::digest::Digest;
-use crate::value::time_to_live::{Base, Expiry, Now, Unit};
+use crate::value::time_to_live::{Base, Expiry, Now, Unit, parse_unit};
 
 /// The command that the options belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,14 +89,11 @@ enum Word {
     Until(Unit, Base),
 }
 
-const WORDS: [(&str, Word); 13] = [
-    ("EX", Word::Until(Unit::Seconds, Base::Now)),
-    ("PX", Word::Until(Unit::Milliseconds, Base::Now)),
+/// The words other than [`Word::Until`].
+const WORDS: [(&str, Word); 9] = [
     ("NX", Word::Absent),
     ("XX", Word::Present),
     ("GET", Word::Get),
-    ("EXAT", Word::Until(Unit::Seconds, Base::Epoch)),
-    ("PXAT", Word::Until(Unit::Milliseconds, Base::Epoch)),
     ("KEEPTTL", Word::Keep),
     ("PERSIST", Word::Persist),
     ("IFEQ", Word::Compared(|value| Comparison::Equal(value))),
@@ -107,6 +104,9 @@ const WORDS: [(&str, Word); 13] = [
 
 impl Word {
     fn of(text: &[u8]) -> Option<Word> {
+        if let Some((unit, base)) = parse_unit(text) {
+            return Some(Word::Until(unit, base));
+        }
         let named = WORDS.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
         named.map(|(_, word)| *word)
     }

@@ -1,7 +1,5 @@
 //! Whole strings: `GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX MGET MSET MSETNX MSETEX`.
 
-use aryavarth::EntryRef;
-
 use super::options::{self, Answer, Condition, Lifetime, Options, Taker};
 use crate::command::definition::Command;
 use crate::command::distinct_keys::DistinctKeys;
@@ -241,12 +239,12 @@ fn set_with_options(
         let needs_string = options.answer == Answer::OldValue
             || matches!(options.condition, Condition::Compared(_));
         let start = reply.buffer().len();
-        let look = |entry: EntryRef<'_>| {
+        let look = |value: &[u8], expires_at| {
             reply.buffer().truncate(start);
             if options.answer == Answer::OldValue {
-                reply.bulk(entry.value);
+                reply.bulk(value);
             }
-            (options.condition.holds(Some(entry.value)), entry.expires_at)
+            (options.condition.holds(Some(value)), expires_at)
         };
         found = match needs_string {
             true => cx.string(key).read(look)?,

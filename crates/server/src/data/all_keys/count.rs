@@ -3,11 +3,15 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
+use aryavarth::{Keyspace, ScanPosition};
+use aryavarth_topology::Database;
+
 use super::{Asker, each_entry};
 use crate::data::context::Context;
 use crate::data::uncommitted::View;
 use crate::error::CommandResult;
 use crate::resp::Reply;
+use crate::server::Server;
 use crate::server::scope::Scope;
 
 /// Replies with the number of keys. Expired keys count until the store has removed them, about 100 ms later.
@@ -75,4 +79,62 @@ pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
         }
     });
     keys
+}
+
+/// The keys of a database, as `INFO` reports them.
+pub(crate) struct KeyCounts {
+    pub database: Database,
+    pub keys: u64,
+    /// Estimated number of keys with a deadline.
+    pub expiring: u64,
+    /// Their estimated average time to live, in milliseconds.
+    pub average_ttl: u64,
+}
+
+/// The counts of the databases that have keys. In a cluster, the keys of all replicas on this node
+/// count.
+pub(crate) fn key_counts(server: &Server) -> Vec<KeyCounts> {
+    let scope = Scope::held(server);
+    let counts = server.databases.all().filter_map(|database| {
+        let keyspace = server.databases.keyspace(database);
+        // The server's own keys are left out, unless the store cannot be asked for them.
+        let keys = scope.count_at_once(server, keyspace).ok().flatten().unwrap_or(keyspace.len());
+        (keys > 0).then(|| {
+            let (expiring, average_ttl) = expiring(server, keyspace, keys);
+            KeyCounts { database, keys, expiring, average_ttl }
+        })
+    });
+    counts.collect()
+}
+
+/// Whether [`key_counts`] samples keys for their deadlines, which may wait for the disk.
+pub(crate) fn samples_deadlines(server: &Server) -> bool {
+    server.store.may_expire()
+}
+
+/// How many of the `keys` of a keyspace expire, and in how many milliseconds on average. Follows
+/// from the first keys in the order of their hashes, as there is no count.
+fn expiring(server: &Server, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
+    const SAMPLE: usize = 1000;
+    if !samples_deadlines(server) {
+        return (0, 0);
+    }
+    let (now, mut found, mut total) = (server.store.now(), 0_u64, 0_u64);
+    let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {
+        found += 1;
+        total = total.saturating_add(deadline.0.saturating_sub(now.0));
+    });
+    let expires = match next {
+        Ok(Some(_)) => (found as f64 / SAMPLE as f64 * keys as f64) as u64,
+        // These were all keys.
+        _ => found,
+    };
+    (expires.min(keys), total.checked_div(found).unwrap_or(0))
+}
+
+/// Number of records of each database that has any. Unlike [`key_counts`], this includes the
+/// server's own keys.
+pub(crate) fn record_counts(server: &Server) -> Vec<(Database, u64)> {
+    let count = |database| (database, server.databases.keyspace(database).len());
+    server.databases.all().map(count).filter(|(_, records)| *records > 0).collect()
 }

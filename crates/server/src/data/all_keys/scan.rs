@@ -8,7 +8,7 @@ use super::{Asker, each_entry, each_key_of_snapshot};
 use crate::data::context::{Context, Mode};
 use crate::data::uncommitted::View;
 use crate::error::CommandResult;
-use crate::resp::{Fragment, Reply};
+use crate::resp::{CountedItems, Reply};
 use crate::server::Server;
 use crate::server::scope::Scope;
 use crate::value::glob::{self, Pattern, Prefix};
@@ -45,25 +45,25 @@ pub(crate) fn show_matching(
         let matches = Matches::new(Some(&pattern));
         let now = server.store.now();
         let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
-        let mut found = Found::new(reply.fragment());
+        let mut found = CountedItems::new(reply);
         let add = |key: &[u8]| {
             if accept(key) {
-                found.add(key);
+                found.add().bulk(key);
             }
         };
         // A transaction needs no snapshot: it keeps other writers out.
         let is_complete = asker.mode == Mode::Single && each_key_of_snapshot(server, &asker, add)?;
         if !is_complete {
-            found = Found::new(reply.fragment());
-            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add(key));
+            found = CountedItems::new(reply);
+            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add().bulk(key));
             each_entry(server, &asker, |entry| {
                 if view.fate(entry.key, now).is_none() && accept(entry.key) {
-                    found.add(entry.key);
+                    found.add().bulk(entry.key);
                 }
                 ControlFlow::Continue(())
             })?;
         }
-        found.show(reply);
+        found.write_array(reply);
         Ok(())
     })
 }
@@ -127,10 +127,10 @@ fn go_over(
     let matches = Matches::new(asked.pattern.as_deref());
     let accept = |key: &[u8], tag| asked.types.accept(tag) && scope.has(key) && matches.accept(key);
     let (now, is_first) = (server.store.now(), asked.from == ScanPosition::START);
-    let mut found = Found::new(reply.fragment());
+    let mut found = CountedItems::new(reply);
     if is_first {
         let shown = view.tagged(now).filter(|(key, tag)| accept(key, *tag));
-        shown.for_each(|(key, _)| found.add(key));
+        shown.for_each(|(key, _)| found.add().bulk(key));
     }
     let scanned = keyspace.scan(asked.from, asked.count, |entry| {
         let is_there = match view.fate(entry.key, now) {
@@ -139,7 +139,7 @@ fn go_over(
             Some(is_there) => is_there && !is_first,
         };
         if is_there && accept(entry.key, entry.tag) {
-            found.add(entry.key);
+            found.add().bulk(entry.key);
         }
     })?;
     if let Some(error) = scanned.corruption {
@@ -149,7 +149,7 @@ fn go_over(
     reply.array(2);
     let cursor = scanned.next.map_or(0, |next| asked.cursor_base + next.number());
     reply.bulk(integer::Text::of_u64(cursor).as_bytes());
-    found.show(reply);
+    found.write_array(reply);
     Ok(())
 }
 
@@ -164,27 +164,5 @@ impl Matches {
 
     pub(crate) fn accept(&self, key: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|pattern| pattern.matches(key))
-    }
-}
-
-/// Keys gathered for a reply before their number is known.
-pub(crate) struct Found {
-    keys: Fragment,
-    count: usize,
-}
-
-impl Found {
-    pub(crate) fn new(keys: Fragment) -> Found {
-        Found { keys, count: 0 }
-    }
-
-    pub(crate) fn add(&mut self, key: &[u8]) {
-        self.keys.reply().bulk(key);
-        self.count += 1;
-    }
-
-    pub(crate) fn show(&self, reply: &mut Reply<'_>) {
-        reply.array(self.count);
-        reply.append(&self.keys);
     }
 }

@@ -38,9 +38,6 @@ impl Committed {
 
     /// Moves to the next element in `rest`, from `end` on. Returns `false` if there is none.
     /// Excludes the previous element from `rest` if it was read alone.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn advance(
         &mut self,
         stored: &StoredElements<'_>,

@@ -13,9 +13,6 @@ pub(super) struct StoredElements<'s> {
 impl StoredElements<'_> {
     /// Calls `take` with the value of the element with this key. It may be called twice; the last result
     /// counts.
-    ///
-    /// # Errors
-    /// If the store cannot be read, also for the next functions.
     pub fn read<R>(
         &self,
         key: &[u8],

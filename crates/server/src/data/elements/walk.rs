@@ -53,9 +53,6 @@ impl Walk {
 
     /// The first element. Called instead of [`next`](Walk::next), whose element would have to be
     /// copied.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn first(
         mut self,
         elements: &mut Elements<'_, '_, '_>,
@@ -92,9 +89,6 @@ impl Walk {
     }
 
     /// The next element. The reply waits for uncommitted changes that were seen.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn next(
         &mut self,
         elements: &mut Elements<'_, '_, '_>,

@@ -1,4 +1,5 @@
-//! Adds and removes items at the ends of lists, small and large.
+//! Adds and removes items at the ends of lists, small and large. If a function fails, nothing was
+//! written.
 
 use super::large::LargeList;
 use crate::data::changes::Change;
@@ -14,9 +15,6 @@ use crate::value::types::Stored;
 pub(super) type FoundList = Found<Stored<List>>;
 
 /// Adds items at an end of a list, one after the other. Returns the new length.
-///
-/// # Errors
-/// As [`Context::put`]; nothing is written then.
 pub(super) fn push(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -47,9 +45,6 @@ pub(super) fn push(
 
 /// Removes up to `count` items from an end of a list that exists. Returns them, the outermost
 /// first.
-///
-/// # Errors
-/// As [`push`].
 pub(super) fn pop(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -86,9 +81,6 @@ pub(super) fn pop(
 }
 
 /// Up to `count` items at an end of a list, the outermost first.
-///
-/// # Errors
-/// If the list cannot be read.
 pub(super) fn outermost(
     cx: &mut Context<'_, '_>,
     found: &FoundList,
@@ -107,9 +99,6 @@ pub(super) fn outermost(
 }
 
 /// Changes a large list and writes all of it, if one batch cannot contain the single changes.
-///
-/// # Errors
-/// As [`push`].
 pub(super) fn rewrite(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -13,6 +13,7 @@ use aryavarth::UnixMillis;
 
 use super::Selections;
 use super::{Needed, Selection};
+use crate::data::changes::Change;
 use crate::data::collections::{Found, MALFORMED};
 use crate::data::difference::Difference;
 use crate::data::elements::{Elements, Root};
@@ -175,9 +176,6 @@ impl NamedElements<SortedSet> {
 
 impl Selections<'_, '_, '_> {
     /// The elements with these names of the collection at `key`, for a command that changes them.
-    ///
-    /// # Errors
-    /// As [`find_collection`](crate::data::collections::Collections::find_collection).
     pub(in crate::data) fn select_named<'n, C: Named>(
         &mut self,
         key: &[u8],
@@ -213,10 +211,17 @@ impl Selections<'_, '_, '_> {
     }
 
     /// Writes the changes of named elements, as [`save`](Selections::save) does.
-    ///
-    /// # Errors
-    /// As [`put`](crate::data::context::Context::put).
     pub(in crate::data) fn save_named<C: Named>(
+        &mut self,
+        key: &[u8],
+        elements: &NamedElements<C>,
+        change: Change,
+        event: Event,
+    ) -> CommandResult {
+        change.write(self.cx, |cx| cx.selections().write_named(key, elements, event))
+    }
+
+    fn write_named<C: Named>(
         &mut self,
         key: &[u8],
         elements: &NamedElements<C>,
@@ -224,7 +229,7 @@ impl Selections<'_, '_, '_> {
     ) -> CommandResult {
         let element = match elements {
             NamedElements::One(element) => element,
-            NamedElements::Selected(elements) => return self.save(key, elements, event),
+            NamedElements::Selected(elements) => return self.write_selection(key, elements, event),
         };
         let (root, main_suffix) = (element.root, suffix(&element.key));
         let old: Option<&[u8]> = element.old.as_ref().map(AsRef::as_ref);
@@ -241,14 +246,14 @@ impl Selections<'_, '_, '_> {
         if self.has_room_for_difference(key, &difference)? {
             return self.save_difference::<C>(key, root, &difference, event);
         }
-        // `save` writes the whole collection as one record, which may still fit.
+        // This writes the whole collection as one record, which may still fit.
         let gather = |content: Option<&[u8]>| {
             let content = content.map(<[u8]>::to_vec);
             let element = content.map(|value| Element { key: element.key.clone(), value });
             C::gather(&mut element.into_iter()).ok_or(MALFORMED)
         };
         let before = Selection::of_large(root, gather(old)?)?;
-        self.save(key, &Selection { value: gather(new)?, ..before }, event)
+        self.write_selection(key, &Selection { value: gather(new)?, ..before }, event)
     }
 }
 

@@ -51,9 +51,6 @@ impl Points {
     }
 
     /// A set with all members in `area`, or with `enough` of them.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
     pub fn members_in(
         &self,
         cx: &mut Context<'_, '_>,

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use super::{End, Scored, SortedSetAt, Span, save};
+use super::{End, Scored, SortedSetAt, Span};
+use crate::config::KeyEvents;
 use crate::data::changes::Change;
 use crate::data::ranked::Ranked;
 use crate::data::selection::{Needed, Selection};
@@ -117,14 +118,14 @@ impl SortedSetAt<'_, '_, '_> {
         let lengths = [(self.key, from.written_length()), (target, to.written_length())];
         self.cx.limits().check_all(lengths.into_iter())?;
         self.cx.write_together(|cx| {
-            Change::partial(cx, self.key, |it| it.remove_scores(names(moved)))
-                .write(cx, |cx| save(cx, self.key, &from, event))?;
+            let change = Change::partial(cx, self.key, |it| it.remove_scores(names(moved)));
+            cx.selections().save(self.key, &from, change, (KeyEvents::SORTED_SET, event))?;
             // The target may have all members with the same scores already.
             if changes.total() == 0 {
                 return Ok(());
             }
-            Change::partial(cx, target, |it| it.set_scores(members))
-                .write(cx, |cx| save(cx, target, &to, "zadd"))
+            let change = Change::partial(cx, target, |it| it.set_scores(members));
+            cx.selections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
         })
     }
 }

@@ -3,6 +3,7 @@
 //! Most calls of `XADD` change only the state and the last block, whose key the write queue has
 //! cached. An `OpenStream` would take longer to find that out than this takes to write them.
 
+use super::entries::next_block;
 use crate::config::KeyEvents;
 use crate::data::changes::Change;
 use crate::data::collections::MALFORMED;
@@ -45,7 +46,7 @@ pub(super) fn try_append(
     collection: CollectionId,
     entry: &NewEntry<'_>,
 ) -> Result<Option<StreamId>, CommandError> {
-    let mut elements = Elements::of::<Stream<'static>>(cx, collection);
+    let mut elements = Elements::of_stream(cx, collection);
     let Some((millis, sequence)) = elements.cached_ends() else { return Ok(None) };
     let state_key = ElementKey::State.key_in(collection);
     let mut stream = elements.read(&state_key, Stream::of_state)?.flatten().ok_or(MALFORMED)?;
@@ -89,11 +90,8 @@ fn trims(
 fn find_first_block(
     elements: &mut Elements<'_, '_, '_>,
 ) -> Result<Option<BlockSummary>, CommandError> {
-    let next = elements.neighbor(Part::Stream, &ElementKey::State.suffix(), End::Left)?;
-    let Some(next) = next else { return Ok(None) };
-    let Some(ElementKey::Block(first_id)) = ElementKey::parse(next.suffix()) else {
-        return Ok(None);
-    };
+    let next = next_block(elements, &ElementKey::State.suffix(), End::Left)?;
+    let Some((first_id, next)) = next else { return Ok(None) };
     let first = Block::of(first_id, &next.value).ok_or(MALFORMED)?.summary();
     elements.update_summary(|summary| summary.first_block = Some(first))?;
     Ok(Some(first))
@@ -108,7 +106,7 @@ fn write(
 ) -> CommandResult {
     let bytes: usize = records.iter().map(|(key, value)| key.len() + value.len()).sum();
     cx.limits().check_elements(records.len() + 2, bytes + key.len())?;
-    let mut elements = Elements::of::<Stream<'static>>(cx, collection);
+    let mut elements = Elements::of_stream(cx, collection);
     for (key, value) in records {
         elements.replace(Part::Stream, suffix(key), value)?;
     }

@@ -6,11 +6,25 @@ use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
 use crate::data::elements::Elements;
 use crate::error::{CommandError, CommandResult};
-use crate::value::elements::Part;
+use crate::value::elements::{Element, Part};
 use crate::value::list::End;
 use crate::value::stream::{
-    Block, DeletionPolicy, ElementKey, EntryTrimming, Stream, StreamId, Trim, Trimming,
+    Block, DeletionPolicy, ElementKey, EntryTrimming, StreamId, Trim, Trimming,
 };
+
+/// The block after a suffix, or the one before it with [`End::Right`], and its first id. `None` if that
+/// neighbor is not a block.
+pub(super) fn next_block(
+    elements: &mut Elements<'_, '_, '_>,
+    suffix: &[u8],
+    end: End,
+) -> Result<Option<(StreamId, Element)>, CommandError> {
+    let Some(element) = elements.neighbor(Part::Stream, suffix, end)? else { return Ok(None) };
+    Ok(match ElementKey::parse(element.suffix()) {
+        Some(ElementKey::Block(first_id)) => Some((first_id, element)),
+        _ => None,
+    })
+}
 
 impl OpenStream {
     /// Loads the block after a suffix, or the one before it with [`End::Right`]. Returns its first
@@ -22,11 +36,8 @@ impl OpenStream {
         end: End,
     ) -> Result<Option<StreamId>, CommandError> {
         let Some(id) = self.id() else { return Ok(None) };
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
-        let Some(element) = elements.neighbor(Part::Stream, suffix, end)? else {
-            return Ok(None);
-        };
-        let Some(ElementKey::Block(first_id)) = ElementKey::parse(element.suffix()) else {
+        let mut elements = Elements::of_stream(cx, id);
+        let Some((first_id, element)) = next_block(&mut elements, suffix, end)? else {
             return Ok(None);
         };
         cx.charge(element.key.len() + element.value.len())?;
@@ -47,7 +58,7 @@ impl OpenStream {
     /// Loads the last block.
     pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        if let Some((millis, sequence)) = Elements::of::<Stream<'static>>(cx, id).cached_ends() {
+        if let Some((millis, sequence)) = Elements::of_stream(cx, id).cached_ends() {
             let last = StreamId { millis, sequence };
             self.load_element(cx, ElementKey::Block(last))?;
             if self.value.block(last).is_some() {
@@ -62,7 +73,7 @@ impl OpenStream {
     pub(super) fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         let (Some(id), Some(last)) = (self.id(), self.value.last_block()) else { return Ok(()) };
         let ends = Some((last.millis, last.sequence));
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let mut elements = Elements::of_stream(cx, id);
         if elements.cached_ends() == ends { Ok(()) } else { elements.cache_ends(ends) }
     }
 
@@ -124,11 +135,8 @@ impl OpenStream {
         let Some(Large { id, loaded, .. }) = &mut self.large else { return Ok(()) };
         let mut suffix = ElementKey::State.suffix();
         loop {
-            let mut elements = Elements::of::<Stream<'static>>(cx, *id);
-            let Some(element) = elements.neighbor(Part::Stream, &suffix, End::Left)? else {
-                return Ok(());
-            };
-            let Some(ElementKey::Block(first_id)) = ElementKey::parse(element.suffix()) else {
+            let mut elements = Elements::of_stream(cx, *id);
+            let Some((first_id, element)) = next_block(&mut elements, &suffix, End::Left)? else {
                 return Ok(());
             };
             // `XADD` has loaded the last block, and may have changed it.

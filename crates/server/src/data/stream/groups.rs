@@ -9,17 +9,22 @@ use crate::data::context::Context;
 use crate::data::elements::Elements;
 use crate::data::random::random;
 use crate::error::{CommandError, CommandResult};
-use crate::value::elements::{Element, Part};
+use crate::value::elements::{CollectionId, Element, Part};
 use crate::value::list::End;
 use crate::value::stream::{
     ElementKey, GROUP_KEYS, Group, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, PendingElement,
-    Stream, StreamId,
+    PendingList, StreamId,
 };
 
 /// Maximum number of pending entries whose order one command adds.
 const MOST_ORDERED_AT_ONCE: usize = 1000;
 
 impl OpenStream {
+    /// The collection of a large stream, and the pending list of one of its loaded groups.
+    fn stored_list<'g>(&self, group: &'g [u8]) -> Option<(CollectionId, PendingList<'g>)> {
+        Some((self.id()?, self.value.pending_list(group)?))
+    }
+
     /// Loads a group without its consumers and pending entries, if it exists.
     pub(super) fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
         if name.len() > LONGEST_GROUP_NAME {
@@ -68,16 +73,14 @@ impl OpenStream {
         (from, to): (&[u8], &[u8]),
     ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        let found =
-            Elements::of::<Stream<'static>>(cx, id).between(Part::Stream, from, Some(to))?;
+        let found = Elements::of_stream(cx, id).between(Part::Stream, from, Some(to))?;
         found.into_iter().try_for_each(|element| self.insert(element))
     }
 
     /// Counts the consumers and pending entries of a loaded group without loading them.
     pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
-        let Some(id) = self.id() else { return Ok(()) };
-        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        let mut elements = Elements::of_stream(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
             elements.count_between(Part::Stream, &from, Some(&to)).map(|count| count as usize)
         };
@@ -139,13 +142,12 @@ impl OpenStream {
         mut choose: impl FnMut(&PendingElement<'_>) -> (bool, bool),
     ) -> CommandResult {
         self.load_group(cx, group)?;
-        let Some(id) = self.id() else { return Ok(()) };
-        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         if from > to {
             return Ok(());
         }
         let (from, to) = list.entry_keys(from, to);
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let mut elements = Elements::of_stream(cx, id);
         let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
         let mut found = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
@@ -185,10 +187,9 @@ impl OpenStream {
         range: &PendingRange<'_>,
     ) -> CommandResult {
         self.load_group(cx, group)?;
-        let Some(id) = self.id() else { return Ok(()) };
-        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let PendingRange { count, min_idle, now, .. } = *range;
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let mut elements = Elements::of_stream(cx, id);
         if self.value.group(group).is_some_and(|group| group.is_ordered) {
             let (from, to) = list.delivery_keys();
             let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
@@ -259,7 +260,7 @@ impl OpenStream {
         self.load_group(cx, group)?;
         let Some(Large { id: collection, loaded, .. }) = &self.large else { return Ok(()) };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let mut elements = Elements::of::<Stream<'static>>(cx, *collection);
+        let mut elements = Elements::of_stream(cx, *collection);
         let mut found = Vec::new();
         for id in ids {
             let suffix = ElementKey::Pending(list, *id).suffix();
@@ -280,10 +281,9 @@ impl OpenStream {
     ) -> CommandResult {
         self.load_consumers(cx, group)?;
         self.load_pending(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
-        let Some(id) = self.id() else { return Ok(()) };
-        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let behind = ElementKey::Pending(list, StreamId::MAX).behind();
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let mut elements = Elements::of_stream(cx, id);
         let last = elements.neighbor(Part::Stream, &behind, End::Right)?;
         // Without pending entries, this is another element.
         let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
@@ -345,10 +345,9 @@ impl OpenStream {
         cx: &mut Context<'_, '_>,
         group: &[u8],
     ) -> Result<usize, CommandError> {
-        let Some(id) = self.id() else { return Ok(0) };
-        let Some(list) = self.value.pending_list(group) else { return Ok(0) };
+        let Some((id, list)) = self.stored_list(group) else { return Ok(0) };
         let (from, to) = list.keys();
-        let mut elements = Elements::of::<Stream<'static>>(cx, id);
+        let mut elements = Elements::of_stream(cx, id);
         Ok(elements.count_between(Part::Stream, &from, Some(&to))? as usize)
     }
 

@@ -120,7 +120,7 @@ impl OpenStream {
         if loaded.contains_key(&suffix) {
             return Ok(());
         }
-        match Elements::of::<Stream<'static>>(cx, *id).get(Part::Stream, &suffix)? {
+        match Elements::of_stream(cx, *id).get(Part::Stream, &suffix)? {
             Some(value) => self.insert_value(suffix, value),
             None => Ok(()),
         }
@@ -156,9 +156,7 @@ impl OpenStream {
     }
 
     /// Writes what has changed, and publishes the keyspace event. Some changes of groups have none.
-    ///
-    /// # Errors
-    /// As [`put`](Context::put); nothing is written then.
+    /// If it fails, nothing was written.
     pub fn save(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -194,7 +192,7 @@ impl OpenStream {
                 return Ok(());
             }
             // The name of a group is too long for the key of an element.
-            let all = Elements::of::<Stream<'static>>(cx, id).between(Part::Stream, &[], None)?;
+            let all = Elements::of_stream(cx, id).between(Part::Stream, &[], None)?;
             all.into_iter().try_for_each(|element| self.insert(element))?;
         }
         cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())

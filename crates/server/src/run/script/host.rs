@@ -248,19 +248,18 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if is_on_own_thread && cx.turn.source == Source::Follower {
             cx.turn.records_lock = Some(lock_records(cx.turn.server, queue_id)?);
         }
-        let began = cx.turn.begin_part();
-        // The script needs the whole reply, however long it is.
-        let sender = std::mem::replace(&mut cx.session.sender, Sender::ForwardingNode);
-        cx.turn.runs_script = true;
-        let result = cx.run_part((spec, handler), first_own, args, reply);
-        cx.turn.runs_script = false;
-        cx.session.sender = sender;
-        if is_on_own_thread {
-            cx.turn.records_lock = None;
-        }
-        cx.turn.note(cx.session, spec, args, (&result).into());
-        cx.turn.began = began;
-        result
+        cx.time_part(spec, args, |cx| {
+            // The script needs the whole reply, however long it is.
+            let sender = std::mem::replace(&mut cx.session.sender, Sender::ForwardingNode);
+            cx.turn.runs_script = true;
+            let result = cx.run_part((spec, handler), first_own, args, reply);
+            cx.turn.runs_script = false;
+            cx.session.sender = sender;
+            if is_on_own_thread {
+                cx.turn.records_lock = None;
+            }
+            result
+        })
     }
 }
 

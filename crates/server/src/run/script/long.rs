@@ -18,7 +18,7 @@ use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::Resolver;
-use crate::run::detached::{Detached, Effects};
+use crate::run::detached::{Detached, Effects, publish_after_commit};
 use crate::scripting::running::Running;
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
@@ -68,10 +68,7 @@ impl Long {
         let messages = std::mem::take(&mut effects.messages);
         let proposed = self.detached.propose(server, &[], effects)?;
         drop(lock);
-        if let Some(batch) = proposed {
-            server.await_commit(batch)?;
-        }
-        messages.into_iter().for_each(|message| server.publish(message));
+        publish_after_commit(server, proposed, messages)?;
         match outcome {
             Err(RunError::Raised { text, .. }) => Err(CommandError::new(text)),
             _ => Ok(()),

@@ -16,7 +16,7 @@ use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::run::Resolver;
-use crate::run::detached::Detached;
+use crate::run::detached::{Detached, publish_after_commit};
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
@@ -64,11 +64,7 @@ impl LongTransaction {
         let done = lock.and_then(|_lock| self.perform(server, reply));
         server.unwatch(&mut QueueGuard::new(&server.write_queues), self.watched);
         let (batch, messages) = done?;
-        if let Some(batch) = batch {
-            server.await_commit(batch)?;
-        }
-        messages.into_iter().for_each(|message| server.publish(message));
-        Ok(())
+        publish_after_commit(server, batch, messages)
     }
 
     /// The keys of the commands, and the watched ones.

@@ -2,16 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth::{Fullness, Keyspace, ScanPosition};
+use aryavarth::Fullness;
 
 use super::Page;
 use super::process::percentile;
 use crate::cluster::Standings;
 use crate::command::server::followers::{Follower, Following};
+use crate::data::all_keys::{self, KeyCounts};
 use crate::replica::{self, LinkState, Source};
 use crate::server::Server;
 use crate::server::replicated::{Followed, SHARD};
-use crate::server::scope::Scope;
 
 /// `# Persistence`
 pub(super) fn persistence(page: &mut Page, server: &Server) {
@@ -206,41 +206,13 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
     page.line("aryavarth_cluster_terms", terms.sum::<u64>());
 }
 
-/// `# Keyspace`: the databases that have keys. In a cluster, the keys of all replicas on this node
-/// count.
+/// `# Keyspace`
 pub(super) fn keyspace(page: &mut Page, server: &Server) {
-    let scope = Scope::held(server);
     page.heading("Keyspace");
-    for database in server.databases.all() {
-        let keyspace = server.databases.keyspace(database);
-        // The server's own keys are left out, unless the store cannot be asked for them.
-        let keys = scope.count_at_once(server, keyspace).ok().flatten().unwrap_or(keyspace.len());
-        if keys > 0 {
-            let (expires, average) = expiring(server, keyspace, keys);
-            page.line(
-                &format!("db{database}"),
-                format_args!("keys={keys},expires={expires},avg_ttl={average}"),
-            );
-        }
+    for KeyCounts { database, keys, expiring, average_ttl } in all_keys::key_counts(server) {
+        page.line(
+            &format!("db{database}"),
+            format_args!("keys={keys},expires={expiring},avg_ttl={average_ttl}"),
+        );
     }
-}
-
-/// How many of the `keys` of a keyspace expire, and in how many milliseconds on average. Follows
-/// from the first keys in the order of their hashes, as there is no count.
-fn expiring(server: &Server, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
-    const SAMPLE: usize = 1000;
-    if !server.store.may_expire() {
-        return (0, 0);
-    }
-    let (now, mut found, mut total) = (server.store.now(), 0_u64, 0_u64);
-    let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {
-        found += 1;
-        total = total.saturating_add(deadline.0.saturating_sub(now.0));
-    });
-    let expires = match next {
-        Ok(Some(_)) => (found as f64 / SAMPLE as f64 * keys as f64) as u64,
-        // These were all keys.
-        _ => found,
-    };
-    (expires.min(keys), total.checked_div(found).unwrap_or(0))
 }

@@ -1,0 +1,68 @@
+//! Counts and lists the keys of a slot that this node has, whether it leads their shard or not.
+//!
+//! Keys are found by their hashes, not by their slots, so both scan all keys.
+
+use std::ops::ControlFlow;
+
+use aryavarth_topology::Slot;
+
+use super::{Asker, each_entry};
+use crate::data::context::Context;
+use crate::error::CommandResult;
+use crate::resp::Reply;
+use crate::server::Server;
+use crate::server::scope::Scope;
+
+/// Replies with the number of keys of a slot.
+pub(crate) fn show_count_in_slot(
+    cx: &mut Context<'_, '_>,
+    slot: Slot,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |server, reply| {
+        let mut count = 0;
+        each_key(server, &asker, slot, |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        reply.integer(count);
+        Ok(())
+    })
+}
+
+/// Replies with up to `most` keys of a slot.
+pub(crate) fn show_keys_in_slot(
+    cx: &mut Context<'_, '_>,
+    slot: Slot,
+    most: usize,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |server, reply| {
+        let mut keys: Vec<Vec<u8>> = Vec::new();
+        each_key(server, &asker, slot, |key| {
+            if keys.len() < most {
+                keys.push(key.to_vec());
+            }
+            if keys.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        reply.array(keys.len());
+        keys.iter().for_each(|key| reply.bulk(key));
+        Ok(())
+    })
+}
+
+/// Calls `show` for every key of a slot until it returns `Break`.
+fn each_key(
+    server: &Server,
+    asker: &Asker,
+    slot: Slot,
+    mut show: impl FnMut(&[u8]) -> ControlFlow<()>,
+) -> CommandResult {
+    let held = Scope::held(server);
+    each_entry(server, asker, |entry| match Slot::of(entry.key) == slot && held.has(entry.key) {
+        true => show(entry.key),
+        false => ControlFlow::Continue(()),
+    })
+}
