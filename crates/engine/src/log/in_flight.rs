@@ -76,9 +76,9 @@ impl AllInFlight {
             return;
         }
         if keyspace == KeyspaceNumber::DEFAULT {
-            self.default.remove(key);
+            remove_from(&mut self.default, key);
         } else if let Some(keys) = self.others.get_mut(&keyspace) {
-            keys.remove(key);
+            remove_from(keys, key);
             if keys.is_empty() {
                 self.others.remove(&keyspace);
             }
@@ -101,5 +101,14 @@ impl AllInFlight {
             KeyspaceNumber::DEFAULT => self.default.clear(),
             _ => _ = self.others.remove(&keyspace),
         }
+    }
+}
+
+/// Removes a key. Shrinks a table that a large batch has left sparse, because transactions copy it.
+fn remove_from(keys: &mut Keys, key: &[u8]) {
+    const SMALL: usize = 1 << 14;
+    keys.remove(key);
+    if keys.capacity() > SMALL.max(8 * keys.len()) {
+        keys.shrink_to(2 * keys.len());
     }
 }

@@ -304,8 +304,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Those of `run`, and as [`Keyspace::write`]. [`Error::Conflict`] if it was repeated 10 000 times,
-    /// for example because `run` itself writes to the store. [`Error::SnapshotEnded`] if it exceeds the limits
-    /// of a [`Snapshot`] again and again.
+    /// for example because `run` itself writes to the store. [`Error::SnapshotEnded`] if its [`Snapshot`]
+    /// ends again and again, which other snapshots can cause, too.
     pub fn transaction<T, E: From<Error>>(
         &self,
         run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,

@@ -297,6 +297,35 @@ fn a_transaction_that_only_reads_a_range_returns_no_write_before_its_sync() {
 }
 
 #[test]
+fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
+    let bench = Bench::new(Maintenance::Background);
+    let store = &bench.store;
+    bench.gate().set(true);
+    let (start, soon) = (bench.bytes(), UnixMillis(store.now().0 + 100));
+    let runs = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.transaction(|tx| tx.set_expiring(store, "first", "2", soon)).unwrap());
+        bench.wait_for_bytes(start + 6);
+        bench.disk.inner.advance(Duration::from_millis(200));
+        let reader = scope.spawn(|| {
+            store.transaction(|tx| {
+                runs.fetch_add(1, Ordering::SeqCst);
+                tx.get(store, "first")
+            })
+        });
+        give_time();
+        bench.gate().set(false);
+        // After so slow a sync, the next commit waits for more writers, by the simulated clock.
+        while !reader.is_finished() {
+            bench.disk.inner.advance(Duration::from_millis(1));
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_eq!(reader.join().unwrap().unwrap(), None);
+    });
+    assert!(runs.into_inner() <= 2);
+}
+
+#[test]
 fn a_write_is_neither_acknowledged_nor_seen_before_its_sync() {
     let bench = Bench::new(Maintenance::Background);
     bench.gate().set(true);

@@ -139,8 +139,7 @@ pub(crate) fn run(
     let savepoint = cx.queue().savepoint();
     let published = cx.turn.published.len();
     let (server, earlier, start) = (cx.server(), cx.depends, reply.buffer().len());
-    // A script in `MULTI` always has a time limit, as it blocks its worker.
-    let longest = server.config.hot().busy_reply_threshold().unwrap_or(DEFAULT_LONGEST);
+    let longest = longest_on_worker(server.config.hot().busy_reply_threshold());
     let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
     let rights = Rights::new(cx.spec, program.flags(), first_key);
     // A transaction cannot wait for another thread.
@@ -172,6 +171,11 @@ pub(crate) fn run(
     }
 }
 
+/// How long a script in `MULTI` may run, as it keeps the worker from everything else.
+fn longest_on_worker(busy_reply_threshold: Option<Duration>) -> Duration {
+    busy_reply_threshold.unwrap_or(DEFAULT_LONGEST)
+}
+
 const NO_CLUSTER: CommandError =
     CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const MAY_WRITE: CommandError =
@@ -180,3 +184,15 @@ const TOO_LONG: CommandError = CommandError::text(
     "ERR The script was stopped, and has written nothing: in MULTI, it may run no longer than \
      busy-reply-threshold",
 );
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_in_a_transaction_always_has_a_time_limit() {
+        let threshold = Duration::from_millis(20);
+        assert_eq!(longest_on_worker(Some(threshold)), threshold);
+        assert_eq!(longest_on_worker(None), Duration::from_secs(5));
+    }
+}

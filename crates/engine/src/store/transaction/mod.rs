@@ -14,10 +14,11 @@
 //!   not. So a repeated transaction does not wait for the sync of the write that was in its way.
 //! - *Snapshot*: ranges need it, because the index lacks writes in flight. A repeated transaction
 //!   copies the locations of these writes when it begins, and reads them before the snapshot. So it
-//!   does not wait either.
+//!   does not wait either, unless there are very many.
 
 mod entries;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -36,8 +37,8 @@ use crate::store::ordered::{KeyRange, Owned, Range};
 use crate::store::snapshot::Snapshot;
 use crate::store::{Entry, Keyspace, KvStore};
 
-/// How often a transaction is repeated. Only one that conflicts with itself gets there, because its
-/// closure writes through the store.
+/// How often a transaction is repeated. One gets there if its closure writes through the store, or if
+/// what it reads changes during each run.
 const MOST_RUNS: u32 = 10_000;
 /// How often a transaction is repeated because its snapshot has ended. If one snapshot needs too much
 /// memory, all end.
@@ -62,6 +63,8 @@ pub struct Transaction {
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
     scans: Vec<Scan>,
     first_expiry: Arc<FirstExpiry>,
+    /// The difference between the expiry clock and the time of day when it began.
+    deviation: i64,
     writes: BTreeMap<KeyspaceNumber, Writes>,
     /// How to repeat the transaction, if a read has failed because of a newer write.
     obstacle: Option<Source>,
@@ -105,7 +108,8 @@ pub(super) fn run<T, E: From<Error>>(
         // A read may have failed because the snapshot has ended.
         let needs_snapshot = outcome.is_err() || transaction.source == Source::Snapshot;
         let checked = if needs_snapshot { transaction.snapshot.check() } else { Ok(()) };
-        match checked.and_then(|()| transaction.commit(store.core())) {
+        let mut disk_full = None;
+        match checked.and_then(|()| transaction.commit(store.core(), &mut disk_full)) {
             Ok(None) => return outcome,
             Ok(Some(next)) => source = next,
             Err(Error::SnapshotEnded) if ended < MOST_ENDED_SNAPSHOTS => {
@@ -113,6 +117,9 @@ pub(super) fn run<T, E: From<Error>>(
                 drop(transaction);
                 // Until this memory is free, the next write would end the next snapshot, too.
                 store.contents().keyspaces.free_history();
+            }
+            Err(Error::SnapshotEnded) => {
+                return Err(disk_full.unwrap_or(Error::SnapshotEnded).into());
             }
             Err(error) => return Err(error.into()),
         }
@@ -260,6 +267,7 @@ impl Transaction {
 
 impl Transaction {
     fn begin(store: &KvStore, source: Source) -> Result<Transaction> {
+        let deviation = store.contents().segments.clock.time_of_day_deviation();
         let (snapshot, in_flight) = match source {
             Source::Newest => (store.snapshot()?, AllInFlight::default()),
             Source::Snapshot => snapshot_with_in_flight(store)?,
@@ -275,6 +283,7 @@ impl Transaction {
             reads: HashMap::new(),
             scans: Vec::new(),
             first_expiry: FirstExpiry::new(),
+            deviation,
             writes: BTreeMap::new(),
             obstacle: None,
         })
@@ -305,8 +314,11 @@ impl Transaction {
         let is_newer = match (&found, removal) {
             (Some(entry), _) => entry.version > self.last,
             (None, Some(removal)) => removal.sequence > self.last,
-            // It has expired, or was removed since.
-            (None, None) => self.snapshot.contains(keyspace, key)?,
+            // It has expired, or was removed since. A write in flight may have expired, too.
+            (None, None) if self.snapshot.contains(keyspace, key)? => {
+                return self.conflict(Source::Snapshot);
+            }
+            (None, None) => false,
         };
         if is_newer {
             return self.conflict(self.source);
@@ -382,8 +394,8 @@ impl Transaction {
     }
 
     /// Writes everything, unless something that was read has changed. Then returns how to read when
-    /// the transaction is repeated.
-    fn commit(&self, core: &Core) -> Result<Option<Source>> {
+    /// the transaction is repeated. A full disk ends the snapshot; `disk_full` then has the cause.
+    fn commit(&self, core: &Core, disk_full: &mut Option<Error>) -> Result<Option<Source>> {
         if self.obstacle.is_some() {
             return Ok(self.obstacle);
         }
@@ -393,13 +405,24 @@ impl Transaction {
                 Source::Newest => self.confirm(core),
                 // A snapshot is valid whatever has changed since, but writes in flight may be lost.
                 Source::Snapshot if self.has_read_in_flight => {
-                    core.committer.flush().map(|()| None)
+                    core.committer.flush()?;
+                    // After a panic of its leader, a commit has not synced them.
+                    core.contents.check_writable().map(|()| None)
                 }
                 Source::Snapshot => Ok(None),
             };
         }
-        core.compactor
-            .with_space(|| claim_of(&operations), || self.try_to_commit(core, &operations))
+        let refusal = Cell::new(None);
+        let attempt = || {
+            let outcome = self.try_to_commit(core, &operations);
+            if let Err(error @ Error::DiskFull { .. }) = &outcome {
+                refusal.set(Some(error.clone()));
+            }
+            outcome
+        };
+        let outcome = core.compactor.with_space(|| claim_of(&operations), attempt);
+        *disk_full = refusal.take();
+        outcome
     }
 
     fn try_to_commit(&self, core: &Core, operations: &[Operation<'_>]) -> Result<Option<Source>> {
@@ -448,7 +471,9 @@ impl Transaction {
                     return Ok(false);
                 }
             }
-            Ok(!self.has_passed(self.first_expiry.get()))
+            // After a change of the wall clock, a time of day no longer says when an entry expires.
+            let is_exact = core.contents.segments.clock.time_of_day_deviation() == self.deviation;
+            Ok(self.first_expiry.get().is_none_or(|at| is_exact && !self.has_passed(Some(at))))
         };
         let is_valid = retry_if_file_gone(check)?;
         Ok((is_valid, newest.saw_in_flight()))
