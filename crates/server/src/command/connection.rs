@@ -97,7 +97,8 @@ fn ping(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if args.len() < 3 && cx.session.protocol == Protocol::Two && client.is_subscriber() {
         // An array as messages are, so that clients can read it among them.
         reply.array(2);
-        reply.field("pong").bulk(args.get(1).unwrap_or_default());
+        reply.bulk(b"pong");
+        reply.bulk(args.get(1).unwrap_or_default());
         return Ok(());
     }
     match (args.get(1), args.len()) {

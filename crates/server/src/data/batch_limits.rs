@@ -23,7 +23,8 @@ pub(crate) const ELEMENT_OVERHEAD: u64 = RECORD_OVERHEAD + elements::KEY_OVERHEA
 
 /// Checks the writes of a command against the limits of a batch.
 ///
-/// The error of a check names the limit that is exceeded. A check also fails if `open` refuses a key.
+/// The error of a check names the limit that is exceeded. A check may also fail because `open`
+/// refuses a key, or because the log has refused earlier writes.
 pub(crate) struct BatchLimits<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }

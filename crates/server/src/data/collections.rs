@@ -43,7 +43,7 @@ enum Content<R> {
 /// Finds and writes whole values, whether they are one record or many.
 ///
 /// Reads fail as [`Context::read`] does, and with `WRONGTYPE` if they expect another type. Writes fail
-/// as [`Context::put`] does.
+/// if they exceed the [limits](super::batch_limits::BatchLimits) of a batch.
 pub(crate) struct Collections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -257,7 +257,8 @@ impl Collections<'_, '_, '_> {
     }
 
     /// Called after a command has changed elements of the collection at `key`. Removes the key if
-    /// the collection is empty now. Publishes `event`.
+    /// the collection is empty now. Publishes `event`. Fails if the collection cannot be read; the changes
+    /// remain in the batch then.
     pub(in crate::data) fn changed<C: Collection>(
         &mut self,
         key: &[u8],

@@ -80,7 +80,7 @@ impl CommandError {
         }
     }
 
-    /// The error for a subcommand with invalid options.
+    /// The error for an unknown subcommand, or for one with invalid options.
     pub fn wrong_subcommand(container: &str, subcommand: &[u8]) -> CommandError {
         CommandError::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",

@@ -1,5 +1,4 @@
-//! Adds and removes items at the ends of lists, small and large. If a function fails, nothing was
-//! written.
+//! Adds and removes items at the ends of lists, small and large.
 
 use super::large::LargeList;
 use crate::data::changes::Change;
