@@ -139,10 +139,10 @@ impl Context<'_, '_> {
             self.turn.refused_write = Some(error);
             return;
         }
-        debug_assert_eq!(
-            self.turn.server.write_queues.queue_of(key),
-            self.queue_id,
-            "it is in one queue"
+        debug_assert!(
+            // A shard may be split while a command runs on another thread. Its effects are refused then.
+            self.server().is_sharded() || self.server().write_queues.queue_of(key) == self.queue_id,
+            "the key belongs to the queue of the command"
         );
         debug_assert!(!self.queue().locks().cover(key), "a command waits for locked keys");
         self.work().stay_on_thread();

@@ -73,7 +73,9 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
         let [mut writer, sorter] = [(); 2].map(|()| Client::new(cluster.addresses()));
         let push: Vec<&str> =
             ["RPUSH", key].into_iter().chain(items.iter().map(|it| &**it)).collect();
-        assert!(matches!(writer.ask(&push), Outcome::Answered(_)));
+        // The first splits may leave the outcome unknown.
+        let mut is_done = |words: &[&str]| matches!(writer.ask(words), Outcome::Answered(_));
+        assert!((0..5).any(|_| is_done(&["DEL", key]) && is_done(&push)), "{key} is not created");
         let [appending, sorting] = [(); 2].map(|()| Arc::clone(&work));
         threads.push(cluster.spawn(move || appending.append(writer, key)));
         threads.push(cluster.spawn(move || sorting.sort(sorter, list)));
