@@ -34,7 +34,7 @@
 //! store.close()?;
 //! # Ok::<(), aryavarth::Error>(())
 //! ```
-// `tests/basics/guide.rs` tests the examples of the guide.
+// `tests/store/basics/guide.rs` tests the examples of the guide.
 #![cfg_attr(not(doctest), doc = include_str!("../README.md"))]
 // To read the source, start with `record.rs`, which draws the bytes of a record. Then read `log`,
 // `index`, `recovery`, `checkpoint`, `compaction`, and `store`, which has the public API.

@@ -137,6 +137,7 @@ pub trait DiskLock: Send + Sync + Debug {}
 
 /// Why a lock could not be taken.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum LockError {
     /// Another process or handle has the lock. Contains the process id if it is known and belongs
     /// to a writer.

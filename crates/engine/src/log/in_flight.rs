@@ -112,3 +112,19 @@ fn remove_from(keys: &mut Keys, key: &[u8]) {
         keys.shrink_to(2 * keys.len());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shrinks_after_a_large_batch() {
+        let (mut all, effect) =
+            (AllInFlight::default(), InFlight { sequence: Sequence(1), location: None });
+        let keys = (0..100_000_u32).map(u32::to_be_bytes);
+        keys.clone().for_each(|key| all.insert(KeyspaceNumber::DEFAULT, key.into(), effect));
+        keys.skip(1).for_each(|key| all.remove(KeyspaceNumber::DEFAULT, &key, effect.sequence));
+        assert_eq!(all.get(KeyspaceNumber::DEFAULT, &[0; 4]), Some(effect));
+        assert!(all.default.capacity() < 20_000);
+    }
+}

@@ -46,6 +46,7 @@ pub struct Change {
 #[non_exhaustive]
 pub enum ChangeKind {
     /// Sets the value.
+    #[cfg_attr(not(feature = "server"), non_exhaustive)]
     Set {
         /// The value.
         value: Vec<u8>,

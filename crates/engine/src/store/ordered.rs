@@ -17,10 +17,10 @@ use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::limits::FEW_KEYS;
 use crate::log::keys::LogKeys;
-use crate::ordered::Tree;
-use crate::reclaim::pin;
+use crate::ordered::{Tree, View};
+use crate::reclaim::{Guard, pin};
 use crate::store::conditional::Expected;
-use crate::store::contents::retry_if_file_gone;
+use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::keyspace_change::KeyspaceChange;
 use crate::store::{Entry, Keyspace, KvStore};
 
@@ -199,10 +199,8 @@ impl Keyspace {
     /// # Errors
     /// As [`first`](Keyspace::first).
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
-        let key = self.look(|tree, LogKeys { segments: _, guard }| {
-            let Some(location) = tree.view(guard).nth(rank) else { return Ok(None) };
-            let segment = self.contents().segment(location, guard);
-            segment.record(guard, location.offset(), |_, record| Some(record.key.to_vec()))
+        let key = self.look(|tree, LogKeys { guard, .. }| {
+            key_of_rank(self.contents(), &tree.view(guard), rank, guard)
         })?;
         key.map_or(Ok(None), |key| Range::new(self, Owned::new(key..)).only(End::Start))
     }
@@ -236,4 +234,16 @@ impl Keyspace {
             KeyIndex::Hashed(_) => Err(Error::WrongKind { needed: KeyspaceKind::Ordered }),
         }
     }
+}
+
+/// The key with this rank in a version of a tree.
+pub(super) fn key_of_rank(
+    contents: &Contents,
+    tree: &View<'_>,
+    rank: u64,
+    guard: &Guard,
+) -> Result<Option<Vec<u8>>> {
+    let Some(location) = tree.nth(rank) else { return Ok(None) };
+    let segment = contents.segment(location, guard);
+    segment.record(guard, location.offset(), |_, record| Some(record.key.to_vec()))
 }

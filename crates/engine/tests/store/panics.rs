@@ -105,3 +105,18 @@ fn writers_do_not_hang_on_one_that_panics_while_it_commits_for_them() {
     let _ = write(&store, "unlucky", "key").recv_timeout(PATIENCE);
     check_after_panic(&disk, store, "unlucky");
 }
+
+#[test]
+fn a_transaction_returns_no_write_whose_sync_has_panicked() {
+    let disk = machine();
+    let store = open(&disk, Durability::Always);
+    store.set("before", "1").unwrap();
+    disk.panic_in_syncs_of("unlucky");
+    let outcome = write(&store, "unlucky", "key").recv_timeout(PATIENCE);
+    assert!(matches!(outcome, Err(mpsc::RecvTimeoutError::Disconnected)));
+    let read = store.transaction(|tx| {
+        tx.contains(&store, "key")?;
+        Ok::<_, Error>(tx.iter_prefix(&store, "key")?.count())
+    });
+    assert!(matches!(read, Err(Error::Fenced { .. })), "{read:?}");
+}

@@ -262,6 +262,31 @@ fn cleared_and_dropped_keyspaces_stay_in_a_snapshot() {
 }
 
 #[test]
+fn counts_and_ranks_are_those_of_the_beginning() {
+    let disk = SimDisk::new();
+    let store = open(&disk, Options::tiny().snapshot_time(Duration::from_secs(60)));
+    let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
+    ["b", "d", "f"].iter().for_each(|key| keyspace.set(key, "old").unwrap());
+    let snapshot = store.snapshot().unwrap();
+    ["a", "c", "d"].iter().for_each(|key| keyspace.set(key, "new").unwrap());
+    keyspace.remove("f").unwrap();
+    churn(&store);
+    assert_eq!(snapshot.count(&keyspace, "c"..).unwrap(), 2);
+    assert_eq!(snapshot.count(&keyspace, "e".."c").unwrap(), 0);
+    assert_eq!(["a", "d", "z"].map(|key| snapshot.rank(&keyspace, key).unwrap()), [0, 1, 3]);
+    let nth = |rank| snapshot.nth(&keyspace, rank).unwrap().map(|it| [it.key, it.value].concat());
+    assert_eq!([1, 2, 3].map(nth), [Some(b"dold".to_vec()), Some(b"fold".to_vec()), None]);
+
+    let later = store.keyspace("later", Keyspace::ordered()).unwrap();
+    later.set("a", "").unwrap();
+    assert_eq!((snapshot.count(&later, ..).unwrap(), snapshot.nth(&later, 0).unwrap()), (0, None));
+    assert!(matches!(snapshot.rank(&store, "a"), Err(Error::WrongKind { .. })));
+    disk.advance(Duration::from_secs(61));
+    churn(&store);
+    assert!(matches!(snapshot.count(&keyspace, ..), Err(Error::SnapshotEnded)));
+}
+
+#[test]
 fn a_keyspace_of_another_store_is_refused() {
     let (one, other) = (KvStore::in_memory().unwrap(), KvStore::in_memory().unwrap());
     let snapshot = one.snapshot().unwrap();

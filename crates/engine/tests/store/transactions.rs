@@ -311,6 +311,69 @@ fn a_transaction_is_repeated_if_a_key_of_a_range_expires_before_its_end() {
 }
 
 #[test]
+fn a_change_of_the_wall_clock_does_not_hide_the_expiry_of_a_key_of_a_range() {
+    let disk = SimDisk::new();
+    let options = Options::default().disk(Arc::new(disk.clone()));
+    let store = KvStore::open_with("/store", options).unwrap();
+    store.set("lease", "").unwrap();
+    store.expire_in("lease", Duration::from_secs(100)).unwrap();
+    let deadline = || store.get_entry("lease").unwrap().unwrap().expires_at;
+    let counted: Result<()> = store.transaction(|tx| {
+        let held = tx.iter_prefix(&store, "lease")?.count();
+        if held > 0 {
+            let before = deadline();
+            disk.set_wall_clock(UnixMillis(store.now().0 - 3_600_000));
+            // The maintenance thread notices the change.
+            while deadline() == before {
+                disk.advance(Duration::from_millis(10));
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            disk.advance(Duration::from_secs(200));
+        }
+        tx.set(&store, "held", [held as u8])
+    });
+    counted.unwrap();
+    assert_eq!(store.get("held").unwrap().unwrap(), [0]);
+}
+
+#[test]
+fn a_full_disk_is_reported_although_it_ends_the_snapshot() {
+    let disk = SimDisk::new();
+    let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
+    let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
+    (0..2000_u32).for_each(|key| keyspace.set([key.to_be_bytes(); 25].concat(), "").unwrap());
+    // Other programs take all space that the store frees, also that of its reserve.
+    disk.set_capacity(0);
+    let refused = (1..2000_u32).find_map(|key| {
+        store.transaction(|tx| tx.remove_range(&keyspace, ..key.to_be_bytes())).err()
+    });
+    assert!(matches!(refused, Some(Error::DiskFull { .. })), "{refused:?}");
+}
+
+#[test]
+fn a_keyspace_that_was_dropped_has_no_keys_and_refuses_writes() {
+    type Read = fn(&mut Transaction, &Keyspace) -> Result<bool>;
+    let by_key: Read = |tx, keyspace| tx.contains(keyspace, "a");
+    let by_prefix: Read = |tx, keyspace| Ok(tx.iter_prefix(keyspace, "a")?.count() > 0);
+    let store = KvStore::in_memory().unwrap();
+    for kind in [Keyspace::hashed(), Keyspace::ordered()] {
+        for read in [by_key, by_prefix] {
+            let keyspace = store.keyspace("some", kind).unwrap();
+            keyspace.set("a", "").unwrap();
+            let done: Result<()> = store.transaction(|tx| {
+                let is_there = read(tx, &keyspace)?;
+                store.drop_keyspace("some")?;
+                tx.set(&store, "was there", [is_there.into()])
+            });
+            done.unwrap();
+            assert_eq!(store.get("was there").unwrap().unwrap(), [0], "{kind:?}");
+            let refused = store.transaction(|tx| tx.set(&keyspace, "a", ""));
+            assert!(matches!(refused, Err(Error::NoKeyspace { .. })));
+        }
+    }
+}
+
+#[test]
 fn a_deadline_that_has_passed_removes_the_key_at_once() {
     let store = KvStore::in_memory().unwrap();
     store.set("a", "old").unwrap();

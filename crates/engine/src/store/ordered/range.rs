@@ -154,7 +154,7 @@ impl Range {
     }
 
     /// The first or last entry.
-    pub(super) fn only(mut self, end: End) -> Result<Option<Entry>> {
+    pub(in crate::store) fn only(mut self, end: End) -> Result<Option<Entry>> {
         self.length = 1;
         self.copy_next(end).transpose()
     }

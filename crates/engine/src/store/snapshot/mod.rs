@@ -11,28 +11,26 @@
 //! that they change first. See `index::history` and `snapshots`.
 
 mod entries;
+mod locations;
+mod ordered;
 
-use std::collections::{BTreeSet, HashSet};
 use std::fmt;
-use std::iter::successors;
 use std::sync::Arc;
 
 pub use self::entries::FormerEntries;
-#[cfg(feature = "server")]
-use super::ordered::OrderedView;
-use super::ordered::{KeyRange, Owned, Range};
+use super::ordered::Owned;
 #[cfg(feature = "server")]
 use super::reader::EntryRef;
 use super::{Entry, Keyspace, Open};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
-use crate::index::{Former, Index, TableNumber};
+use crate::index::{Former, Index};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_order};
 use crate::log::keys::LogKeys;
 use crate::options::Maintenance;
-use crate::ordered::{KeptVersion, View};
+use crate::ordered::KeptVersion;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::contents::{Contents, retry_if_file_gone};
@@ -207,12 +205,6 @@ impl Snapshot {
             KeyspaceKind::Ordered => keyspace.prefix(prefix).of_snapshot(self).into(),
         }
     }
-
-    /// Iterates over the keys in a range of an [ordered](Keyspace::ordered) keyspace, from either
-    /// end. Otherwise returns [`Error::WrongKind`].
-    pub fn range(&self, keyspace: &Keyspace, range: impl KeyRange) -> Range {
-        keyspace.range(range).of_snapshot(self)
-    }
 }
 
 /// For servers, which read without copies.
@@ -230,26 +222,6 @@ impl Snapshot {
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>> {
         self.read(keyspace, key, &mut |record| take(EntryRef::of(record)))
-    }
-
-    /// As [`Keyspace::in_order`], for the version of the snapshot.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get), [`Error::WrongKind`], and those of `read`.
-    pub fn in_order<T>(
-        &self,
-        keyspace: &Keyspace,
-        mut read: impl FnMut(&OrderedView<'_>) -> Result<T>,
-    ) -> Result<T> {
-        retry_if_file_gone(|| {
-            let (contents, guard) = (self.contents(), pin());
-            let view = self.view(keyspace, &guard)?;
-            let tree = view.ok_or(Error::WrongKind { needed: KeyspaceKind::Ordered })?;
-            let records = LogKeys { segments: &contents.segments, guard: &guard };
-            let result = read(&OrderedView::new(contents, tree, &records));
-            self.check()?;
-            result
-        })
     }
 
     /// Whether the snapshot has exceeded its limits, so that its reads fail.
@@ -331,21 +303,6 @@ impl Snapshot {
         is_current
     }
 
-    /// The version of an ordered keyspace. `None` if it did not exist.
-    pub(super) fn view<'g>(
-        &'g self,
-        keyspace: &Keyspace,
-        guard: &'g Guard,
-    ) -> Result<Option<View<'g>>> {
-        self.check()?;
-        Ok(self.find(keyspace)?.and_then(|former| match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                Some(tree.view_of(kept, guard))
-            }
-            _ => None,
-        }))
-    }
-
     fn read<R>(
         &self,
         keyspace: &Keyspace,
@@ -372,47 +329,6 @@ impl Snapshot {
             self.check()?;
             read
         })
-    }
-
-    /// The records of all keys of a keyspace, in any order. They include expired keys. Also returns
-    /// the errors of changed keys that cannot be read.
-    pub(super) fn locations(&self, keyspace: &Keyspace) -> Result<(Vec<Location>, Vec<Error>)> {
-        let Some(former) = self.find(keyspace)? else { return Ok(Default::default()) };
-        let (mut locations, mut failed) = (Vec::with_capacity(former.len as usize), Vec::new());
-        match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                locations.extend(tree.view_of(kept, &pin()).cursor(0));
-            }
-            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
-                let tables = successors(Some(TableNumber::FIRST), |it| index.table_after(*it));
-                for table in tables {
-                    let (entries, changes) = index.former_entries(*start, table);
-                    let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
-                    let (newer, unchanged): (Vec<_>, Vec<_>) =
-                        entries.into_iter().partition(|entry| tags.contains(&entry.tag()));
-                    locations.extend(unchanged.into_iter().map(|entry| entry.location()));
-                    let newer = newer.into_iter().map(|entry| entry.location());
-                    let records = newer.chain(changes.into_iter().map(|(_, record)| record));
-                    let former = records.filter_map(|record| {
-                        self.former_record(former, record)
-                            .map_err(|error| failed.push(error))
-                            .ok()?
-                    });
-                    locations.extend(former.collect::<BTreeSet<Location>>());
-                }
-            }
-            _ => {}
-        }
-        self.check()?;
-        Ok((locations, failed))
-    }
-
-    /// The record that the key of `record` had at the moment of the snapshot.
-    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
-        let guard = pin();
-        let segment = self.contents().segment(record, &guard);
-        let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
-        self.locate(former, &key?, &guard)
     }
 
     /// The moment by which keys expire.

@@ -1,0 +1,58 @@
+//! Lists the records of a keyspace at the moment of a snapshot, for exports.
+
+use std::collections::{BTreeSet, HashSet};
+use std::iter::successors;
+
+use super::{FormerIndex, FormerKeyspace, Snapshot};
+use crate::error::{Error, Result};
+use crate::ids::Location;
+use crate::index::TableNumber;
+use crate::keyspaces::key_index::KeyIndex;
+use crate::reclaim::pin;
+use crate::store::Keyspace;
+
+impl Snapshot {
+    /// The records of all keys of a keyspace, in any order. They include expired keys. Also returns
+    /// the errors of changed keys that cannot be read.
+    pub(in crate::store) fn locations(
+        &self,
+        keyspace: &Keyspace,
+    ) -> Result<(Vec<Location>, Vec<Error>)> {
+        let Some(former) = self.find(keyspace)? else { return Ok(Default::default()) };
+        let (mut locations, mut failed) = (Vec::with_capacity(former.len as usize), Vec::new());
+        match (&former.version, &former.state.index) {
+            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                locations.extend(tree.view_of(kept, &pin()).cursor(0));
+            }
+            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+                let tables = successors(Some(TableNumber::FIRST), |it| index.table_after(*it));
+                for table in tables {
+                    let (entries, changes) = index.former_entries(*start, table);
+                    let tags: HashSet<_> = changes.iter().map(|(hash, _)| hash.tag()).collect();
+                    let (newer, unchanged): (Vec<_>, Vec<_>) =
+                        entries.into_iter().partition(|entry| tags.contains(&entry.tag()));
+                    locations.extend(unchanged.into_iter().map(|entry| entry.location()));
+                    let newer = newer.into_iter().map(|entry| entry.location());
+                    let records = newer.chain(changes.into_iter().map(|(_, record)| record));
+                    let former = records.filter_map(|record| {
+                        self.former_record(former, record)
+                            .map_err(|error| failed.push(error))
+                            .ok()?
+                    });
+                    locations.extend(former.collect::<BTreeSet<Location>>());
+                }
+            }
+            _ => {}
+        }
+        self.check()?;
+        Ok((locations, failed))
+    }
+
+    /// The record that the key of `record` had at the moment of the snapshot.
+    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
+        let guard = pin();
+        let segment = self.contents().segment(record, &guard);
+        let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
+        self.locate(former, &key?, &guard)
+    }
+}
