@@ -1,35 +1,45 @@
 //! The stream at a key.
 //!
 //! ```text
-//!  cx.stream(key).add(&entry)?               loads what it needs, as do the other simple functions
-//!  cx.stream(key).view(&[needed], take)?     any other read
-//!  cx.stream(key).open()?                    any other write: load(needed) ─▶ change ─▶ save(event)
+//!  cx.stream(key).add(&entry)?                   entries
+//!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
+//!  GroupReader { … }.read(cx, keys, take)?       a consumer of several streams
+//!  cx.stream(key).view(&[needed], take)?         any other read
 //! ```
 //!
 //! A small stream is one record. A large one has a record for each block of entries, each group,
-//! each consumer and each pending entry. [`Needed`] says what a command must load before use.
+//! each consumer and each pending entry. So a write opens the stream, loads what is [`Needed`], changes
+//! that, and saves it.
 
 mod append;
+mod claim;
 mod delivery;
 mod entries;
-mod groups;
+mod group;
+mod group_parts;
 mod needed;
 mod open;
 mod pending_range;
+mod read;
+mod removal;
 
 pub(crate) use self::append::{Missing, NewEntry};
-pub(crate) use self::delivery::Wanted;
+pub(crate) use self::claim::Claim;
+pub(crate) use self::group::{GroupAt, no_group, no_such_group};
 pub(crate) use self::needed::{EntryRange, Needed};
 pub(super) use self::open::Loaded;
-pub(crate) use self::open::OpenStream;
-pub(crate) use self::pending_range::{PendingRange, is_idle};
+use self::open::OpenStream;
+pub(crate) use self::pending_range::PendingRange;
+use self::pending_range::is_idle;
+pub(crate) use self::read::{Delivered, Delivery, GroupReader, Wanted};
+pub(crate) use self::removal::Removal;
 
 use super::collections::{Found, MALFORMED};
 use super::context::Context;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::value::list::End;
-use crate::value::stream::{DeletionPolicy, Entry, Stream, StreamId, Trim};
+use crate::value::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, Trim};
 use crate::value::types::ValueType;
 use crate::write_path::planted;
 
@@ -52,7 +62,7 @@ pub(crate) struct StreamAt<'h, 'c, 's> {
     pub(super) key: &'h [u8],
 }
 
-impl StreamAt<'_, '_, '_> {
+impl<'c, 's> StreamAt<'_, 'c, 's> {
     /// Number of entries; 0 if the stream does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
@@ -163,24 +173,9 @@ impl StreamAt<'_, '_, '_> {
         found.save(self.cx, self.key, Some("xsetid"))
     }
 
-    /// Removes pending entries of a group, and returns how many. As in Redis, an error of `ids`
-    /// counts only if the group exists.
-    pub fn acknowledge(
-        &mut self,
-        group: &[u8],
-        ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
-    ) -> Result<usize, CommandError> {
-        let Some(mut found) = self.open()? else { return Ok(0) };
-        let ids = ids();
-        found.load_pending_ids(self.cx, group, ids.as_deref().unwrap_or_default())?;
-        let mut groups = found.groups()?;
-        let Some(group) = groups.get_mut(group) else { return Ok(0) };
-        let acknowledged = ids?.iter().filter(|id| group.pending.remove(*id).is_some()).count();
-        if acknowledged > 0 && !planted::acknowledgment_is_lost() {
-            found.value.set_groups(&groups);
-            found.save(self.cx, self.key, None)?;
-        }
-        Ok(acknowledged)
+    /// A consumer group of the stream.
+    pub fn group<'g>(&'g mut self, name: &'g [u8]) -> GroupAt<'g, 'c, 's> {
+        GroupAt { cx: self.cx, key: self.key, name }
     }
 
     /// Calls `take` with a stream that has at least the needed parts. `None` if it does not exist.
@@ -205,8 +200,13 @@ impl StreamAt<'_, '_, '_> {
     }
 
     /// The stream, to change it; nothing is [loaded](Needed) yet. `None` if it does not exist.
-    pub fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
+    fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
         OpenStream::of_found(self.cx, found)
     }
+}
+
+/// The groups of a stream that a command [views](StreamAt::view).
+pub(crate) fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
+    stream.groups().ok_or(MALFORMED)
 }

@@ -1,14 +1,14 @@
 //! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
 
-use super::{enter, no_group, note_seen, write_entry, write_id};
+use super::{write_entry, write_id};
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::stream::{Needed, OpenStream, PendingRange, is_idle};
+use crate::data::stream::Claim;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, CountedItems, Reply};
 use crate::spec::arg;
 use crate::value::integer;
-use crate::value::stream::{Group, Groups, Pending, StreamId};
+use crate::value::stream::{Entry, StreamId};
 use crate::value::time_to_live::Now;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -60,152 +60,32 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-/// What the reply contains of a claimed entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
-    Entry,
-    /// `JUSTID`, which also does not count as a delivery.
-    Id,
-}
-
-/// The result of a claim.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
-    Claimed,
-    /// The stream no longer has the entry, so it is no longer pending.
-    Deleted,
-    Unchanged,
-}
-
-/// The group of a command, separate from the others of its stream.
-struct Target {
-    found: OpenStream,
-    others: Groups,
-    group: Group,
-}
-
-impl Target {
-    /// Loads the group and the consumer, and the pending entries that the command needs.
-    fn open(
-        cx: &mut Context<'_, '_>,
-        args: Args<'_>,
-        pending: Needed<'_>,
-    ) -> Result<Target, CommandError> {
-        let missing = || no_group(&args[1], &args[2]);
-        let mut found = cx.stream(&args[1]).open()?.ok_or_else(missing)?;
-        found.load(cx, Needed::Consumer(&args[2], &args[3]))?;
-        found.load(cx, pending)?;
-        let mut others = found.groups()?;
-        let group = others.remove(&args[2]).ok_or_else(missing)?;
-        Ok(Target { found, others, group })
-    }
-
-    fn save(
-        self,
-        cx: &mut Context<'_, '_>,
-        args: Args<'_>,
-        event: Option<&'static str>,
-    ) -> CommandResult {
-        let Target { mut found, others: mut groups, group } = self;
-        groups.insert(args[2].to_vec(), group);
-        found.value.set_groups(&groups);
-        found.save(cx, &args[1], event)
-    }
-}
-
-/// How entries are claimed.
-struct Claim {
-    min_idle: i64,
-    /// `FORCE`: also claims entries that are not pending.
-    is_forced: bool,
-    shown: Shown,
-    now: i64,
-    delivered_at: i64,
-    deliveries: Option<i64>,
-}
-
-impl Claim {
-    fn new(min_idle: i64, now: i64) -> Claim {
-        let (is_forced, shown) = (false, Shown::Entry);
-        Claim { min_idle, is_forced, shown, now, delivered_at: now, deliveries: None }
-    }
-
-    /// Gives an entry to a consumer, and adds it to `claimed`. The entry must be loaded.
-    fn take(
-        &self,
-        target: &mut Target,
-        consumer: usize,
-        id: StreamId,
-        claimed: &mut CountedItems,
-    ) -> Outcome {
-        let group = &mut target.group;
-        let Some(entry) = target.found.value.entry(id) else {
-            let removed = group.pending.remove(&id);
-            return removed.map_or(Outcome::Unchanged, |_| Outcome::Deleted);
-        };
-        let is_new = self.is_forced && !group.pending.contains_key(&id);
-        if is_new {
-            let pending = Pending { consumer, delivered_at: self.delivered_at, deliveries: 1 };
-            group.pending.insert(id, pending);
-        }
-        let Some(pending) = group.pending.get_mut(&id) else { return Outcome::Unchanged };
-        if !is_new && !is_idle(pending.delivered_at, self.min_idle, self.now) {
-            return Outcome::Unchanged;
-        }
-        (pending.consumer, pending.delivered_at) = (consumer, self.delivered_at);
-        let counted = i64::from(self.shown == Shown::Entry);
-        pending.deliveries = self.deliveries.unwrap_or(pending.deliveries.saturating_add(counted));
-        group.consumers[consumer].active_at = Some(self.now);
-        match self.shown {
-            Shown::Entry => write_entry(&mut claimed.add(), &entry),
-            Shown::Id => write_id(&mut claimed.add(), id),
-        }
-        Outcome::Claimed
-    }
+fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &Claim) {
+    if claim.is_delivery { write_entry(reply, entry) } else { write_id(reply, entry.id) }
 }
 
 /// `XCLAIM key group consumer min-idle-time id … [IDLE milliseconds] [TIME milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let ids = claimed_ids(args);
-    let mut target = Target::open(cx, args, Needed::Pending(&args[2], &ids))?;
-    let now = cx.beginning();
-    let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let options = args.from(5 + ids.len());
-    let (claim, last_id) = parse_claim(options, Claim::new(min_idle, now.time), now)?;
-    let mut is_changed = last_id > target.group.last_id;
-    target.group.last_id = target.group.last_id.max(last_id);
-    let (consumer, event) = enter(&mut target.group, &args[3], now.time);
-    is_changed |= event.is_some() | note_seen(&mut target.group, consumer, now.time);
-    let mut claimed = CountedItems::new(reply);
-    for id in ids {
-        target.found.load(cx, Needed::Entries(&[id]))?;
-        is_changed |= claim.take(&mut target, consumer, id, &mut claimed) != Outcome::Unchanged;
-    }
-    if is_changed {
-        target.save(cx, args, event)?;
-    }
+    let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
+    let (now, mut claimed) = (cx.beginning(), CountedItems::new(reply));
+    let claim = || parse_claim(&args[4], args.from(5 + ids.len()), now);
+    cx.stream(&args[1]).group(&args[2]).claim(&args[3], &ids, claim, |entry, claim| {
+        write_claimed(&mut claimed.add(), entry, claim);
+    })?;
     claimed.write_array(reply);
     Ok(())
 }
 
-/// The ids of `XCLAIM`, which precede its options.
-fn claimed_ids(args: Args<'_>) -> Vec<StreamId> {
-    args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect()
-}
-
-/// The options of `XCLAIM`, and the id of `LASTID`.
-fn parse_claim(
-    options: Args<'_>,
-    mut claim: Claim,
-    now: Now,
-) -> Result<(Claim, StreamId), CommandError> {
-    let (mut last_id, mut delivered_at) = (StreamId::MIN, now.time);
+/// Parses the arguments of `XCLAIM` that precede and follow its ids.
+fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, CommandError> {
+    let min_idle = parse_i64(min_idle, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let (mut claim, mut delivered_at) = (Claim::new(min_idle, now.time), now.time);
     let mut at = 0;
     while let Some(option) = options.get(at) {
         match (option.to_ascii_uppercase().as_slice(), options.get(at + 1)) {
             (b"FORCE", _) => claim.is_forced = true,
-            (b"JUSTID", _) => claim.shown = Shown::Id,
+            (b"JUSTID", _) => claim.is_delivery = false,
             (b"IDLE", Some(idle)) => {
                 let idle = parse_i64(idle, "ERR Invalid IDLE option argument for XCLAIM")?;
                 delivered_at = now.time.saturating_sub(idle);
@@ -222,7 +102,7 @@ fn parse_claim(
                 at += 1;
             }
             (b"LASTID", Some(id)) => {
-                last_id = StreamId::parse(id, 0).map_err(CommandError::because)?;
+                claim.last_id = StreamId::parse(id, 0).map_err(CommandError::because)?;
                 at += 1;
             }
             _ => {
@@ -236,15 +116,13 @@ fn parse_claim(
     // The clock of the client may be wrong.
     let is_possible = (0..=now.time).contains(&delivered_at);
     claim.delivered_at = if is_possible { delivered_at } else { now.time };
-    Ok((claim, last_id))
+    Ok(claim)
 }
 
 fn parse_i64(text: &[u8], error: &'static str) -> Result<i64, CommandError> {
     integer::parse_i64(text).ok_or(CommandError::text(error))
 }
 
-/// Number of pending entries that `XAUTOCLAIM` checks for each entry that it may return.
-const ATTEMPTS: usize = 10;
 const DEFAULT_COUNT: usize = 100;
 const INVALID_COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
 
@@ -262,36 +140,15 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
                 count = parse_count(value)?;
                 at += 1;
             }
-            _ if args.is(at, "JUSTID") => claim.shown = Shown::Id,
+            _ if args.is(at, "JUSTID") => claim.is_delivery = false,
             _ => return Err(CommandError::Syntax),
         }
         at += 1;
     }
-    let attempts = count * ATTEMPTS;
-    let range = PendingRange { from: start, count: attempts + 1, ..PendingRange::ALL };
-    let mut target = Target::open(cx, args, Needed::PendingRange(&args[2], &range))?;
-    let (consumer, event) = enter(&mut target.group, &args[3], now);
-    let mut is_changed = event.is_some() | note_seen(&mut target.group, consumer, now);
-
-    let candidates = target.group.pending.range(start..).map(|(id, _)| *id).take(attempts + 1);
-    let candidates: Vec<StreamId> = candidates.collect();
-    let (mut claimed, mut deleted) = (CountedItems::new(reply), Vec::new());
-    let mut next = StreamId::MIN;
-    for (attempt, id) in candidates.into_iter().enumerate() {
-        if attempt == attempts || claimed.count() + deleted.len() == count {
-            next = id;
-            break;
-        }
-        target.found.load(cx, Needed::Entries(&[id]))?;
-        let outcome = claim.take(&mut target, consumer, id, &mut claimed);
-        is_changed |= outcome != Outcome::Unchanged;
-        if outcome == Outcome::Deleted {
-            deleted.push(id);
-        }
-    }
-    if is_changed {
-        target.save(cx, args, event)?;
-    }
+    let (mut stream, mut claimed) = (cx.stream(&args[1]), CountedItems::new(reply));
+    let take = |entry: &Entry<'_>, claim: &Claim| write_claimed(&mut claimed.add(), entry, claim);
+    let (next, deleted) =
+        stream.group(&args[2]).claim_from(&args[3], (start, count), &claim, take)?;
     reply.array(3);
     write_id(reply, next);
     claimed.write_array(reply);

@@ -4,11 +4,11 @@ use super::entries::parse_ids;
 use crate::command::counts::parse_positive;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::stream::{Needed, OpenStream};
+use crate::data::stream::Removal;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
-use crate::value::stream::{DeletionPolicy, StreamId};
+use crate::value::stream::DeletionPolicy;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xackdel", xackdel)
@@ -89,122 +89,34 @@ fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), Comman
     Ok((policy.unwrap_or_default(), ids.ok_or(CommandError::Syntax)?))
 }
 
-/// What happened to an entry. The reply contains the number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
-    /// There is no such entry; for `XACKDEL`, it is not pending.
-    NotFound = -1,
-    Deleted = 1,
-    /// A group has not read or acknowledged the entry, so it remains.
-    Referenced = 2,
-}
-
-fn write_outcomes(reply: &mut Reply<'_>, outcomes: &[Outcome]) {
-    reply.array(outcomes.len());
-    outcomes.iter().for_each(|outcome| reply.integer(*outcome as i64));
+/// Replies with a number for each of `ids`. `outcomes` is `None` without the stream or the group.
+fn write_outcomes(reply: &mut Reply<'_>, ids: Args<'_>, outcomes: Option<Vec<Removal>>) {
+    reply.array(ids.len());
+    for outcome in outcomes.unwrap_or_else(|| vec![Removal::NotFound; ids.len()]) {
+        reply.integer(match outcome {
+            Removal::NotFound => -1,
+            Removal::Removed => 1,
+            Removal::Referenced => 2,
+        });
+    }
 }
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id …`
 fn xdelex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let found = cx.stream(&args[1]).open()?;
-    let (policy, ids) = parse_options(args.from(2))?;
-    let outcomes = match found {
-        None => vec![Outcome::NotFound; ids.len()],
-        Some(found) => delete(cx, &args[1], found, policy, parse_ids(ids)?)?,
-    };
-    write_outcomes(reply, &outcomes);
+    let mut stream = cx.stream(&args[1]);
+    // As in Redis, `WRONGTYPE` precedes an error in the options.
+    let (policy, ids) =
+        parse_options(args.from(2)).or_else(|error| stream.len().and(Err(error)))?;
+    write_outcomes(reply, ids, stream.remove_with(policy, || parse_ids(ids))?);
     Ok(())
-}
-
-fn delete(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    mut found: OpenStream,
-    policy: DeletionPolicy,
-    ids: Vec<StreamId>,
-) -> Result<Vec<Outcome>, CommandError> {
-    load(cx, &mut found, policy, &ids)?;
-    let mut groups = found.groups()?;
-    let (mut deleted, mut released) = (0, 0);
-    let delete_one = |id: StreamId| {
-        let Some(references) = policy.release(&mut groups, id) else { return Outcome::Referenced };
-        released += references;
-        if !found.value.delete(id) {
-            return Outcome::NotFound;
-        }
-        deleted += 1;
-        Outcome::Deleted
-    };
-    let outcomes = ids.into_iter().map(delete_one).collect();
-    if released > 0 {
-        found.value.set_groups(&groups);
-    }
-    if deleted + released > 0 {
-        found.save(cx, key, (deleted > 0).then_some("xdel"))?;
-    }
-    Ok(outcomes)
-}
-
-/// Loads entries, and what a policy needs to know of the groups.
-fn load(
-    cx: &mut Context<'_, '_>,
-    stream: &mut OpenStream,
-    policy: DeletionPolicy,
-    ids: &[StreamId],
-) -> CommandResult {
-    stream.load(cx, Needed::Entries(ids))?;
-    match policy {
-        DeletionPolicy::KeepReferences => Ok(()),
-        _ => stream.load(cx, Needed::References(ids)),
-    }
 }
 
 /// `XACKDEL key group [KEEPREF|DELREF|ACKED] IDS count id …`
 fn xackdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut found = cx.stream(&args[1]).open()?;
-    let (policy, ids) = parse_options(args.from(3))?;
-    if let Some(stream) = &mut found {
-        stream.load(cx, Needed::Group(&args[2]))?;
-        if !stream.groups()?.contains_key(&args[2]) {
-            found = None;
-        }
-    }
-    let outcomes = match found {
-        None => vec![Outcome::NotFound; ids.len()],
-        Some(found) => acknowledge(cx, args, found, policy, parse_ids(ids)?)?,
-    };
-    write_outcomes(reply, &outcomes);
+    let mut stream = cx.stream(&args[1]);
+    let (policy, ids) =
+        parse_options(args.from(3)).or_else(|error| stream.len().and(Err(error)))?;
+    let outcomes = stream.group(&args[2]).acknowledge_and_remove(policy, || parse_ids(ids))?;
+    write_outcomes(reply, ids, outcomes);
     Ok(())
-}
-
-/// Acknowledges entries, and deletes those that were pending in the group.
-fn acknowledge(
-    cx: &mut Context<'_, '_>,
-    args: Args<'_>,
-    mut found: OpenStream,
-    policy: DeletionPolicy,
-    ids: Vec<StreamId>,
-) -> Result<Vec<Outcome>, CommandError> {
-    load(cx, &mut found, policy, &ids)?;
-    found.load(cx, Needed::Pending(&args[2], &ids))?;
-    let mut groups = found.groups()?;
-    let (mut acknowledged, mut deleted) = (0, 0);
-    let delete_one = |id: StreamId| {
-        let group = groups.get_mut(&args[2]);
-        if group.and_then(|group| group.pending.remove(&id)).is_none() {
-            return Outcome::NotFound;
-        }
-        acknowledged += 1;
-        if policy.release(&mut groups, id).is_none() {
-            return Outcome::Referenced;
-        }
-        deleted += usize::from(found.value.delete(id));
-        Outcome::Deleted
-    };
-    let outcomes = ids.into_iter().map(delete_one).collect();
-    if acknowledged > 0 {
-        found.value.set_groups(&groups);
-        found.save(cx, &args[1], (deleted > 0).then_some("xdel"))?;
-    }
-    Ok(outcomes)
 }

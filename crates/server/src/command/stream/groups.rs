@@ -1,16 +1,14 @@
 //! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
 
 use super::entries::parse_ids;
-use super::{enter, no_such_group};
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
-use crate::data::random::random;
-use crate::data::stream::{Needed, OpenStream};
+use crate::data::stream::Missing;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
-use crate::value::stream::{Group, Groups, StreamId};
+use crate::value::stream::StreamId;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
@@ -88,30 +86,22 @@ const ENTRIES_READ: Argument = arg::integer("entries_read").token("ENTRIESREAD")
 const CONSUMER: &[Argument] =
     &[arg::key("key", 0), arg::string("groupname"), arg::string("consumername")];
 
-const NO_STREAM: CommandError = CommandError::text(
-    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
-     the MKSTREAM option to create an empty stream automatically.",
-);
-
 const NEGATIVE_COUNT: CommandError =
     CommandError::text("ERR value for ENTRIESREAD must be positive or -1");
-const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name already exists");
 
 /// The options of `XGROUP CREATE` and `XGROUP SETID`.
-#[derive(Default)]
 struct Options {
-    /// `MKSTREAM`
-    creates_stream: bool,
+    missing: Missing,
     entries_read: Option<u64>,
 }
 
 impl Options {
     fn parse(args: Args<'_>) -> Result<Options, CommandError> {
-        let mut options = Options::default();
+        let mut options = Options { missing: Missing::Leave, entries_read: None };
         let mut at = 5;
         while at < args.len() {
             if args.is(at, "MKSTREAM") && args.is(1, "CREATE") {
-                options.creates_stream = true;
+                options.missing = Missing::Create;
             } else if args.is(at, "ENTRIESREAD") && at + 1 < args.len() {
                 at += 1;
                 options.entries_read = match whole(&args[at])? {
@@ -127,51 +117,14 @@ impl Options {
     }
 }
 
-/// The stream that a subcommand names, and its groups. Loads only the named group.
-fn open(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<(OpenStream, Groups), CommandError> {
-    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
-    found.load(cx, Needed::Group(&args[3]))?;
-    let groups = found.groups()?;
-    Ok((found, groups))
-}
-
-/// The group that a subcommand names.
-fn named<'g>(groups: &'g mut Groups, args: Args<'_>) -> Result<&'g mut Group, CommandError> {
-    groups.get_mut(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))
-}
-
-fn close(
-    cx: &mut Context<'_, '_>,
-    args: Args<'_>,
-    mut found: OpenStream,
-    groups: &Groups,
-    event: &'static str,
-) -> CommandResult {
-    found.value.set_groups(groups);
-    found.save(cx, &args[2], Some(event))
-}
-
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
 fn create(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args)?;
-    let mut found = match cx.stream(&args[2]).open()? {
-        Some(found) => found,
-        None if options.creates_stream => OpenStream::default(),
-        None => return Err(NO_STREAM),
+    let Options { missing, entries_read } = Options::parse(args)?;
+    let last_id = |of_stream| match &args[4] {
+        b"$" => Ok(of_stream),
+        id => StreamId::parse(id, 0).map_err(CommandError::because),
     };
-    found.load(cx, Needed::Group(&args[3]))?;
-    let last_id = match &args[4] {
-        b"$" => found.value.last_id,
-        id => StreamId::parse(id, 0).map_err(CommandError::because)?,
-    };
-    let mut groups = found.groups()?;
-    if groups.contains_key(&args[3]) {
-        return Err(EXISTS);
-    }
-    let entries_read = options.entries_read;
-    let group = Group { last_id, entries_read, generation: random(), ..Group::default() };
-    groups.insert(args[3].to_vec(), group);
-    close(cx, args, found, &groups, "xgroup-create")?;
+    cx.stream(&args[2]).group(&args[3]).create(last_id, entries_read, missing)?;
     reply.ok();
     Ok(())
 }
@@ -179,26 +132,18 @@ fn create(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
 fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args)?;
-    let (found, mut groups) = open(cx, args)?;
-    let group = named(&mut groups, args)?;
-    group.last_id = match &args[4] {
-        b"$" => found.value.last_id,
-        id => StreamId::parse_bound(id, 0).map_err(CommandError::because)?,
+    let last_id = |of_stream| match &args[4] {
+        b"$" => Ok(of_stream),
+        id => StreamId::parse_bound(id, 0).map_err(CommandError::because),
     };
-    group.entries_read = options.entries_read;
-    close(cx, args, found, &groups, "xgroup-setid")?;
+    cx.stream(&args[2]).group(&args[3]).set_last_id(last_id, options.entries_read)?;
     reply.ok();
     Ok(())
 }
 
 /// `XGROUP DESTROY key group`: clients that wait for entries of the group get an error.
 fn destroy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
-    let existed = found.remove_group(cx, &args[3])?;
-    if existed {
-        found.save(cx, &args[2], Some("xgroup-destroy"))?;
-    }
-    reply.count(usize::from(existed));
+    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).destroy()?));
     Ok(())
 }
 
@@ -208,14 +153,7 @@ fn create_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut found = cx.stream(&args[2]).open()?.ok_or(NO_STREAM)?;
-    found.load(cx, Needed::Consumer(&args[3], &args[4]))?;
-    let mut groups = found.groups()?;
-    let (_, event) = enter(named(&mut groups, args)?, &args[4], cx.beginning().time);
-    if let Some(event) = event {
-        close(cx, args, found, &groups, event)?;
-    }
-    reply.count(usize::from(event.is_some()));
+    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).add_consumer(&args[4])?));
     Ok(())
 }
 
@@ -225,13 +163,7 @@ fn delete_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (mut found, mut groups) = open(cx, args)?;
-    named(&mut groups, args)?;
-    let pending = found.remove_consumer(cx, &args[3], &args[4])?;
-    if pending.is_some() {
-        found.save(cx, &args[2], Some("xgroup-delconsumer"))?;
-    }
-    reply.count(pending.unwrap_or(0));
+    reply.count(cx.stream(&args[2]).group(&args[3]).remove_consumer(&args[4])?);
     Ok(())
 }
 
@@ -254,6 +186,6 @@ const HELP: &[&str] = &[
 
 /// `XACK key group id …`
 fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).acknowledge(&args[2], || parse_ids(args.from(3)))?);
+    reply.count(cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.from(3)))?);
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! `XINFO`: a stream, its groups and their consumers.
 
-use super::{decode_groups, no_such_group, write_entries, write_entry, write_id};
+use super::{write_entries, write_entry, write_id};
 use crate::command::definition::Command;
 use crate::command::help;
 use crate::data::context::Context;
-use crate::data::stream::{EntryRange, Needed};
+use crate::data::stream::{EntryRange, Needed, decode_groups, no_such_group};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

@@ -23,60 +23,16 @@ mod read_group;
 mod read_request;
 mod trim_options;
 
-use crate::data::collections::MALFORMED;
 use crate::data::context::Context;
-use crate::error::CommandError;
 use crate::resp::Reply;
 use crate::value::integer;
 use crate::value::listpack::Item;
-use crate::value::stream::{Entry, Group, Groups, Stream, StreamId};
-
-fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
-    stream.groups().ok_or(MALFORMED)
-}
+use crate::value::stream::{Entry, StreamId};
 
 /// Milliseconds since 1970, for ids.
 fn time_of_day(cx: &Context<'_, '_>) -> u64 {
     let now = cx.beginning();
     u64::try_from(now.time.saturating_sub(now.deviation)).unwrap_or(0)
-}
-
-/// The place of a consumer in its group. Adds the consumer if it is missing, and then also returns
-/// the event for that.
-fn enter(group: &mut Group, name: &[u8], now: i64) -> (usize, Option<&'static str>) {
-    match group.find(name) {
-        Ok(place) => (place, None),
-        Err(place) => {
-            group.insert(place, name, now);
-            (place, Some("xgroup-createconsumer"))
-        }
-    }
-}
-
-/// Precision, in milliseconds, of the time at which a consumer was last seen. With a higher one, a
-/// consumer that polls without result would write the stream each time.
-const SEEN_PRECISION: i64 = 1000;
-
-/// Notes that a consumer was seen. Returns whether the stream should be written for that alone.
-fn note_seen(group: &mut Group, consumer: usize, now: i64) -> bool {
-    let before = std::mem::replace(&mut group.consumers[consumer].seen_at, now);
-    now.saturating_sub(before) >= SEEN_PRECISION
-}
-
-fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    CommandError::new(format!(
-        "NOGROUP No such key '{}' or consumer group '{}'",
-        String::from_utf8_lossy(key),
-        String::from_utf8_lossy(group)
-    ))
-}
-
-fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
-    CommandError::new(format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        String::from_utf8_lossy(group),
-        String::from_utf8_lossy(key)
-    ))
 }
 
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {

@@ -1,9 +1,9 @@
 //! `XPENDING`: the entries of a group that were delivered and not acknowledged.
 
-use super::{decode_groups, no_group, write_id};
+use super::write_id;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::data::stream::{Needed, PendingRange};
+use crate::data::stream::{Needed, PendingRange, decode_groups, no_group};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

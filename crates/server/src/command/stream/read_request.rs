@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::data::stream::Delivery;
 use crate::error::{CommandError, whole};
 use crate::resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
 use crate::run::waiting::BlockTimeout;
@@ -27,14 +28,6 @@ pub(super) enum Reader {
     Client,
     /// `XREADGROUP`
     Group,
-}
-
-/// Whether delivered entries become pending.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Delivery {
-    UntilAcknowledged,
-    /// `NOACK`
-    Once,
 }
 
 pub(super) struct Request<'a> {

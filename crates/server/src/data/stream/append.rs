@@ -21,7 +21,6 @@ use crate::write_path::planted;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
     Create,
-    /// `NOMKSTREAM`
     Leave,
 }
 

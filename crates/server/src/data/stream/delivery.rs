@@ -3,23 +3,14 @@
 //! The command may read a stream twice, so these functions keep its changed copy of the groups
 //! up to date.
 
-use super::{EntryRange, OpenStream, PendingRange};
+use super::{EntryRange, OpenStream, PendingRange, Wanted};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::value::stream::{Groups, StreamId};
 
-/// The entries that a consumer asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    /// `>`: those that no consumer has.
-    New,
-    /// Its own pending ones after this id.
-    Pending(StreamId),
-}
-
 impl OpenStream {
     /// Loads up to `count` entries for a consumer, and adds those that are pending to `groups`.
-    pub fn load_wanted(
+    pub(super) fn load_wanted(
         &mut self,
         cx: &mut Context<'_, '_>,
         groups: &mut Groups,
@@ -62,7 +53,7 @@ impl OpenStream {
 
     /// Loads the entries that a consumer may claim, and adds them to `groups`. Returns whether the
     /// stream has got an index of its pending entries, and should be saved for that alone.
-    pub fn load_claimable(
+    pub(super) fn load_claimable(
         &mut self,
         cx: &mut Context<'_, '_>,
         groups: &mut Groups,

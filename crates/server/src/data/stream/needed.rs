@@ -33,7 +33,7 @@ impl EntryRange {
 /// 1. Load what you read, change or remove. Also load an id or a name before you add it, as it may
 ///    exist. What was not loaded looks absent, but only in a large stream: test with one.
 /// 2. More than you asked for may be present, so select by id or name again.
-/// 3. Load groups, consumers and pending entries before [`OpenStream::groups`] copies them. Entries
+/// 3. Load groups, consumers and pending entries before `OpenStream::groups` copies them. Entries
 ///    can be loaded at any time.
 ///
 /// A variant that begins with `&[u8]` names a group, and loads that group too. A pending

@@ -20,7 +20,7 @@ use crate::value::types::Stored;
 /// A stream that a command changes: [`load`](OpenStream::load), change `value`, then
 /// [`save`](OpenStream::save). The default is a new, empty stream.
 #[derive(Debug, Default)]
-pub(crate) struct OpenStream {
+pub(super) struct OpenStream {
     /// May lack all that was not loaded: see [`Needed`](super::Needed).
     pub value: Stream<'static>,
     expires_at: Option<UnixMillis>,
@@ -152,7 +152,7 @@ impl OpenStream {
 
     /// A copy of the loaded groups. [`Stream::set_groups`] takes the changed copy back.
     pub fn groups(&self) -> Result<Groups, CommandError> {
-        self.value.groups().ok_or(MALFORMED)
+        super::decode_groups(&self.value)
     }
 
     /// Writes what has changed, and publishes the keyspace event. Some changes of groups have none.
