@@ -10,6 +10,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
+//! | `earlier_writes` | waits until they are synced, or on other nodes |
 //! | `audit` | logs changes of settings, users and the topology |
 //! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 
@@ -17,6 +18,7 @@ mod audit;
 mod call;
 pub(crate) mod denial;
 mod detached;
+pub(crate) mod earlier_writes;
 mod long_commands;
 mod observers;
 pub(crate) mod script;

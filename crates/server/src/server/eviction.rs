@@ -134,11 +134,8 @@ pub(crate) async fn run_simulated(server: Weak<Server>) {
         while let Some(batches) = evictor.step(&server) {
             let mut are_committed = true;
             for batch in batches {
-                let outcomes = server.write_queues.of(batch.queue_id).outcomes();
-                while outcomes.completed() < batch.number {
-                    tokio::time::sleep(INTERVAL).await;
-                }
-                are_committed &= outcomes.failure(batch.number).is_none();
+                server.write_queues.completion(batch).await;
+                are_committed &= !server.write_queues.has_failed(batch);
             }
             evictor.completed(&server, are_committed);
         }

@@ -37,8 +37,6 @@ const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of elements that one batch removes.
 pub(super) const AT_ONCE: usize = 512;
-#[cfg(feature = "simulated-cluster")]
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the thread. It ends with the server.
 ///
@@ -80,9 +78,7 @@ pub(crate) async fn run_simulated(server: Weak<Server>) {
         let mut sweep = Sweep::begin(&server);
         while let Some(batch) = sweep.remove_next(&server) {
             let outcomes = server.write_queues.of(batch.queue_id).outcomes();
-            while outcomes.completed() < batch.number {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            outcomes.wait_for(batch.number).await;
             let failure = outcomes.failure(batch.number);
             sweep.note(failure.map_or(Ok(()), |error| Err(error.into())));
         }

@@ -9,22 +9,19 @@
 //! In a cluster, an acknowledged write is on a majority already. `WAIT` is for clients that need
 //! more.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clients::Client;
 use crate::clock;
 use crate::cluster::Clustered;
 use crate::command::definition::Command;
-use crate::command::server::followers::Mark;
 use crate::data::context::{After, Context, Mode};
 use crate::error::{CommandError, CommandResult, whole};
 use crate::feed::Wait;
 use crate::resp::{Args, Reply};
+use crate::run::earlier_writes::{Copies, EarlierWrites, Mark};
 use crate::run::waiting::BlockTimeout;
-use crate::server::Server;
 use crate::spec::arg;
-use crate::write_path::{BatchId, QueueId};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
@@ -55,11 +52,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-/// Interval between checks of the followers.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The interval after the first checks.
-const SLOW_INTERVAL: Duration = Duration::from_millis(20);
-
 /// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes. A
 /// single server whose feed is off replies 0 at once; Redis would wait for the timeout.
 fn wait(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
@@ -73,7 +65,7 @@ fn wait(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         reply.count(Mark::now(cluster).reached(cluster) + current_replicas(cx));
         return Ok(());
     }
-    let awaited = Awaited::of(cx, replicas, longest);
+    let awaited = EarlierWrites::of(cx, replicas, longest);
     let protocol = cx.session.protocol;
     answer_later(cx, cluster, async move {
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
@@ -130,12 +122,9 @@ fn wait_aof(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         answer(reply, synced, 0);
         return Ok(());
     }
-    let awaited = Awaited::of(cx, 0, longest);
-    cx.offload(reply, move |server, reply| {
-        let is_done = || awaited.is_complete() || awaited.is_over();
-        server.write_queues.block_until(QueueId::FIRST, is_done);
-        let left = awaited.until.map(|until| until.saturating_sub(clock::monotonic()));
-        answer(reply, awaited.has_succeeded() && server.sync_queue.sync_now(left), 0);
+    let awaited = EarlierWrites::of(cx, 0, longest);
+    cx.offload(reply, move |_, reply| {
+        answer(reply, awaited.sync_now(), 0);
         Ok(())
     })
 }
@@ -154,109 +143,15 @@ fn wait_for_disks(
         answer(reply, false, Mark::now(cluster).reached(cluster) as i64);
         return Ok(());
     }
-    let (awaited, store) = (Awaited::of(cx, replicas, longest), cx.server().store.clone());
+    let awaited = EarlierWrites::of(cx, replicas, longest);
     let protocol = cx.session.protocol;
     answer_later(cx, cluster, async move {
-        awaited.completed().await;
-        let has_succeeded = awaited.has_succeeded();
-        let synced = tokio::task::spawn_blocking(move || store.sync().is_ok()).await;
+        let synced = awaited.sync().await;
         let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);
-        let synced = has_succeeded && synced.unwrap_or(false);
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
         bytes
     });
     Ok(())
-}
-
-/// Which copies of a write count.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Copies {
-    /// Copies on the other nodes, which are synced.
-    Synced,
-    /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
-    Anywhere,
-}
-
-struct Awaited {
-    server: Arc<Server>,
-    /// The client may leave meanwhile.
-    client: Weak<Client>,
-    /// All earlier writes have completed once these have.
-    written: Vec<BatchId>,
-    replicas: i64,
-    until: Option<Duration>,
-}
-
-impl Awaited {
-    fn of(cx: &mut Context<'_, '_>, replicas: i64, longest: Option<Duration>) -> Awaited {
-        Awaited {
-            written: cx.propose_gathered(),
-            server: Arc::clone(cx.server()),
-            client: Arc::downgrade(&cx.session.client),
-            replicas,
-            until: longest.map(|longest| clock::monotonic() + longest),
-        }
-    }
-
-    /// Whether it is pointless to wait longer.
-    fn is_over(&self) -> bool {
-        self.client.strong_count() == 0
-            || self.server.cluster.is_some() && self.server.is_ending()
-            || self.until.is_some_and(|until| clock::monotonic() >= until)
-    }
-
-    /// The time until the next check whether the wait [is over](Awaited::is_over).
-    fn pause(&self) -> Duration {
-        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
-        left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
-    }
-
-    /// Waits until all earlier writes have completed, at most until the timeout.
-    async fn completed(&self) {
-        let queues = &self.server.write_queues;
-        for &batch in &self.written {
-            while !queues.is_complete(batch) && !self.is_over() {
-                let _ = tokio::time::timeout(self.pause(), queues.completion(batch)).await;
-            }
-        }
-    }
-
-    fn is_complete(&self) -> bool {
-        self.written.iter().all(|batch| self.server.write_queues.is_complete(*batch))
-    }
-
-    /// Whether all earlier writes are committed.
-    fn has_succeeded(&self) -> bool {
-        let has_failed = |batch: &BatchId| self.server.write_queues.has_failed(*batch);
-        self.is_complete() && !self.written.iter().any(has_failed)
-    }
-
-    /// Waits for enough followers, or for the timeout. Returns how many have all earlier writes.
-    async fn reached(&self, copies: Copies) -> i64 {
-        self.completed().await;
-        if !self.is_complete() {
-            // Unknown before the writes have completed.
-            return 0;
-        }
-        let Some(cluster) = &self.server.cluster else { return 0 };
-        let (mark, begun) = (Mark::now(cluster), clock::monotonic());
-        let feed = &self.server.feed;
-        // A replica that comes later gets these writes with its snapshot.
-        let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
-        if offset.is_some() {
-            feed.ask_replicas();
-        }
-        loop {
-            let replicas = offset.map_or(0, |offset| feed.count_having(offset));
-            let reached = (mark.reached(cluster) + replicas) as i64;
-            if reached >= self.replicas || self.is_over() {
-                return reached;
-            }
-            let waited = clock::monotonic().saturating_sub(begun);
-            let pause = if waited < SLOW_INTERVAL * 5 { POLL_INTERVAL } else { self.pause() };
-            tokio::time::sleep(pause).await;
-        }
-    }
 }
 
 /// Blocks the connection until a task has written the reply.

@@ -1,5 +1,4 @@
-//! The followers of the shards that this node leads, and their progress: for `ROLE`, `INFO` and
-//! `WAIT`.
+//! The followers of the shards that this node leads, and their progress: for `ROLE` and `INFO`.
 //!
 //! ```text
 //!  shard 2 (led here): 1 has 40 entries, 3 has 38   ─┐     node 1: 40 + 12
@@ -15,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aryavarth_replication::{EntryIndex, GroupStatus};
-use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId};
+use aryavarth_replication::GroupStatus;
+use aryavarth_topology::{NodeId, Reachability};
 
 use crate::cluster::Clustered;
 use crate::command::definition::Command;
@@ -162,31 +161,4 @@ impl Follower {
 fn led(cluster: &Clustered) -> impl Iterator<Item = GroupStatus> {
     let groups = cluster.shards.led().filter_map(|shard| cluster.shards.of(shard).group());
     groups.map(|group| group.status())
-}
-
-/// Positions in the logs of all shards led at some moment. Followers are waited for until they
-/// reach them.
-#[derive(Debug)]
-pub(crate) struct Mark(Vec<(ShardId, EntryIndex)>);
-
-impl Mark {
-    /// After all acknowledged writes. Reads the logs themselves, as the status of a group lags
-    /// behind.
-    pub(crate) fn now(cluster: &Clustered) -> Mark {
-        let applied = |shard| Some((shard, cluster.shards.of(shard).group()?.applied()?.index));
-        Mark(cluster.shards.led().filter_map(applied).collect())
-    }
-
-    /// The number of followers that have reached it, in the shard with the fewest; 0 if this node
-    /// leads none.
-    pub(crate) fn reached(&self, cluster: &Clustered) -> usize {
-        let count = |(shard, index): &(ShardId, EntryIndex)| {
-            debug_assert_ne!(*shard, META_GROUP);
-            let Some(group) = cluster.shards.of(*shard).group() else { return 0 };
-            let status = group.status();
-            let others = status.members.iter().filter(|member| member.node != group.node());
-            others.filter(|member| member.matched >= Some(*index)).count()
-        };
-        self.0.iter().map(count).min().unwrap_or(0)
-    }
 }
