@@ -192,15 +192,16 @@ fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let offset = bits::parse_offset(&args[2], longest(cx)).map_err(CommandError::because)?;
     let bit = bits::parse_bit(&args[3]).map_err(CommandError::because)?;
     let place = (offset / 8) as usize;
-    let mut string = cx.string(&args[1]).open()?;
-    string.load(cx, &(place..place + 1))?;
-    let mut byte = string.read(place..place + 1);
-    let is_behind = byte.is_empty();
-    let old = bits::set(&mut byte, offset % 8, bit);
-    if old != bit || is_behind {
-        string.write(place, &byte);
-        string.save(cx, &args[1], "setbit")?;
-    }
+    let old = cx.string(&args[1]).change(|string| {
+        let mut byte = string.read(place..place + 1)?;
+        let is_behind = byte.is_empty();
+        let old = bits::set(&mut byte, offset % 8, bit);
+        if old == bit && !is_behind {
+            return Ok((old, None));
+        }
+        string.write(place, &byte)?;
+        Ok((old, Some("setbit")))
+    })?;
     reply.integer(old.to_i64());
     Ok(())
 }
@@ -309,22 +310,19 @@ fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if !bitfield::writes(&steps) {
         return read_steps(cx, &args[1], &steps, reply);
     }
-    let mut string = cx.string(&args[1]).open()?;
-    // First what may fail.
-    steps.iter().try_for_each(|step| string.load(cx, &step.bytes()))?;
-    let (mut replies, mut change) = (Vec::with_capacity(steps.len()), Change::None);
-    for step in steps {
-        let mut bytes = string.read(step.bytes());
-        let outcome = bitfield::apply(&mut bytes, &[step.on_its_bytes()]);
-        if outcome.change == Change::Changed {
-            string.write(step.bytes().start, &bytes);
-            change = Change::Changed;
+    let replies = cx.string(&args[1]).change(|string| {
+        let (mut replies, mut event) = (Vec::with_capacity(steps.len()), None);
+        for step in steps {
+            let mut bytes = string.read(step.bytes())?;
+            let outcome = bitfield::apply(&mut bytes, &[step.on_its_bytes()]);
+            if outcome.change == Change::Changed {
+                string.write(step.bytes().start, &bytes)?;
+                event = Some("setbit");
+            }
+            replies.extend(outcome.replies);
         }
-        replies.extend(outcome.replies);
-    }
-    if change == Change::Changed {
-        string.save(cx, &args[1], "setbit")?;
-    }
+        Ok((replies, event))
+    })?;
     answer_steps(&replies, reply);
     Ok(())
 }

@@ -12,6 +12,9 @@
 //! write of a command passes [`note_record`] or [`note_elements`], beside its keyspace events. So a new command
 //! reaches replicas without a description, which only makes it shorter.
 //!
+//! Whole values also stand for a small hash that is renamed, moved or copied, for a new stream without entries,
+//! and for a stream whose counters `XSETID` cannot express.
+//!
 //! A key that has expired here may still exist on a replica. So a partial change that creates a key begins with
 //! `DEL`. One that removes its key is only `DEL`.
 

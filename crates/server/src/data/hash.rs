@@ -10,13 +10,16 @@ use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
 use super::elements::Elements;
-use super::selection::{NamedElements, Needed, Selection};
+use super::selection::{NamedElements, Needed};
 use super::write::DEL;
 use crate::config::KeyEvents;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::value::hash::{Field, Fields, Hash};
 use crate::value::types::ValueType;
+
+/// The fields that a command [changes](HashAt::change).
+pub(crate) type NamedFields = NamedElements<Hash>;
 
 /// The hash at a key, which may not exist. Fields that have expired are invisible.
 ///
@@ -144,12 +147,12 @@ impl HashAt<'_, '_, '_> {
         })
     }
 
-    /// Calls `change`, which may read, set and remove only the fields with these names. It returns
-    /// `(result, event)`; the event is `None` if nothing has changed.
+    /// Calls `change`, which may read, set and remove only the fields with these names, and their
+    /// deadlines. It returns `(result, event)`; if the event is `None`, nothing is written.
     pub fn change<'n, R>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
-        change: impl FnOnce(&mut NamedElements<Hash>) -> Result<(R, Option<&'static str>), CommandError>,
+        change: impl FnOnce(&mut NamedFields) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
         let mut fields = self.cx.selections().select_named::<Hash>(self.key, names.clone())?;
         let now = self.cx.now();
@@ -160,8 +163,9 @@ impl HashAt<'_, '_, '_> {
         if let Some(event) = event {
             let change = Change::partial(self.cx, self.key, |it| {
                 absent.retain(|name| fields.get(name).is_none());
-                let mut present = Vec::new();
-                for name in names {
+                let (mut present, mut seen) = (Vec::new(), HashSet::new());
+                // Each repetition of a name would copy its value.
+                for name in names.filter(|name| seen.insert(*name)) {
                     match fields.get(name) {
                         Some((value, deadline)) => present.push((name, value.to_vec(), deadline)),
                         None => absent.push(name.to_vec()),
@@ -174,56 +178,35 @@ impl HashAt<'_, '_, '_> {
                 }));
                 it.remove_fields(absent);
             });
+            fields.select_if_expiring()?;
             self.cx.selections().save_named(self.key, &fields, change, (KeyEvents::HASH, event))?;
         }
         Ok(result)
     }
 
-    /// The fields with these names, for a command that changes their deadlines. Change `value` of the
-    /// result, and [`save`](HashAt::save) it. Other commands use the faster [`change`](HashAt::change).
-    pub fn load(&mut self, names: &[&[u8]]) -> Result<Selection<Hash>, CommandError> {
-        let mut fields: Selection<Hash> =
-            self.cx.selections().select(self.key, Needed::Named(names))?;
-        fields.value.remove_expired(self.cx.now());
-        Ok(fields)
-    }
-
-    /// Writes the changes of fields that were [loaded](HashAt::load). If none is left, removes the key.
-    pub fn save(&mut self, fields: &Selection<Hash>, event: &'static str) -> CommandResult {
-        let change = Change::partial(self.cx, self.key, |it| {
-            let Some(loaded) = fields.loaded_names() else { return it.give_up() };
-            let present: HashSet<&[u8]> = fields.value.fields().map(|field| field.name).collect();
-            it.set_fields(fields.value.fields());
-            it.remove_fields(loaded.into_iter().filter(|name| !present.contains(name)));
-        });
-        self.cx.selections().save(self.key, fields, change, (KeyEvents::HASH, event))
-    }
-
-    /// Sets [loaded](HashAt::load) fields with a deadline. If the deadline has passed, removes the
-    /// fields, and publishes `hset` and `hdel` as Redis does.
-    pub fn set_until(
-        &mut self,
-        mut loaded: Selection<Hash>,
-        fields: Args<'_>,
-        deadline: UnixMillis,
-    ) -> CommandResult {
-        let (key, is_missing, hash) = (self.key, loaded.is_missing(), &mut loaded.value);
+    /// As [`set`](HashAt::set), with a deadline; also publishes `hexpire`. If the deadline has passed,
+    /// removes the fields, and publishes `hset` and `hdel` as Redis does.
+    pub fn set_until(&mut self, fields: Args<'_>, deadline: UnixMillis) -> CommandResult {
+        let (key, names) = (self.key, fields.iter().step_by(2));
         if deadline > self.cx.now() {
-            for (name, value) in fields.pairs() {
-                hash.set(name, value, Some(deadline));
-            }
-            self.save(&loaded, "hset")?;
+            self.change(names, |hash| {
+                fields.pairs().for_each(|(name, value)| _ = hash.set(name, value, Some(deadline)));
+                Ok(((), Some("hset")))
+            })?;
             self.cx.note_event(key, (KeyEvents::HASH, "hexpire"));
             return Ok(());
         }
         let (set, removed) = ((KeyEvents::HASH, "hset"), (KeyEvents::HASH, "hdel"));
-        if fields.pairs().filter(|(name, _)| hash.remove(name)).count() > 0 {
+        if self.change(names.clone(), |hash| Ok((hash.remove(names.clone()) > 0, None)))? {
             return self.cx.write_together(|cx| {
                 cx.note_event(key, set);
-                cx.hash(key).save(&loaded, "hdel")
+                cx.hash(key)
+                    .change(names.clone(), |hash| Ok((hash.remove(names), Some("hdel"))))
+                    .map(drop)
             });
         }
         // Nothing changes, so there is no batch with which to send the events.
+        let is_missing = !self.cx.exists(key)?;
         for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
             self.cx.server().notifier.tell(class, event, self.cx.turn.database, key);
         }

@@ -11,7 +11,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles; `open_string` for parts of strings |
+//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles |
 //! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
 //! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
@@ -30,7 +30,7 @@
 //! |---|---|
 //! | `collections`, `division` | `cx.collections()` finds out how a value is stored, and writes whole ones |
 //! | `selection`, `difference` | `cx.selections()`: the elements that a command needs, and those that it has changed |
-//! | `elements`, `ranked`, `known_ranks` | large collections, element by element |
+//! | `elements`, `ranked`, `known_ranks`, `open_string` | large collections, element by element; long strings, chunk by chunk |
 
 pub(crate) mod all_keys;
 pub(crate) mod awaited_keys;
@@ -47,14 +47,14 @@ pub(crate) mod hash;
 pub(crate) mod key;
 mod known_ranks;
 pub(crate) mod list;
-pub(crate) mod open_string;
+mod open_string;
 mod opening;
 pub(crate) mod operands;
 pub(crate) mod prefetch;
 pub(crate) mod random;
 mod ranked;
 mod restore;
-pub(crate) mod selection;
+mod selection;
 pub(crate) mod sequence;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
@@ -66,3 +66,5 @@ pub(crate) mod turn;
 pub(crate) mod uncommitted;
 pub(crate) mod work;
 pub(crate) mod write;
+
+pub(crate) use self::selection::Needed;

@@ -6,8 +6,7 @@
 //!                           longer: a root and chunks; later changes write single chunks
 //! ```
 //!
-//! A command loads the bytes that it needs, changes them, and saves the string. So the same code works
-//! for both forms. Commands that need a whole string use [`StringAt`](super::string::StringAt).
+//! The bytes that a command needs are loaded, changed and saved. So the same code works for both forms.
 
 use std::ops::Range;
 
@@ -32,7 +31,7 @@ const LONGEST_WHOLE: usize = 64 << 10;
 const CHUNKS: MainParts = MainParts::only(Part::Chunks);
 
 #[derive(Debug)]
-pub(crate) struct OpenString {
+pub(super) struct OpenString {
     content: Content,
     /// The length of the string in the store.
     stored_length: usize,
@@ -139,7 +138,8 @@ impl OpenString {
     /// Loads bytes that the command reads or overwrites.
     pub fn load(&mut self, cx: &mut Context<'_, '_>, bytes: &Range<usize>) -> CommandResult {
         let Content::Divided { chunks, id: Some(id) } = &mut self.content else { return Ok(()) };
-        if chunks.has(bytes) {
+        // The last chunk is always loaded, and none follows it.
+        if bytes.start >= self.stored_length || chunks.has(bytes) {
             return Ok(());
         }
         let (from, to) = chunks::suffixes(bytes);

@@ -32,7 +32,7 @@ use crate::value::types::{Named, Stored};
 /// Number of changes above which a collection that becomes empty is removed as a whole.
 const MANY: usize = 1000;
 
-/// The elements that a command needs. It always gets all elements of a small collection.
+/// The elements that a command needs. It may get others, too.
 #[derive(Clone, Copy, Debug)]
 pub enum Needed<'n> {
     All,
@@ -73,11 +73,6 @@ impl<C: Named> Selection<C> {
         let elements = scatter(&value).ok_or(MALFORMED)?;
         let large = Some(Before { root, elements });
         Ok(Selection { value, expires_at: root.expires_at, large })
-    }
-
-    /// The names of the elements that were loaded. `None` if the collection is small or missing.
-    pub(super) fn loaded_names(&self) -> Option<Vec<&[u8]>> {
-        self.large.as_ref().map(Before::names::<C>)
     }
 
     /// Whether the key does not exist.

@@ -225,10 +225,22 @@ impl StringAt<'_, '_, '_> {
         self.cx.collections().put_whole(self.key, &value, SET)
     }
 
-    /// Opens the string, which is empty if the key is missing. [Load](OpenString::load) the bytes that you
-    /// read or overwrite, and [save](OpenString::save) the changes.
-    pub fn open(&mut self) -> Result<OpenString, CommandError> {
-        OpenString::find(self.cx, self.key)
+    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. It returns
+    /// `(result, event)`; the event is `None` if nothing has changed. The deadline of the key remains.
+    /// If it fails, nothing was written.
+    pub fn change<R>(
+        &mut self,
+        change: impl FnOnce(
+            &mut StringBytes<'_, '_, '_>,
+        ) -> Result<(R, Option<&'static str>), CommandError>,
+    ) -> Result<R, CommandError> {
+        let string = OpenString::find(self.cx, self.key)?;
+        let mut bytes = StringBytes { cx: self.cx, string };
+        let (result, event) = change(&mut bytes)?;
+        if let Some(event) = event {
+            bytes.string.save(bytes.cx, self.key, event)?;
+        }
+        Ok(result)
     }
 
     /// Replies with the string. Writes no reply if there is none.
@@ -289,5 +301,30 @@ impl StringAt<'_, '_, '_> {
             }
             Some(_) => Ok(Shown::OtherType),
         }
+    }
+}
+
+/// The bytes of a string that a command [changes](StringAt::change).
+pub(crate) struct StringBytes<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    string: OpenString,
+}
+
+impl StringBytes<'_, '_, '_> {
+    pub fn len(&self) -> usize {
+        self.string.length()
+    }
+
+    /// The bytes in this range, up to the end of the string.
+    pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
+        self.string.load(self.cx, &bytes)?;
+        Ok(self.string.read(bytes))
+    }
+
+    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap.
+    pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
+        self.string.load(self.cx, &(at..at + bytes.len()))?;
+        self.string.write(at, bytes);
+        Ok(())
     }
 }

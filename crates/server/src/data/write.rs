@@ -4,7 +4,7 @@
 //!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
 //! ```
 //!
-//! The handles name the events of each write. No event depends on the name of a command.
+//! Each write brings its events, which a handle names or gets as an argument.
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 

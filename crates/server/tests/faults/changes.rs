@@ -91,6 +91,31 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
 }
 
 #[test]
+fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
+    let machine = start(&SimDisk::new(), HOUR);
+    let mut client = machine.client();
+    for (key, length) in [("small", 3), ("large", 3000)] {
+        let fields: String = (0..length).map(|number| format!(" f{number} value")).collect();
+        run(&mut client, &format!("HSET {key}{fields}")).unwrap();
+        for (command, expected) in [
+            (
+                "HPEXPIREAT k 9000000000000 FIELDS 1 f1",
+                "HSET k f1 value, HPEXPIREAT k 9000000000000 FIELDS 1 f1",
+            ),
+            ("HPERSIST k FIELDS 3 f1 f1 f1", "HSET k f1 value"),
+            ("HGETDEL k FIELDS 1 f1", "HDEL k f1"),
+            // The value is copied once, however often its field is named.
+            ("HSET k f2 a f2 b f2 last", "HSET k f2 last"),
+        ] {
+            let (position, named) = (now(&mut client), format!(" {key} "));
+            run(&mut client, &command.replace(" k ", &named)).unwrap();
+            let found = changes(&mut client, &position).unwrap().0.join(", ");
+            assert_eq!(found, expected.replace(" k ", &named));
+        }
+    }
+}
+
+#[test]
 fn writes_of_a_run_that_recorded_nothing_are_reported_as_a_gap() {
     let disk = SimDisk::new();
     let machine = start(&disk, HOUR);

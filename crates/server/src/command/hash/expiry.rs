@@ -4,17 +4,17 @@
 
 use aryavarth::UnixMillis;
 
+use super::after_type;
 use super::fields::{
     NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options, parse_deadline, parse_names,
 };
-use super::load_named;
 use crate::command::definition::Command;
+use crate::data::Needed;
 use crate::data::context::Context;
-use crate::data::selection::Needed;
+use crate::data::hash::NamedFields;
 use crate::error::CommandResult;
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::spec::arg;
-use crate::value::hash::Hash;
 use crate::value::time_to_live::{self, Base, Condition, Now, Unit};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -244,67 +244,66 @@ fn expire(
 ) -> CommandResult {
     let moved = move_options(args, 1);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
-    let mut stored = load_named(cx, args)?;
-    let (deadline, now) = (parse_deadline(cx, &args[2], unit)?, cx.now());
     let condition = Condition::parse(&[&args[3]]).ok();
     let first = if condition.is_some() { 4 } else { 3 };
-    let names = parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?;
-    let condition = condition.unwrap_or_default();
-    let expire = |name| set_deadline(&mut stored.value, name, deadline, condition, now);
-    let outcomes: Vec<Outcome> = names.iter().map(expire).collect();
-    if outcomes.contains(&Outcome::Changed) {
-        cx.hash(&args[1]).save(&stored, "hexpire")?;
-    } else if outcomes.contains(&Outcome::Removed) {
-        cx.hash(&args[1]).save(&stored, "hdel")?;
-    }
+    let parsed = parse_deadline(cx, &args[2], unit)
+        .and_then(|deadline| Ok((deadline, parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?)));
+    let (deadline, names) = after_type(cx, &args[1], parsed)?;
+    let (condition, now) = (condition.unwrap_or_default(), cx.now());
+    let outcomes = cx.hash(&args[1]).change(names.iter(), |fields| {
+        let expire = |name| set_deadline(fields, name, deadline, condition, now);
+        let outcomes: Vec<Outcome> = names.iter().map(expire).collect();
+        let event = outcomes.iter().find_map(|outcome| match outcome {
+            Outcome::Changed => Some("hexpire"),
+            Outcome::Removed => Some("hdel"),
+            _ => None,
+        });
+        Ok((outcomes, event))
+    })?;
     reply.array(outcomes.len());
     outcomes.iter().for_each(|outcome| reply.integer(*outcome as i64));
     Ok(())
 }
 
 fn set_deadline(
-    hash: &mut Hash,
+    fields: &mut NamedFields,
     name: &[u8],
     deadline: UnixMillis,
     condition: Condition,
     now: UnixMillis,
 ) -> Outcome {
-    let Some(field) = hash.get(name) else { return Outcome::NoField };
-    let current = field.deadline.map(|at| at.0.cast_signed());
+    let Some((_, current)) = fields.get(name) else { return Outcome::NoField };
+    let current = current.map(|at| at.0.cast_signed());
     if !condition.holds(deadline.0.cast_signed(), current) {
         return Outcome::ConditionFailed;
     }
     if deadline <= now {
-        hash.remove(name);
+        fields.remove([name].into_iter());
         return Outcome::Removed;
     }
-    hash.set_deadline(name, Some(deadline));
+    fields.set_deadline(name, Some(deadline));
     Outcome::Changed
 }
 
 /// `HPERSIST key FIELDS numfields field [field …]`
 fn hpersist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut stored = load_named(cx, args)?;
-    let names = parse_names(args, 2, NOT_POSITIVE)?;
-    let mut is_changed = false;
-    reply.array(names.len());
-    for name in names.iter() {
-        let field = stored.value.get(name);
-        let deadline = field.map(|field| field.deadline);
-        reply.integer(match deadline {
-            None => NO_FIELD,
-            Some(None) => NO_DEADLINE,
-            Some(Some(_)) => 1,
-        });
-        if deadline.flatten().is_some() {
-            stored.value.set_deadline(name, None);
-            is_changed = true;
+    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut event = None;
+        reply.array(names.len());
+        for name in names.iter() {
+            reply.integer(match fields.get(name) {
+                None => NO_FIELD,
+                Some((_, None)) => NO_DEADLINE,
+                Some((_, Some(_))) => {
+                    fields.set_deadline(name, None);
+                    event = Some("hpersist");
+                    1
+                }
+            });
         }
-    }
-    if is_changed {
-        cx.hash(&args[1]).save(&stored, "hpersist")?;
-    }
-    Ok(())
+        Ok(((), event))
+    })
 }
 
 /// `HTTL key FIELDS numfields field [field …]`

@@ -2,14 +2,14 @@
 
 use aryavarth::UnixMillis;
 
+use super::after_type;
 use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names};
-use super::load_named;
 use crate::command::definition::Command;
 use crate::data::context::Context;
+use crate::data::hash::NamedFields;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::spec::arg;
-use crate::value::hash::Hash;
 use crate::value::integer;
 use crate::value::time_to_live::parse_unit;
 
@@ -107,7 +107,27 @@ enum Lifetime {
 fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let moved = move_options(args, 1);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
-    let mut stored = load_named(cx, args)?;
+    let parsed = parse_hgetex(cx, args);
+    let ((lifetime, names), now) = (after_type(cx, &args[1], parsed)?, cx.now());
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut event = None;
+        reply.array(names.len());
+        for name in names.iter() {
+            let (value, deadline) = fields.get(name).unzip();
+            reply.bulk_or_null(value);
+            if let Some(deadline) = deadline {
+                event = event.or(change(fields, name, (deadline, lifetime), now));
+            }
+        }
+        Ok(((), event))
+    })
+}
+
+/// The new deadline, and the names of the fields.
+fn parse_hgetex<'a>(
+    cx: &Context<'_, '_>,
+    args: Args<'a>,
+) -> Result<(Lifetime, Args<'a>), CommandError> {
     let (lifetime, first) = match parse_unit(&args[2]) {
         Some(unit) => (Lifetime::Until(parse_deadline(cx, &args[3], unit)?), 4),
         None if args.is(2, "PERSIST") => (Lifetime::Endless, 3),
@@ -116,25 +136,12 @@ fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     if args.len() < first + 2 {
         return Err(CommandError::WrongArguments("hgetex"));
     }
-    let (names, now) = (parse_names(args, first, NOT_POSITIVE)?, cx.now());
-    let mut event = None;
-    reply.array(names.len());
-    for name in names.iter() {
-        let field = stored.value.get(name);
-        reply.bulk_or_null(field.map(|field| field.value));
-        if let Some(deadline) = field.map(|field| field.deadline) {
-            event = event.or(change(&mut stored.value, name, (deadline, lifetime), now));
-        }
-    }
-    match event {
-        Some(event) => cx.hash(&args[1]).save(&stored, event),
-        None => Ok(()),
-    }
+    Ok((lifetime, parse_names(args, first, NOT_POSITIVE)?))
 }
 
 /// Changes the deadline of a field. Returns the event, if there is a change.
 fn change(
-    hash: &mut Hash,
+    fields: &mut NamedFields,
     name: &[u8],
     (deadline, lifetime): (Option<UnixMillis>, Lifetime),
     now: UnixMillis,
@@ -142,15 +149,15 @@ fn change(
     match lifetime {
         Lifetime::Kept => None,
         Lifetime::Endless => {
-            hash.set_deadline(name, None);
+            fields.set_deadline(name, None);
             deadline.map(|_| "hpersist")
         }
         Lifetime::Until(at) if at <= now => {
-            hash.remove(name);
+            fields.remove([name].into_iter());
             Some("hdel")
         }
         Lifetime::Until(at) => {
-            hash.set_deadline(name, Some(at));
+            fields.set_deadline(name, Some(at));
             Some("hexpire")
         }
     }
@@ -158,18 +165,16 @@ fn change(
 
 /// `HGETDEL key FIELDS numfields field [field …]`
 fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut stored = load_named(cx, args)?;
-    let names = parse_names(args, 2, NOT_POSITIVE)?;
-    let mut is_changed = false;
-    reply.array(names.len());
-    for name in names.iter() {
-        reply.bulk_or_null(stored.value.get(name).map(|field| field.value));
-        is_changed |= stored.value.remove(name);
-    }
-    if is_changed {
-        cx.hash(&args[1]).save(&stored, "hdel")?;
-    }
-    Ok(())
+    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut removed = 0;
+        reply.array(names.len());
+        for name in names.iter() {
+            reply.bulk_or_null(fields.get(name).map(|(value, _)| value));
+            removed += fields.remove([name].into_iter());
+        }
+        Ok(((), (removed > 0).then_some("hdel")))
+    })
 }
 
 /// When `HSETEX` sets fields.
@@ -237,13 +242,6 @@ impl<'a> SetOptions<'a> {
         }
         Ok(SetOptions { condition, lifetime: lifetime.unwrap_or(Lifetime::Endless), fields })
     }
-
-    fn is_met(&self, hash: &mut Hash) -> bool {
-        self.condition.is_none_or(|condition| {
-            let is_present = condition == Condition::AllPresent;
-            self.fields.pairs().all(|(name, _)| hash.get(name).is_some() == is_present)
-        })
-    }
 }
 
 /// `HSETEX key [FNX | FXX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL] FIELDS numfields field value
@@ -251,21 +249,28 @@ impl<'a> SetOptions<'a> {
 fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let moved = move_options(args, 2);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
-    let options = SetOptions::parse(cx, args)?;
-    let mut stored = load_named(cx, args)?;
-    let hash = &mut stored.value;
-    if !options.is_met(hash) {
-        reply.integer(0);
-        return Ok(());
+    let SetOptions { condition, lifetime, fields } = SetOptions::parse(cx, args)?;
+    let (mut hash, names) = (cx.hash(&args[1]), fields.iter().step_by(2));
+    if let Some(condition) = condition {
+        let is_present = condition == Condition::AllPresent;
+        let is_met = hash.change(names.clone(), |stored| {
+            Ok((names.clone().all(|name| stored.get(name).is_some() == is_present), None))
+        })?;
+        if !is_met {
+            reply.integer(0);
+            return Ok(());
+        }
     }
     reply.integer(1);
-    if let Lifetime::Until(deadline) = options.lifetime {
-        return cx.hash(&args[1]).set_until(stored, options.fields, deadline);
+    match lifetime {
+        Lifetime::Until(deadline) => hash.set_until(fields, deadline),
+        Lifetime::Endless => hash.set(fields).map(drop),
+        Lifetime::Kept => hash.change(names, |stored| {
+            for (name, value) in fields.pairs() {
+                let deadline = stored.get(name).and_then(|(_, deadline)| deadline);
+                stored.set(name, value, deadline);
+            }
+            Ok(((), Some("hset")))
+        }),
     }
-    for (name, value) in options.fields.pairs() {
-        let kept = hash.get(name).filter(|_| options.lifetime == Lifetime::Kept);
-        let deadline = kept.and_then(|field| field.deadline);
-        hash.set(name, value, deadline);
-    }
-    cx.hash(&args[1]).save(&stored, "hset")
 }

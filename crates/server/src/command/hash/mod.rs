@@ -9,8 +9,7 @@
 //!  fields   the arguments `FIELDS numfields field …`, and the deadlines of fields
 //! ```
 //!
-//! Expired fields are invisible. The next write removes them from the record of a small hash, and a
-//! thread removes those of a large one.
+//! Expired fields are invisible.
 
 pub(super) mod expiry;
 mod fields;
@@ -20,13 +19,13 @@ pub(super) mod read;
 pub(super) mod write;
 
 use crate::data::context::Context;
-use crate::data::selection::Selection;
 use crate::error::CommandError;
-use crate::resp::Args;
-use crate::value::hash::Hash;
 
-/// The fields of a hash that the arguments behind its key may name.
-fn load_named(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<Selection<Hash>, CommandError> {
-    let names: Vec<&[u8]> = args.iter().skip(2).collect();
-    cx.hash(&args[1]).load(&names)
+/// Returns parsed arguments. As in Redis, `WRONGTYPE` precedes their error.
+fn after_type<T>(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    parsed: Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    parsed.or_else(|error| cx.hash(key).get(b"", |_| ()).and(Err(error)))
 }

@@ -2,10 +2,10 @@
 use crate::command::definition::Command;
 use crate::command::element_scan::{ElementScan, NoValues, show_page};
 use crate::command::random_elements::Wanted;
+use crate::data::Needed;
 use crate::data::context::Context;
 use crate::data::draws::OUT_OF_RANGE;
 use crate::data::random::generator;
-use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Protocol, Reply};
 use crate::spec::arg;

@@ -1,8 +1,8 @@
 //! Members of a set: `SADD SREM SMOVE SMEMBERS SISMEMBER SMISMEMBER SCARD SSCAN`.
 use crate::command::definition::Command;
 use crate::command::element_scan::{ElementScan, NoValues, show_page};
+use crate::data::Needed;
 use crate::data::context::Context;
-use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

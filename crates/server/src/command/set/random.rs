@@ -2,9 +2,9 @@
 use crate::command::counts::parse_optional_pop_count;
 use crate::command::definition::Command;
 use crate::command::random_elements::Wanted;
+use crate::data::Needed;
 use crate::data::context::Context;
 use crate::data::random::generator;
-use crate::data::selection::Needed;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

@@ -2,8 +2,8 @@
 use super::presence;
 use crate::command::definition::Command;
 use crate::command::keywords::leading_flags;
+use crate::data::Needed;
 use crate::data::context::Context;
-use crate::data::selection::Needed;
 use crate::data::sorted_set::{Direction, Members};
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};

@@ -75,13 +75,16 @@ pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
     hot.max_argument_length().min(hot.max_value_length())
 }
 
-/// The error for a write past the maximum length, or at a negative offset.
-fn refused(cx: &Context<'_, '_>, error: RangeError) -> CommandError {
+/// Returns the errors for a write past the maximum length, or at a negative offset.
+fn refusal(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> {
     let hot = cx.server().config.hot();
-    if error == RangeError::TooLong && hot.max_value_length() < hot.max_argument_length() {
-        return CommandError::text("ERR string exceeds maximum allowed size (max-value-length)");
+    let is_own_limit = hot.max_value_length() < hot.max_argument_length();
+    move |error| match error {
+        RangeError::TooLong if is_own_limit => {
+            CommandError::text("ERR string exceeds maximum allowed size (max-value-length)")
+        }
+        error => CommandError::because(error),
     }
-    CommandError::because(error)
 }
 
 /// `STRLEN key`
@@ -92,13 +95,12 @@ fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `APPEND key value`
 fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (key, more) = (&args[1], &args[2]);
-    let mut string = cx.string(key).open()?;
-    let length = string.length();
-    range::check_growth(length, more.len(), longest(cx)).map_err(|error| refused(cx, error))?;
-    string.write(length, more);
-    string.save(cx, key, "append")?;
-    reply.count(length + more.len());
+    let (more, longest, refusal) = (&args[2], longest(cx), refusal(cx));
+    reply.count(cx.string(&args[1]).change(|string| {
+        range::check_growth(string.len(), more.len(), longest).map_err(refusal)?;
+        string.write(string.len(), more)?;
+        Ok((string.len(), Some("append")))
+    })?);
     Ok(())
 }
 
@@ -119,22 +121,17 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `SETRANGE key offset value`
 fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (key, offset, bytes) = (&args[1], whole(&args[2])?, &args[3]);
+    let (offset, bytes, longest, refusal) = (whole(&args[2])?, &args[3], longest(cx), refusal(cx));
     if offset < 0 {
-        return Err(refused(cx, RangeError::Offset));
+        return Err(refusal(RangeError::Offset));
     }
-    let mut string = cx.string(key).open()?;
-    if bytes.is_empty() {
-        // This does not create a missing key.
-        reply.count(string.length());
-        return Ok(());
-    }
-    let offset = range::check_offset(offset, bytes.len(), longest(cx));
-    let offset = offset.map_err(|error| refused(cx, error))?;
-    string.load(cx, &(offset..offset + bytes.len()))?;
-    string.write(offset, bytes);
-    let length = string.length();
-    string.save(cx, key, "setrange")?;
-    reply.count(length);
+    reply.count(cx.string(&args[1]).change(|string| {
+        if bytes.is_empty() {
+            // This does not create a missing key.
+            return Ok((string.len(), None));
+        }
+        string.write(range::check_offset(offset, bytes.len(), longest).map_err(refusal)?, bytes)?;
+        Ok((string.len(), Some("setrange")))
+    })?);
     Ok(())
 }

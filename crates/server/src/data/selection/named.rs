@@ -44,9 +44,22 @@ pub struct OneElement<V> {
     /// The content after the command, if `is_changed`. `None` if the element was removed.
     new: Option<V>,
     is_changed: bool,
+    /// The deadline that the command gives a field of a hash.
+    deadline: Option<UnixMillis>,
 }
 
-impl<V> OneElement<V> {
+impl<V: AsRef<[u8]>> OneElement<V> {
+    /// The same change as a selection, without the deadline.
+    fn to_selection<C: Named>(&self) -> Result<Selection<C>, CommandError> {
+        let gather = |content: Option<&V>| {
+            let content = content.map(|content| content.as_ref().to_vec());
+            let element = content.map(|value| Element { key: self.key.clone(), value });
+            C::gather(&mut element.into_iter()).ok_or(MALFORMED)
+        };
+        let before = Selection::of_large(self.root, gather(self.old.as_ref())?)?;
+        Ok(Selection { value: gather(self.content())?, ..before })
+    }
+
     /// The current content. `None` if the element is missing.
     fn content(&self) -> Option<&V> {
         if self.is_changed { self.new.as_ref() } else { self.old.as_ref() }
@@ -87,33 +100,53 @@ impl NamedElements<Hash> {
     /// The value and the deadline of a field.
     pub fn get(&mut self, name: &[u8]) -> Option<(&[u8], Option<UnixMillis>)> {
         match self {
-            NamedElements::One(field) => field.content().map(|value| (value.as_slice(), None)),
+            NamedElements::One(field) => field.content().map(|value| (&value[..], field.deadline)),
             NamedElements::Selected(fields) => {
                 fields.value.get(name).map(|field| (field.value, field.deadline))
             }
         }
     }
 
-    /// Sets a field. `deadline` must be its current one, or `None` to clear that. Returns whether the
-    /// field is new.
+    /// Sets a field and its deadline. Returns whether the field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> bool {
         match self {
             NamedElements::One(field) => {
-                debug_assert_eq!(deadline, None, "the old value has no deadline");
+                field.deadline = deadline;
                 !field.replace(Some(value.to_vec()))
             }
             NamedElements::Selected(fields) => fields.value.set(name, value, deadline),
         }
     }
 
+    /// Changes the deadline of a field, if there is such a field.
+    pub fn set_deadline(&mut self, name: &[u8], deadline: Option<UnixMillis>) {
+        match self {
+            NamedElements::One(field) => field.deadline = deadline,
+            NamedElements::Selected(fields) => fields.value.set_deadline(name, deadline),
+        }
+    }
+
+    /// Makes a selection of a single field that has got a deadline, as it now has other records.
+    #[inline]
+    pub(in crate::data) fn select_if_expiring(&mut self) -> CommandResult {
+        if let NamedElements::One(field) = self
+            && field.deadline.is_some()
+        {
+            let mut fields = field.to_selection::<Hash>()?;
+            fields.value.set_deadline(name(suffix(&field.key)), field.deadline);
+            *self = NamedElements::Selected(fields);
+        }
+        Ok(())
+    }
+
     /// The names of the fields that [`remove_expired`](NamedElements::remove_expired) removes.
-    pub fn expired(&self, now: UnixMillis) -> Vec<Vec<u8>> {
+    pub(in crate::data) fn expired(&self, now: UnixMillis) -> Vec<Vec<u8>> {
         let NamedElements::Selected(fields) = self else { return Vec::new() };
         let expired = fields.value.fields().filter(|it| it.deadline.is_some_and(|at| at <= now));
         expired.map(|field| field.name.to_vec()).collect()
     }
 
-    pub fn remove_expired(&mut self, now: UnixMillis) {
+    pub(in crate::data) fn remove_expired(&mut self, now: UnixMillis) {
         if let NamedElements::Selected(fields) = self {
             fields.value.remove_expired(now);
         }
@@ -206,7 +239,8 @@ impl Selections<'_, '_, '_> {
             return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
         }
         let old = old.map(|content| content.ok_or(MALFORMED)).transpose()?;
-        let element = OneElement { root, key: record, old, new: None, is_changed: false };
+        let element =
+            OneElement { root, key: record, old, new: None, is_changed: false, deadline: None };
         Ok(NamedElements::One(element))
     }
 
@@ -247,13 +281,7 @@ impl Selections<'_, '_, '_> {
             return self.save_difference::<C>(key, root, &difference, event);
         }
         // This writes the whole collection as one record, which may still fit.
-        let gather = |content: Option<&[u8]>| {
-            let content = content.map(<[u8]>::to_vec);
-            let element = content.map(|value| Element { key: element.key.clone(), value });
-            C::gather(&mut element.into_iter()).ok_or(MALFORMED)
-        };
-        let before = Selection::of_large(root, gather(old)?)?;
-        self.write_selection(key, &Selection { value: gather(new)?, ..before }, event)
+        self.write_selection(key, &element.to_selection::<C>()?, event)
     }
 }
 
