@@ -4,7 +4,7 @@
     builds.py OLD/aryavarth-server NEW/aryavarth-server [--part instructions|rates|long-commands]
 
 A difference of 3 % is lost in the noise of most machines. So `instructions` counts those of the workers for each request,
-with valgrind. `rates` measures requests per second.
+with valgrind. `rates` measures requests per second in many short rounds, and shows how certain each ratio is.
 `long-commands` times HGETALL and COPY of a million fields, beside a writer of the same hash and one of another key.
 Both need a quiet machine.
 Needs Python 3.8, redis-benchmark, strace and valgrind.
@@ -23,7 +23,7 @@ from pathlib import Path
 from connection import Connection, Failed, fail, request
 
 REQUESTS = 16_000
-TIMED_REQUESTS, ROUNDS = 200_000, 9
+TIMED_REQUESTS, ROUNDS = 100_000, 51
 VALUE = "x" * 64
 # In this order, on one server: later commands read what earlier ones have written.
 COMMANDS = [
@@ -88,13 +88,20 @@ def instructions(program):
 
 
 def rates(programs):
-    """For each command and program, the median of the requests per second. The programs take turns."""
+    """For each command, the requests per second of both programs in each round. They take turns in being first."""
     with contextlib.ExitStack() as stack:
         start = lambda program: server([program, "--io-threads", "1"], stack.enter_context(tempfile.TemporaryDirectory()))
         ports = [stack.enter_context(start(program))[0] for program in programs]
         for command in COMMANDS:
-            rounds = [[rate(port, command) for port in ports] for _ in range(ROUNDS)]
-            yield [statistics.median(column) for column in zip(*rounds)]
+            steps = (1 if number % 2 else -1 for number in range(ROUNDS))
+            yield [[rate(port, command) for port in ports[::step]][::step] for step in steps]
+
+
+def ratio(rounds):
+    """The median of the ratios of the rounds, with its 95 % confidence interval (by the sign test)."""
+    ratios = sorted(new / old for old, new in rounds)
+    outside = int((len(ratios) - 1.96 * len(ratios) ** 0.5) / 2) - 1
+    return f"{statistics.median(ratios):.2f} ({ratios[outside]:.2f} to {ratios[-1 - outside]:.2f})"
 
 
 def rate(port, command):
@@ -151,8 +158,9 @@ def main():
         for command, old, new in zip(COMMANDS, *map(instructions, options.programs)):
             print(f"| `{command.split()[0]}`, instructions | {old:,.0f} | {new:,.0f} | {new / old:.2f} |", flush=True)
     if options.part in (None, "rates"):
-        for command, (old, new) in zip(COMMANDS, rates(options.programs)):
-            print(f"| `{command.split()[0]}` | {old:,.0f}/s | {new:,.0f}/s | {new / old:.2f} |", flush=True)
+        for command, rounds in zip(COMMANDS, rates(options.programs)):
+            old, new = map(statistics.median, zip(*rounds))
+            print(f"| `{command.split()[0]}` | {old:,.0f}/s | {new:,.0f}/s | {ratio(rounds)} |", flush=True)
     if options.part in (None, "long-commands"):
         for (command, _), *times in zip(LONG_COMMANDS, *(list(long_commands(it)) for it in options.programs)):
             names = [f"`{command.split()[0]}`", "longest wait of a writer of the hash", "of a writer of another key"]
