@@ -79,23 +79,23 @@ pub fn supervise(task: &Task, limit: Duration) -> Result<Vec<Message>> {
             .spawn()?,
     );
     let (messages, errors) = listen(&mut child.0)?;
-    let mut heard = Vec::new();
-    let ended = follow(&mut child.0, &messages, limit, &mut heard);
+    let mut received = Vec::new();
+    let ended = follow(&mut child.0, &messages, limit, &mut received);
     let status = child.0.wait()?;
     if !ended {
-        heard.push(Message::Failed(if interrupted() {
+        received.push(Message::Failed(if interrupted() {
             "interrupted".into()
         } else {
             format!("killed after {} s", limit.as_secs())
         }));
     }
-    let killed_on_request = heard.iter().any(|message| matches!(message, Message::Ready));
-    let explained = heard.iter().any(|message| matches!(message, Message::Failed(_)));
+    let killed_on_request = received.iter().any(|message| matches!(message, Message::Ready));
+    let explained = received.iter().any(|message| matches!(message, Message::Failed(_)));
     if !status.success() && !killed_on_request && !explained {
         let errors = errors.join().unwrap_or_default();
-        heard.push(Message::Failed(format!("{status}: {}", last_words(&errors))));
+        received.push(Message::Failed(format!("{status}: {}", last_words(&errors))));
     }
-    Ok(heard)
+    Ok(received)
 }
 
 /// The last two lines that say something: of a panic, where it was and what it said.
@@ -140,7 +140,7 @@ fn follow(
     child: &mut Child,
     messages: &Receiver<Message>,
     limit: Duration,
-    heard: &mut Vec<Message>,
+    received: &mut Vec<Message>,
 ) -> bool {
     let begin = Instant::now();
     loop {
@@ -150,7 +150,7 @@ fn follow(
                     std::thread::sleep(MID_WRITE);
                     let _ = child.kill();
                 }
-                heard.push(message);
+                received.push(message);
             }
             Err(RecvTimeoutError::Disconnected) => return true,
             Err(RecvTimeoutError::Timeout) if begin.elapsed() < limit && !interrupted() => {}

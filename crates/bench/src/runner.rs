@@ -85,8 +85,8 @@ impl Run<'_> {
                     continue;
                 }
                 let settings = self.args.settings(value, in_child);
-                let heard = self.measure(row, store, settings);
-                self.keep(row, store, value, heard, cell)?;
+                let messages = self.measure(row, store, settings);
+                self.keep(row, store, value, messages, cell)?;
             }
         }
         let settings = self.args.settings(value, runs);
@@ -113,9 +113,9 @@ impl Run<'_> {
         let (row_name, store) = (row.name.to_owned(), store.to_owned());
         let mut task = Task { row: row_name, store, dir, part: Part::WriteUntilKilled, settings };
         if row.work == Work::Reopen {
-            let heard = supervise(&task, limit)?;
-            if heard.iter().any(|message| matches!(message, Message::Failed(_))) {
-                return Ok(heard);
+            let messages = supervise(&task, limit)?;
+            if messages.iter().any(|message| matches!(message, Message::Failed(_))) {
+                return Ok(messages);
             }
         }
         task.part = Part::Measure;
@@ -136,14 +136,14 @@ impl Run<'_> {
         row: &Row,
         store: &str,
         value: usize,
-        heard: Result<Vec<Message>>,
+        messages: Result<Vec<Message>>,
         cell: &mut Cell,
     ) -> Result<()> {
-        let heard = heard.unwrap_or_else(|error| vec![Message::Failed(error.to_string())]);
-        for message in heard {
+        let messages = messages.unwrap_or_else(|error| vec![Message::Failed(error.to_string())]);
+        for message in messages {
             match message {
                 Message::Run { figures, notes } => {
-                    self.tell(row, store, &figures);
+                    self.report(row, store, &figures);
                     let run = cell.runs.len() + 1;
                     self.write_json(&json!({
                         "row": row.name, "store": store, "value": value, "keys": self.args.keys,
@@ -167,7 +167,7 @@ impl Run<'_> {
     }
 
     /// Says on the error output how far the run has come.
-    fn tell(&self, row: &Row, store: &str, figures: &Figures) {
+    fn report(&self, row: &Row, store: &str, figures: &Figures) {
         let first = crate::metrics::METRICS.iter().find(|metric| figures.contains_key(metric.name));
         let text = first.map_or_else(String::new, |metric| {
             format!("{} {}", written(figures[metric.name], metric.unit), metric.label)

@@ -227,8 +227,8 @@ fn has_order(lines: &[Line], value: Option<u64>, done: &mut Vec<bool>) -> bool {
         let (request, answer, begun, _) = lines[at];
         let is_blocked =
             (0..lines.len()).any(|other| awaited(done, other) && lines[other].3 < begun);
-        let (told, after) = request.apply(value);
-        if done[at] || is_blocked || answer.is_some_and(|answer| answer != told) {
+        let (answered, after) = request.apply(value);
+        if done[at] || is_blocked || answer.is_some_and(|answer| answer != answered) {
             continue;
         }
         done[at] = true;
@@ -250,13 +250,13 @@ fn long_history(
     for done in 0..rounds {
         let request = ask(random, done);
         let (answer, after) = request.apply(value);
-        let is_heard = random.u64(..40) > 0;
-        if is_heard || random.u64(..2) == 0 {
+        let is_seen = random.u64(..40) > 0;
+        if is_seen || random.u64(..2) == 0 {
             value = after;
         }
         // It is seen from before it was done until after.
         let (begun, ended) = (done.saturating_sub(random.u64(..7)), done + random.u64(..7));
-        lines.push((request, is_heard.then_some(answer), begun, ended));
+        lines.push((request, is_seen.then_some(answer), begun, ended));
     }
     lines
 }

@@ -137,7 +137,7 @@ impl Failure {
                 format!("aryavarth: {message}{hint}")
             }
         };
-        tell(&text);
+        print_to_stderr(&text);
         ExitCode::from(exit.code())
     }
 }
@@ -187,7 +187,7 @@ pub fn finding(error: &Error) -> String {
 
 /// Prints a warning to standard error.
 pub fn warn(style: Style, exit: Exit, message: &str) {
-    tell(&match style {
+    print_to_stderr(&match style {
         Style::Json => {
             let body = Body { kind: exit.kind(), message, hint: None };
             serde_json::json!({ "warning": body }).to_string()
@@ -200,7 +200,7 @@ pub fn warn(style: Style, exit: Exit, message: &str) {
 pub fn misused(error: &clap::Error) -> ExitCode {
     let wants_json = std::env::args_os().any(|argument| argument == "--json");
     if error.use_stderr() && wants_json {
-        tell(&json(Exit::Usage, &first_paragraph(&error.render().to_string()), None));
+        print_to_stderr(&json(Exit::Usage, &first_paragraph(&error.render().to_string()), None));
     } else {
         // If printing fails, there is no way to report it.
         let _ = error.print();
@@ -221,7 +221,7 @@ fn json(exit: Exit, message: &str, hint: Option<&str>) -> String {
 }
 
 /// Prints a line to standard error.
-pub fn tell(text: &str) {
+pub fn print_to_stderr(text: &str) {
     let mut stderr = io::stderr().lock();
     // If printing fails, there is no way to report it.
     let _ = writeln!(stderr, "{text}");

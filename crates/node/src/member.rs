@@ -156,7 +156,7 @@ impl Member {
     pub(crate) async fn start(
         context: NodeContext,
         identity_file: IdentityFile,
-        told: Option<Topology>,
+        reported: Option<Topology>,
     ) -> Result<Arc<Member>, NodeError> {
         let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
             return Err(NodeError::NoCluster);
@@ -170,7 +170,7 @@ impl Member {
             context.store.note_hidden_keys();
         }
         context.shards.slots().set_sharding(shards);
-        Member::assemble(context, identity_file, identity, told).await
+        Member::assemble(context, identity_file, identity, reported).await
     }
 
     /// Creates the member, and opens the groups that the store has.
@@ -178,7 +178,7 @@ impl Member {
         context: NodeContext,
         identity_file: IdentityFile,
         identity: Identity,
-        told: Option<Topology>,
+        reported: Option<Topology>,
     ) -> Result<Arc<Member>, NodeError> {
         context.shards.slots().most().ok_or(NodeError::NoCluster)?;
         let options = Arc::clone(&context.options);
@@ -193,7 +193,7 @@ impl Member {
             }
             stored => stored?,
         };
-        let known = [told, stored, saved_topology::read(&options.home)];
+        let known = [reported, stored, saved_topology::read(&options.home)];
         // The file may be left over from another cluster.
         let known = known.into_iter().flatten().filter(|it| it.cluster().0 == identity.cluster.0);
         let known = known.max_by_key(Topology::epoch);

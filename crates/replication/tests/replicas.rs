@@ -129,8 +129,8 @@ fn open(disk: SimDisk, open: Arc<Mutex<BTreeSet<ShardId>>>) -> Node {
         let owner = || owner(&known.lock(), home(number(key)));
         split::shard_of(key).unwrap_or_else(owner)
     });
-    let heard = Arc::clone(&open);
-    let listener = Arc::new(move |into: &BTreeSet<ShardId>| heard.lock().extend(into));
+    let received = Arc::clone(&open);
+    let listener = Arc::new(move |into: &BTreeSet<ShardId>| received.lock().extend(into));
     let whole = Arc::clone(&owner);
     let extent: split::Extent = Arc::new(move |shard, split_off| {
         let owner = Arc::clone(&whole);

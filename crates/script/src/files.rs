@@ -92,8 +92,8 @@ fn first_difference(expected: &str, actual: &str) -> String {
 
 #[test]
 fn the_first_difference_is_reported() {
-    let told = |expected, actual| first_difference(expected, actual);
-    assert_eq!(told("a\nb\n", "a\nc\n"), "line 2\n  expected: b\n  actual:   c");
-    assert_eq!(told("a\n", "a\nc\n"), "line 2\n  expected: (the end)\n  actual:   c");
-    assert_eq!(told("a\n", "a"), "only the ends of lines differ");
+    let reported = |expected, actual| first_difference(expected, actual);
+    assert_eq!(reported("a\nb\n", "a\nc\n"), "line 2\n  expected: b\n  actual:   c");
+    assert_eq!(reported("a\n", "a\nc\n"), "line 2\n  expected: (the end)\n  actual:   c");
+    assert_eq!(reported("a\n", "a"), "only the ends of lines differ");
 }

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use aryavarth_exit::cluster_backup;
 use aryavarth_exit::command_line::quoted;
 use aryavarth_exit::exit::Exit;
-use aryavarth_exit::failure::{Failure, Result, Style, misused, stderr_is_watched, tell};
+use aryavarth_exit::failure::{
+    Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
+};
 use aryavarth_server::cluster::{NodeError, Start};
 use aryavarth_server::config::{
     Config, LogFormat, Place, ServerArguments, Sources, Task, standalone,
@@ -102,7 +104,7 @@ fn serve(
     }
     running.wait().map_err(failure)?;
     if format == LogFormat::Text && stderr_is_watched() {
-        tell("Stopped: all data is on disk.");
+        print_to_stderr("Stopped: all data is on disk.");
     }
     Ok(())
 }
@@ -230,7 +232,7 @@ fn greet(running: &Running) {
     let peers = config.peer_address.filter(|_| server.cluster.is_some());
     let peers = peers.map_or(String::new(), |peers| format!("  other nodes {peers}\n"));
     let admin = running.admin_address().map_or("none".to_owned(), |at| format!("http://{at}"));
-    tell(&format!(
+    print_to_stderr(&format!(
         "Aryavarth {version}\n  \
            clients     {addresses}\n\
          {peers}  \

@@ -103,14 +103,14 @@ impl Source {
         let mut problems: Vec<Problem> = Vec::new();
         for _ in 0..ROUNDS {
             let (_, errors) = DeTable::parse_recoverable(&text);
-            let told: Vec<(usize, String)> = errors
+            let messages: Vec<(usize, String)> = errors
                 .iter()
                 .map(|error| {
                     (error.span().map_or(0, |span| span.start), error.message().to_owned())
                 })
                 .collect();
             let mut is_shorter = false;
-            for (offset, what) in told {
+            for (offset, what) in messages {
                 // An error may cause another one on the same line.
                 let is_new = blank(&mut text, offset);
                 is_shorter |= is_new;

@@ -74,7 +74,7 @@ fn main() -> ExitCode {
                         return;
                     }
                     let outcome = run(seed, arguments.bug, events);
-                    tell(&outcome, arguments.bug);
+                    report(&outcome, arguments.bug);
                     outcomes.lock().push(outcome);
                 }
             });
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, reason = "this is what the program is for")]
-fn tell(outcome: &Outcome, bug: Option<Planted>) {
+fn report(outcome: &Outcome, bug: Option<Planted>) {
     let Some(violation) = &outcome.violation else { return };
     let bug = bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
     println!("seed {} FAILED {violation}", outcome.seed);

@@ -107,7 +107,7 @@ pub fn check(first: usize, second: usize, limit: u64) -> Result<(), TooLarge> {
 
 /// Fills the table row by row and returns its last entry. Passes to `tell`, for each entry in
 /// order, whether up is larger than left.
-fn fill(first: &[u8], second: &[u8], mut tell: impl FnMut(usize, u64)) -> u32 {
+fn fill(first: &[u8], second: &[u8], mut report: impl FnMut(usize, u64)) -> u32 {
     let mut row = vec![0u32; second.len() + 1];
     let mut place = 0;
     for byte in first {
@@ -115,7 +115,7 @@ fn fill(first: &[u8], second: &[u8], mut tell: impl FnMut(usize, u64)) -> u32 {
         for (other, entry) in second.iter().zip(&mut row[1..]) {
             let up = *entry;
             let same = byte == other;
-            tell(place, u64::from(!same && up > left));
+            report(place, u64::from(!same && up > left));
             left = if same { corner + 1 } else { up.max(left) };
             corner = up;
             *entry = left;
@@ -126,7 +126,7 @@ fn fill(first: &[u8], second: &[u8], mut tell: impl FnMut(usize, u64)) -> u32 {
 }
 
 /// Passes the runs to `tell`, from the last to the first.
-fn walk_back(first: &[u8], second: &[u8], ups: &Bits, mut tell: impl FnMut(Match)) {
+fn walk_back(first: &[u8], second: &[u8], ups: &Bits, mut report: impl FnMut(Match)) {
     let (mut i, mut j) = (first.len(), second.len());
     while i > 0 && j > 0 {
         let (end, other_end) = (i, j);
@@ -134,7 +134,7 @@ fn walk_back(first: &[u8], second: &[u8], ups: &Bits, mut tell: impl FnMut(Match
             (i, j) = (i - 1, j - 1);
         }
         if i < end {
-            tell(Match { first: i..=end - 1, second: j..=other_end - 1 });
+            report(Match { first: i..=end - 1, second: j..=other_end - 1 });
         } else if ups.get((i - 1) * second.len() + j - 1) {
             i -= 1;
         } else {

@@ -249,9 +249,9 @@ fn no_truncated_file_is_whole() {
 fn every_flipped_bit_is_found() {
     for place in 0..ALL_TYPES.len() {
         for bit in 0..8 {
-            let mut damaged = ALL_TYPES.to_vec();
-            damaged[place] ^= 1 << bit;
-            assert!(read(&damaged, LONGEST).is_err(), "bit {bit} of byte {place}");
+            let mut corrupt = ALL_TYPES.to_vec();
+            corrupt[place] ^= 1 << bit;
+            assert!(read(&corrupt, LONGEST).is_err(), "bit {bit} of byte {place}");
         }
     }
 }

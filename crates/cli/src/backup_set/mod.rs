@@ -173,7 +173,7 @@ fn is_part(name: &str) -> bool {
     name == MANIFEST || is_shard_file(name)
 }
 
-fn damaged(path: &Path, detail: &str) -> Failure {
+fn corrupt(path: &Path, detail: &str) -> Failure {
     Failure::new(Exit::Damage, format!("{}: {detail}", path.display()))
 }
 

@@ -10,7 +10,7 @@ use aryavarth_values::elements::{CollectionId, causes_removals, renumbered_key};
 use aryavarth_values::types;
 
 use super::directory::{self, Source};
-use super::{MAGIC, MANIFEST, Manifest, ShardFile, damaged, hexadecimal, is_there};
+use super::{MAGIC, MANIFEST, Manifest, ShardFile, corrupt, hexadecimal, is_there};
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, finding};
@@ -65,7 +65,7 @@ impl Set {
         let name = path.join(MANIFEST);
         let Some(bytes) = directory::read(&name)? else {
             return Err(match is_there(path) {
-                true => damaged(path, "the backup is incomplete")
+                true => corrupt(path, "the backup is incomplete")
                     .hinted(Exit::Damage, format!("make a new one with {}", new_backup())),
                 false => {
                     let text = format!("no backup of a cluster in {}", path.display());
@@ -73,7 +73,7 @@ impl Set {
                 }
             });
         };
-        let manifest = Manifest::open(&bytes).map_err(|detail| damaged(&name, &detail))?;
+        let manifest = Manifest::open(&bytes).map_err(|detail| corrupt(&name, &detail))?;
         Ok(Set { path: path.to_owned(), manifest, difference: fastrand::u64(..) })
     }
 

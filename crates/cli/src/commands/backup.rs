@@ -21,7 +21,7 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
         // The hint for a store in use is about the source.
         Failure::from(error).hinted(Exit::Locked, "another copy is written there: wait for its end")
     })?;
-    tell("backed up", &report, output)
+    show_result("backed up", &report, output)
 }
 
 pub fn run_restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
@@ -47,10 +47,10 @@ pub fn run_restore(arguments: &Restore, context: &Context, output: &mut Output) 
         })
     })??;
     drop(progress);
-    tell("restored", &report, output)
+    show_result("restored", &report, output)
 }
 
-fn tell(done: &str, report: &BackupReport, output: &mut Output) -> Result<()> {
+fn show_result(done: &str, report: &BackupReport, output: &mut Output) -> Result<()> {
     let json = json!({ "segments": report.segments, "bytes": report.bytes });
     let (segments, bytes) = (counted(report.segments, "segment"), HumanBytes(report.bytes));
     output.result(&json, &format!("{done} {segments}, {bytes}"))

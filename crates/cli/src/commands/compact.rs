@@ -26,16 +26,16 @@ pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Resul
     if done.segments > 0 {
         store.checkpoint()?;
     }
-    let damaged = store.stats().quarantined_segments;
+    let corrupt = store.stats().quarantined_segments;
     store.close()?;
     drop(progress);
     let json = json!({ "segments": done.segments, "bytes_freed": done.bytes_freed });
     let (segments, freed) = (counted(done.segments, "segment"), HumanBytes(done.bytes_freed));
     output.result(&json, &format!("compacted {segments}, freed {freed}"))?;
-    if damaged == 0 {
+    if corrupt == 0 {
         return Ok(());
     }
-    let message = format!("skipped {}", counted(damaged, "corrupt segment"));
+    let message = format!("skipped {}", counted(corrupt, "corrupt segment"));
     let verify = context.command_line().words("verify");
     let advice = format!("{verify} lists the corrupt places");
     Err(Failure::new(Exit::Damage, message).hinted(Exit::Damage, advice))

@@ -11,7 +11,7 @@ use aryavarth_topology::reserved::is_reserved;
 
 use crate::arguments::Export as Arguments;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, finding, tell, warn};
+use crate::failure::{Failure, Result, finding, print_to_stderr, warn};
 use crate::files::{Place, Target};
 use crate::formats::{ExportFormat, Format, LeftOut};
 use crate::output::{Output, Style, counted, to_json};
@@ -267,7 +267,7 @@ fn report(place: &Place, written: u64, left_out: u64, output: &mut Output) -> Re
         return output.result(&json, &format!("exported {}", counted(written, "record")));
     }
     if output.style() == Style::Json {
-        tell(&to_json(&json));
+        print_to_stderr(&to_json(&json));
     }
     Ok(())
 }

@@ -211,7 +211,7 @@ impl<'a> Filler<'a> {
             return Ok(());
         }
         self.batches += 1;
-        self.tell_stored()
+        self.report_stored()
     }
 
     /// Counts stored records. `stored` must not include those after a failure, as the user
@@ -226,21 +226,21 @@ impl<'a> Filler<'a> {
         self.reasons.extend(refused.into_iter().take(unnamed).map(|record| record.failure));
     }
 
-    fn tell_stored(&mut self) -> Result<()> {
+    fn report_stored(&mut self) -> Result<()> {
         if self.acknowledge == Acknowledge::Nothing {
             return Ok(());
         }
         let stored = self.stored;
         let json = json!({ "acknowledged": stored });
-        let told =
+        let reported =
             self.output.result(&json, &stored.to_string()).and_then(|()| self.output.flush());
         // The reader has closed the output. The import continues, as only the acknowledgements are
         // lost.
-        if let Err(Failure::ReaderGone) = told {
+        if let Err(Failure::ReaderGone) = reported {
             self.acknowledge = Acknowledge::Nothing;
             return Ok(());
         }
-        told
+        reported
     }
 }
 

@@ -36,7 +36,7 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let advice = advice(&report.corruption, context);
     let parts = ("segment", report.segments);
     let (records, bytes, damage) = (report.records, report.bytes, report.corruption);
-    tell(&Checked { records, parts, bytes, damage }, &advice, output)
+    show_result(&Checked { records, parts, bytes, damage }, &advice, output)
 }
 
 fn run_on_backup(directory: &Path, output: &mut Output) -> Result<()> {
@@ -44,7 +44,7 @@ fn run_on_backup(directory: &Path, output: &mut Output) -> Result<()> {
     let damage = damage_in(&set)?;
     let (records, bytes) = (set.manifest.records(), set.manifest.bytes());
     let parts = ("shard", set.manifest.shards.len() as u64);
-    tell(&Checked { records, parts, bytes, damage }, USE_ANOTHER, output)
+    show_result(&Checked { records, parts, bytes, damage }, USE_ANOTHER, output)
 }
 
 const USE_ANOTHER: &str = "a corrupt backup cannot be restored: use another one";
@@ -66,7 +66,7 @@ pub fn check(set: &Set) -> Result<()> {
     }
 }
 
-fn tell(checked: &Checked, advice: &str, output: &mut Output) -> Result<()> {
+fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<()> {
     let Checked { records, parts: (part, parts), bytes, damage } = checked;
     match output.style() {
         Style::Json => {

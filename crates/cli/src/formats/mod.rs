@@ -155,13 +155,13 @@ impl Format {
     /// export, or import wrong records. Fails with [`Exit::Usage`].
     /// [`Exit::Usage`] says how to name one.
     pub fn of(place: &Place) -> std::result::Result<Format, Failure> {
-        Format::told_by(place).ok_or_else(|| {
+        Format::of_extension(place).ok_or_else(|| {
             let text = "unknown format: use a file name that ends in .jsonl, .tsv or .txt, or the option --format";
             Failure::new(Exit::Usage, text)
         })
     }
 
-    fn told_by(place: &Place) -> Option<Format> {
+    fn of_extension(place: &Place) -> Option<Format> {
         let Place::File(path) = place else { return Some(Format::Jsonl) };
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension.map(str::to_ascii_lowercase).as_deref() {
@@ -250,11 +250,15 @@ mod tests {
             ("words.txt", Format::Lines),
             ("-", Format::Jsonl),
         ];
-        let told = |name: &str| Format::told_by(&Place::from(std::ffi::OsString::from(name)));
+        let reported =
+            |name: &str| Format::of_extension(&Place::from(std::ffi::OsString::from(name)));
         for (name, format) in formats {
-            assert_eq!(told(name), Some(format), "{name}");
+            assert_eq!(reported(name), Some(format), "{name}");
         }
-        assert_eq!((told("words"), told("/dev/stdin"), told("a.jsonl.bak")), (None, None, None));
+        assert_eq!(
+            (reported("words"), reported("/dev/stdin"), reported("a.jsonl.bak")),
+            (None, None, None)
+        );
     }
 
     #[test]

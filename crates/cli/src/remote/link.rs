@@ -299,7 +299,7 @@ impl Link {
     /// The failure of a command whose connection broke before its reply.
     pub fn lost(&self, broken: &Broken, effect: Effect) -> Failure {
         let name = &self.name;
-        let told = match broken {
+        let message = match broken {
             Broken::Closed => format!("{name} closed the connection"),
             Broken::Silent => format!("no answer from {name} within {:?}", self.patience),
             Broken::Garbled(detail) => {
@@ -315,12 +315,12 @@ impl Link {
                 Broken::Silent | Broken::Io(_) => false,
             };
         match effect {
-            Effect::Reads if may_need_tls => Failure::new(Exit::Unreachable, told)
+            Effect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
                 .hinted(Exit::Unreachable, self.endpoint.advice_to_add_tls()),
-            Effect::Reads => Failure::new(Exit::Unreachable, told),
+            Effect::Reads => Failure::new(Exit::Unreachable, message),
             Effect::Writes => Failure::new(
                 Exit::OutcomeUnknown,
-                format!("{told}; the write may or may not be applied"),
+                format!("{message}; the write may or may not be applied"),
             ),
         }
     }

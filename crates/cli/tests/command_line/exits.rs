@@ -34,8 +34,8 @@ fn a_wrong_command_line_is_code_2() {
     for arguments in wrong {
         place.run(arguments).code(2).stdout("");
     }
-    let told = place.run(&["--json", "set", "k"]).code(2).stdout("");
-    assert_eq!(error(&told)["kind"], "usage");
+    let outcome = place.run(&["--json", "set", "k"]).code(2).stdout("");
+    assert_eq!(error(&outcome)["kind"], "usage");
     place.text(&["set", "k", "v"]);
     place.run(&["--durability", "interval:0ms", "get", "k"]).code(2);
 }
@@ -46,8 +46,8 @@ fn errors_of_the_server_have_the_same_form() {
     let place = Place::new();
     let serve = ["serve", "--maxclients", "0"];
     place.run(&serve).code(2).stdout("").stderr(contains("aryavarth: --maxclients: maxclients: "));
-    let told = place.run(&[&["--json"], &serve[..]].concat()).code(2);
-    assert_eq!(error(&told)["kind"], "usage");
+    let outcome = place.run(&[&["--json"], &serve[..]].concat()).code(2);
+    assert_eq!(error(&outcome)["kind"], "usage");
 }
 
 #[test]
@@ -107,24 +107,24 @@ fn without_a_store_nothing_is_made() {
 #[test]
 fn errors_are_printed_for_people_or_as_json() {
     let place = Place::new();
-    let told = place.run(&["rm", "k"]);
+    let outcome = place.run(&["rm", "k"]);
     let dir = place.store().display().to_string();
-    told.stderr(format!(
+    outcome.stderr(format!(
         "aryavarth: no store in {dir}; check the directory\n\
          hint: `aryavarth --dir {dir} set KEY VALUE` creates one\n"
     ));
-    let told = place.run(&["rm", "k", "--json"]);
+    let outcome = place.run(&["rm", "k", "--json"]);
     let expected = json!({
         "kind": "no_store",
         "message": format!("no store in {dir}; check the directory"),
         "hint": format!("`aryavarth --dir {dir} set KEY VALUE` creates one"),
     });
-    assert_eq!(error(&told), expected);
+    assert_eq!(error(&outcome), expected);
     // It would hide that the name of the directory is wrong.
     place.run(&["get", "k"]).stderr(format!("aryavarth: no store in {dir}; check the directory\n"));
     place.text(&["set", "k", "v"]);
-    let told = place.run(&["--json", "get", "x"]).code(1);
-    assert_eq!(error(&told), json!({ "kind": "not_found", "message": "Key not found" }));
+    let outcome = place.run(&["--json", "get", "x"]).code(1);
+    assert_eq!(error(&outcome), json!({ "kind": "not_found", "message": "Key not found" }));
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn the_backup_of_a_cluster_is_no_place_for_a_store() {
     let restore = format!("`aryavarth --dir NEW restore {}`", place.store().display());
     let serve = ["serve", "--port", "1"];
     for arguments in [&["get", "k"][..], &["set", "k", "v"], &["backup", "x"], &serve] {
-        let told = place.run(arguments).code(8).stdout("");
-        told.stderr(contains("is the backup of a cluster").and(contains(restore.clone())));
+        let outcome = place.run(arguments).code(8).stdout("");
+        outcome.stderr(contains("is the backup of a cluster").and(contains(restore.clone())));
     }
     assert_eq!(place.store().read_dir().unwrap().count(), 2);
     // Other programs have files of this name.
@@ -244,11 +244,11 @@ fn corruption_is_reported_and_the_rest_saved(padding: usize, checkpoint: Checkpo
     damage(&place, b"value-of-50-end");
 
     place.run(&["verify"]).code(3).stdout(contains("offset")).stderr(contains("1 corrupt place"));
-    let told = place.run(&["--json", "verify"]).code(3);
-    let report: serde_json::Value = serde_json::from_slice(&told.get_output().stdout).unwrap();
+    let outcome = place.run(&["--json", "verify"]).code(3);
+    let report: serde_json::Value = serde_json::from_slice(&outcome.get_output().stdout).unwrap();
     assert_eq!(report["damage"].as_array().unwrap().len(), 1);
     assert!(report["damage"][0]["offset"].is_u64());
-    assert_eq!(error(&told)["kind"], "damage");
+    assert_eq!(error(&outcome)["kind"], "damage");
     match checkpoint {
         Checkpoint::Present => place.run(&["get", "key1"]).success(),
         Checkpoint::Absent => place.run(&["get", "key1"]).code(3),

@@ -113,7 +113,7 @@ impl Fake {
         self.state.lock().faults.push((command, after, fault));
     }
 
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         self.state.lock().faults.clear();
     }
 

@@ -95,8 +95,8 @@ fn the_address_may_come_from_the_environment() {
         .stderr(contains("a server has its own"));
     for wrong in ["", "h:x", "http://h", "redis://h/x"] {
         let mut command = crate::aryavarth();
-        let told = command.current_dir(remote.place.directory.path()).args(at(wrong, &["count"]));
-        told.assert().code(if wrong.is_empty() { 8 } else { 2 });
+        let output = command.current_dir(remote.place.directory.path()).args(at(wrong, &["count"]));
+        output.assert().code(if wrong.is_empty() { 8 } else { 2 });
     }
 }
 
@@ -116,8 +116,8 @@ fn keys_are_listed_once_and_counted() {
     assert_eq!(remote.text(&["count"]), "4\n");
     assert_eq!(remote.text(&["count", "--prefix", "a*"]), "2\n");
     remote.fake.put_other(b"l", "list");
-    let told = remote.run(&["list", "--values"]).success();
-    told.stderr("aryavarth: warning: skipped 1 key of unknown types\n");
+    let output = remote.run(&["list", "--values"]).success();
+    output.stderr("aryavarth: warning: skipped 1 key of unknown types\n");
     remote.run(&["get", "l"]).code(9).stderr(contains("WRONGTYPE"));
 }
 
@@ -158,8 +158,8 @@ fn files_go_there_and_back() {
     let out = String::from_utf8(remote.place.read("out.jsonl")).unwrap();
     assert!(sorted(&out) == sorted(&text));
     remote.place.write("bad.tsv", "k\tv\nbad\n");
-    let told = remote.run(&["import", "bad.tsv"]).code(9);
-    told.stderr(contains("bad.tsv:2").and(contains("1 record")));
+    let output = remote.run(&["import", "bad.tsv"]).code(9);
+    output.stderr(contains("bad.tsv:2").and(contains("1 record")));
     assert!(remote.fake.get(b"k").is_some());
 }
 
@@ -196,8 +196,8 @@ fn what_needs_the_files_says_so() {
         &["backup", "x"],
         &["export", "-", "--skip-damaged"],
     ] {
-        let told = remote.run(arguments).code(2).stdout("");
-        told.stderr(contains("works on the files of a store").and(contains("hint")));
+        let output = remote.run(arguments).code(2).stdout("");
+        output.stderr(contains("works on the files of a store").and(contains("hint")));
     }
 }
 
@@ -212,8 +212,8 @@ fn a_hint_proposes_what_the_server_supports() {
     remote.run(&["cluster", "backup", "x"]).code(14).stderr(contains(from));
     remote.fake.describe("aryavarth_version:0.1.0\r\nredis_mode:standalone\r\n");
     for arguments in [&["backup", "x"][..], &["cluster", "backup", "x"]] {
-        let told = remote.run(arguments).stderr(contains(format!("{at} cli BGSAVE TO /DIR`")));
-        told.stderr(contains("cluster backup DIR").not());
+        let output = remote.run(arguments).stderr(contains(format!("{at} cli BGSAVE TO /DIR`")));
+        output.stderr(contains("cluster backup DIR").not());
     }
     remote.fake.describe("aryavarth_version:0.1.0\r\nredis_mode:cluster\r\n");
     remote.run(&["backup", "x"]).stderr(contains(format!("{at} cluster backup DIR`")));
@@ -227,17 +227,17 @@ fn the_backup_of_a_store_reaches_a_server_as_a_file() {
     let export = "`aryavarth --dir 'my copy' export all.jsonl`";
     let import = format!("`aryavarth --addr {} import all.jsonl`", remote.address);
     for (arguments, code) in [(&["cluster", "restore"][..], 8), (&["restore"][..], 2)] {
-        let told = remote.run(&[arguments, &["my copy"]].concat()).code(code);
-        told.stderr(contains(export).and(contains(import.clone())));
+        let output = remote.run(&[arguments, &["my copy"]].concat()).code(code);
+        output.stderr(contains(export).and(contains(import.clone())));
     }
 }
 
 #[test]
 fn a_server_that_is_not_there_is_code_13() {
     let mut command = crate::aryavarth();
-    let told = command.args(["--json", "--addr", "127.0.0.1:1", "count"]).assert().code(13);
+    let output = command.args(["--json", "--addr", "127.0.0.1:1", "count"]).assert().code(13);
     let message = "no server at 127.0.0.1:1: connection refused";
-    assert_eq!(error(&told), json!({ "kind": "unreachable", "message": message }));
+    assert_eq!(error(&output), json!({ "kind": "unreachable", "message": message }));
 }
 
 #[test]
@@ -249,9 +249,9 @@ fn a_node_that_is_silent_does_not_keep_the_next_one_from_being_asked() {
     let silent = frozen.local_addr().unwrap().to_string();
     let begun = std::time::Instant::now();
     let mut command = crate::aryavarth();
-    let told = command.args(["--addr", &format!("{silent},{}", remote.address), "get", "k"]);
+    let output = command.args(["--addr", &format!("{silent},{}", remote.address), "get", "k"]);
     let warning = format!("{silent} does not answer: using {}", remote.address);
-    told.assert().success().stdout("v\n").stderr(contains(warning));
+    output.assert().success().stdout("v\n").stderr(contains(warning));
     assert!(begun.elapsed() < std::time::Duration::from_secs(10), "{:?}", begun.elapsed());
 }
 
@@ -263,16 +263,16 @@ fn a_connection_that_breaks_leaves_reads_undone_and_writes_unknown() {
     remote.fake.fail("SET", 0, Fault::HangsUp);
     remote.fake.fail("DBSIZE", 0, Fault::IsSilent);
     remote.run(&["get", "k"]).code(13).stderr(contains("closed the connection"));
-    let told = remote.run(&["set", "k", "w"]).code(7);
-    told.stderr(contains("closed the connection; the write may or may not be applied"));
-    let told = remote.run(&["--wait", "100ms", "count"]).code(13);
-    told.stderr(contains("no answer from").and(contains("within 100ms")));
+    let output = remote.run(&["set", "k", "w"]).code(7);
+    output.stderr(contains("closed the connection; the write may or may not be applied"));
+    let output = remote.run(&["--wait", "100ms", "count"]).code(13);
+    output.stderr(contains("no answer from").and(contains("within 100ms")));
     remote.run(&["--wait", "0s", "count"]).code(2);
-    remote.fake.mend();
+    remote.fake.repair();
     remote.fake.fail("EXEC", 2, Fault::HangsUp);
     remote.place.write("a.tsv", "k\tv\n".repeat(100));
-    let told = remote.run(&["import", "a.tsv", "--batch", "10"]).code(7);
-    told.stderr(contains("after ").and(contains("may or may not be applied")));
+    let output = remote.run(&["import", "a.tsv", "--batch", "10"]).code(7);
+    output.stderr(contains("after ").and(contains("may or may not be applied")));
 }
 
 #[test]
@@ -281,9 +281,9 @@ fn a_record_that_the_server_refuses_is_named_and_the_others_are_counted() {
     remote.fake.limit_values(1000);
     let line = |n: usize| format!("{n:04}\t{}\n", "x".repeat(if n == 2500 { 2000 } else { 1 }));
     remote.place.write("a.tsv", (0..6000).map(line).collect::<String>());
-    let told = remote.run(&["import", "a.tsv"]).code(14).stdout("");
+    let output = remote.run(&["import", "a.tsv"]).code(14).stdout("");
     let count = "after 2,500 records (and 3,499 later ones): key \"2500\": ";
-    told.stderr(contains(count).and(contains("the value has 2000 bytes")));
+    output.stderr(contains(count).and(contains("the value has 2000 bytes")));
     assert_eq!(remote.fake.len(), 5999);
 }
 
@@ -293,20 +293,20 @@ fn tls_that_only_one_side_uses_is_reported() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let run = |arguments: &[&str]| crate::aryavarth().args(arguments).assert().code(13);
-    let told = run(&["--addr", &address, "--tls", "--wait", "200ms", "count"]);
-    told.stderr(contains("TLS handshake").and(contains("omit --tls")));
+    let output = run(&["--addr", &address, "--tls", "--wait", "200ms", "count"]);
+    output.stderr(contains("TLS handshake").and(contains("omit --tls")));
     let url = format!("rediss://{address}");
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().to_str().unwrap();
-    let told = run(&["--dir", store, "--wait", "200ms", "import", "--from", &url]);
-    told.stderr(contains("write redis://").and(contains("--tls").not()));
+    let output = run(&["--dir", store, "--wait", "200ms", "import", "--from", &url]);
+    output.stderr(contains("write redis://").and(contains("--tls").not()));
     // A server with TLS closes the connection when it receives something else.
     let fake = Fake::start();
     fake.fail("CLIENT", 0, Fault::HangsUp);
-    let told = run(&["--addr", &fake.address(), "count"]);
-    told.stderr(contains("closed the connection").and(contains("add --tls")));
-    let told = run(&["--dir", store, "import", "--from", &fake.url()]);
-    told.stderr(contains("write rediss://").and(contains("--tls").not()));
+    let output = run(&["--addr", &fake.address(), "count"]);
+    output.stderr(contains("closed the connection").and(contains("add --tls")));
+    let output = run(&["--dir", store, "import", "--from", &fake.url()]);
+    output.stderr(contains("write rediss://").and(contains("--tls").not()));
 }
 
 /// `openssl req -x509` makes such a certificate by default.
@@ -336,8 +336,8 @@ fn the_certificate_of_an_authority_is_not_taken_for_that_of_a_server() {
     });
     let mut command = crate::aryavarth();
     command.current_dir(place.directory.path()).args(["--addr", &address, "--tls"]);
-    let told = command.args(["--cacert", "certificate.pem", "count"]).assert().code(13);
-    told.stderr(contains("-addext basicConstraints=critical,CA:FALSE"));
+    let output = command.args(["--cacert", "certificate.pem", "count"]).assert().code(13);
+    output.stderr(contains("-addext basicConstraints=critical,CA:FALSE"));
 }
 
 #[test]
@@ -387,16 +387,16 @@ fn passwords_are_given_and_not_shown() {
     let remote = Remote::new();
     remote.fake.require("secret");
     remote.fake.put(b"k", b"v", None);
-    let told = remote.run(&["get", "k"]).code(14);
-    told.stderr(contains("NOAUTH").and(contains("ARYAVARTH_PASSWORD")));
+    let output = remote.run(&["get", "k"]).code(14);
+    output.stderr(contains("NOAUTH").and(contains("ARYAVARTH_PASSWORD")));
     remote
         .command(&["get", "k"])
         .env("ARYAVARTH_PASSWORD", "secret")
         .assert()
         .stdout("v\n")
         .stderr("");
-    let told = remote.command(&["get", "k"]).env("ARYAVARTH_PASSWORD", "wrong").assert().code(14);
-    told.stderr(contains("WRONGPASS").and(contains("wrong").not()));
+    let output = remote.command(&["get", "k"]).env("ARYAVARTH_PASSWORD", "wrong").assert().code(14);
+    output.stderr(contains("WRONGPASS").and(contains("wrong").not()));
     remote.place.write("password", "secret\r\n");
     assert_eq!(remote.text(&["--password-file", "password", "get", "k"]), "v\n");
     remote.place.write("empty", "\n");
@@ -405,11 +405,11 @@ fn passwords_are_given_and_not_shown() {
     for url in ["redis://:secret@", "redis://ann:secret@"] {
         let mut command = crate::aryavarth();
         let url = format!("{url}{}", remote.address);
-        let told = command.args(["--addr", &url, "get", "k"]).assert().success().stdout("v\n");
-        told.stderr(contains("warning").and(contains("secret").not()));
+        let output = command.args(["--addr", &url, "get", "k"]).assert().success().stdout("v\n");
+        output.stderr(contains("warning").and(contains("secret").not()));
     }
-    let told = remote.run(&["--password", "secret", "get", "k"]).success().stdout("v\n");
-    told.stderr(contains("--password-file").and(contains("secret").not()));
+    let output = remote.run(&["--password", "secret", "get", "k"]).success().stdout("v\n");
+    output.stderr(contains("--password-file").and(contains("secret").not()));
 }
 
 // --- the copy ---
@@ -430,9 +430,9 @@ fn a_live_server_is_copied_with_its_expiry() {
     let place = Place::new();
     let source = source();
     let url = source.url();
-    let told = place.text(&["import", "--from", &url]);
+    let output = place.text(&["import", "--from", &url]);
     assert_eq!(
-        told,
+        output,
         format!("copied 2,503 keys from {}\n", source.address()),
         "one is given twice"
     );
@@ -455,9 +455,9 @@ fn databases_keep_their_numbers_unless_one_is_chosen() {
     source.select(3);
     source.put(b"third", b"3", None);
     let remote = Remote::new();
-    let told = format!("copied 2 keys from {}\n", source.address());
-    assert_eq!(place.text(&["import", "--from", &source.url()]), told);
-    assert_eq!(remote.text(&["import", "--from", &source.url()]), told);
+    let output = format!("copied 2 keys from {}\n", source.address());
+    assert_eq!(place.text(&["import", "--from", &source.url()]), output);
+    assert_eq!(remote.text(&["import", "--from", &source.url()]), output);
     assert_eq!(place.text(&["list"]), "first\n");
     let store = aryavarth::KvStore::open(place.store()).unwrap();
     let third = store.keyspace("db3", aryavarth::Keyspace::hashed()).unwrap();
@@ -470,8 +470,8 @@ fn databases_keep_their_numbers_unless_one_is_chosen() {
     place.text(&["import", "--from", &url]);
     place.text(&["import", "--from", &source.url(), "--db", "3", "--match", "none*"]);
     assert_eq!(place.text(&["get", "third"]), "3\n");
-    let told = crate::aryavarth().args(["--addr", &url, "get", "third"]).assert().success();
-    told.stdout("3\n");
+    let output = crate::aryavarth().args(["--addr", &url, "get", "third"]).assert().success();
+    output.stdout("3\n");
 }
 
 #[test]
@@ -502,8 +502,8 @@ fn all_types_are_copied_and_exported() {
     ];
     let place = Place::new();
     // One is given twice.
-    let told = format!("copied 4 keys from {}\n", source.address());
-    assert_eq!(place.text(&["import", "--from", &source.url()]), told);
+    let output = format!("copied 4 keys from {}\n", source.address());
+    assert_eq!(place.text(&["import", "--from", &source.url()]), output);
     assert_eq!(sorted(&place.text(&["export", "-"])), lines);
     let mut export = crate::aryavarth();
     let exported = export.args(at(&source.address(), &["export", "-"])).assert().success();
@@ -534,12 +534,12 @@ fn what_cannot_be_copied_is_counted() {
     // The type of values of modules.
     source.put_dumped(b"z", "ReJSON-RL", b"\x07\x00\x00".to_vec());
     let url = source.url();
-    let told = place.run(&["import", "--from", &url]).success();
+    let output = place.run(&["import", "--from", &url]).success();
     let skipped = "skipped 1 value of type ReJSON-RL, 2 values of type vectorset, 1 key too long, 1 empty key";
-    told.stdout(contains(skipped)).stderr(contains("warning: 5 keys cannot be stored here"));
-    let told = place.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
-    assert_eq!(error(&told)["kind"], "input");
-    let report: Value = serde_json::from_slice(&told.get_output().stdout).unwrap();
+    output.stdout(contains(skipped)).stderr(contains("warning: 5 keys cannot be stored here"));
+    let output = place.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
+    assert_eq!(error(&output)["kind"], "input");
+    let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["types"], json!({ "ReJSON-RL": 1, "vectorset": 2 }));
     assert_eq!(place.text(&["list"]), "k\n");
 }
@@ -550,17 +550,18 @@ fn a_copy_skips_and_names_what_the_target_refuses() {
     remote.fake.limit_values(1000);
     source.put(b"long", &[b'x'; 2000], None);
     let url = source.url();
-    let told = remote.run(&["import", "--from", &url, "--batch", "100"]).success();
-    told.stdout(contains("skipped 1 key refused by the server"))
+    let output = remote.run(&["import", "--from", &url, "--batch", "100"]).success();
+    output
+        .stdout(contains("skipped 1 key refused by the server"))
         .stderr(contains("skipped key \"long\": ").and(contains("the value has 2000 bytes")));
     assert_eq!(remote.fake.len(), 2502);
-    let told = remote.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
-    let report: Value = serde_json::from_slice(&told.get_output().stdout).unwrap();
+    let output = remote.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
+    let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["refused"], 1);
     // Other errors are about the connection, and not about a key.
     remote.fake.fail("SET", 0, Fault::Refuses("NOPERM this user has no permissions"));
-    let told = remote.run(&["import", "--from", &url]).code(14);
-    told.stderr(contains("NOPERM").and(contains("key \"")));
+    let output = remote.run(&["import", "--from", &url]).code(14);
+    output.stderr(contains("NOPERM").and(contains("key \"")));
 }
 
 #[test]
@@ -569,14 +570,14 @@ fn a_copy_that_is_cut_leaves_what_it_has() {
     let source = source();
     let url = source.url();
     source.fail("GET", 1500, Fault::HangsUp);
-    let told = place.run(&["import", "--from", &url, "--batch", "100"]).code(7);
-    told.stderr(
+    let output = place.run(&["import", "--from", &url, "--batch", "100"]).code(7);
+    output.stderr(
         contains("it is safe to run the command again").and(contains("closed the connection")),
     );
     // Replies that were under way are lost with the connection; those of the first page are not.
     let copied: u64 = place.text(&["count"]).trim().parse().unwrap();
     assert!((1251..1500).contains(&copied), "{copied}");
-    source.mend();
+    source.repair();
     place.text(&["import", "--from", &url]);
     assert_eq!(place.text(&["count"]), "2502\n");
 }
@@ -594,11 +595,12 @@ fn a_source_that_is_none_is_reported() {
     }
     let source = source();
     source.require("secret");
-    let told = place.run(&["import", "--from", &source.url()]).code(14).stderr(contains("NOAUTH"));
-    told.stderr(contains("ARYAVARTH_FROM_PASSWORD").and(contains("--password-file").not()));
+    let output =
+        place.run(&["import", "--from", &source.url()]).code(14).stderr(contains("NOAUTH"));
+    output.stderr(contains("ARYAVARTH_FROM_PASSWORD").and(contains("--password-file").not()));
     let url = format!("redis://ann:wrong@{}", source.address());
-    let told = place.run(&["import", "--from", &url]).code(14);
-    told.stderr(contains("WRONGPASS").and(contains("ann:wrong").not()));
+    let output = place.run(&["import", "--from", &url]).code(14);
+    output.stderr(contains("WRONGPASS").and(contains("ann:wrong").not()));
     let mut command = place.aryavarth(&["import", "--from", &source.url()]);
     command.env("ARYAVARTH_FROM_PASSWORD", "secret").assert().success();
     place.run(&["import", "a.txt", "--from", "redis://h"]).code(2);
@@ -618,11 +620,11 @@ fn one_command_is_sent() {
     assert_eq!(remote.text(&["cli", "--formatted", "get", "x"]), "(nil)\n");
     assert_eq!(remote.text(&["--json", "cli", "get", "x"]), "null\n");
     assert_eq!(remote.text(&["cli", "-r", "3", "-i", "1ms", "ping"]), "PONG\nPONG\nPONG\n");
-    let told = remote.command(&["cli", "-x", "set", "in"]).write_stdin("a\nb").assert();
-    told.success().stdout("OK\n");
+    let output = remote.command(&["cli", "-x", "set", "in"]).write_stdin("a\nb").assert();
+    output.success().stdout("OK\n");
     assert_eq!(remote.fake.get(b"in").unwrap().0, b"a\nb");
-    let told = remote.run(&["cli", "--formatted", "frobnicate", "--json"]).code(1).stderr("");
-    told.stdout("(error) ERR unknown command 'FROBNICATE'\n");
+    let output = remote.run(&["cli", "--formatted", "frobnicate", "--json"]).code(1).stderr("");
+    output.stdout("(error) ERR unknown command 'FROBNICATE'\n");
     remote.fake.fail("SET", 0, Fault::HangsUp);
     remote.run(&["cli", "set", "k", "v"]).code(7);
     // It ends, as it was asked to.
@@ -634,18 +636,18 @@ fn one_command_is_sent() {
 fn lines_are_commands() {
     let remote = Remote::new();
     let lines = "set k \"a\\x00\\n\"\n\n get k\nnonsense\nset 'k\nget k\nquit\nget k\n";
-    let told = remote.command(&["cli", "--formatted"]).write_stdin(lines).assert().code(1);
+    let output = remote.command(&["cli", "--formatted"]).write_stdin(lines).assert().code(1);
     let shown = "OK\n\"a\\x00\\n\"\n(error) ERR unknown command 'NONSENSE'\n\"a\\x00\\n\"\n";
-    told.stdout(shown).stderr(contains("<stdin>:5"));
-    let told = remote.command(&["cli"]).write_stdin("ping\nPING").assert();
-    told.success().stdout("PONG\nPONG\n").stderr("");
+    output.stdout(shown).stderr(contains("<stdin>:5"));
+    let output = remote.command(&["cli"]).write_stdin("ping\nPING").assert();
+    output.success().stdout("PONG\nPONG\n").stderr("");
 }
 
 #[test]
 fn a_transaction_is_not_done_without_a_line_that_is_none() {
     let remote = Remote::new();
     let lines = "multi\nset from 90\nset to \"110\nexec\n";
-    let told = remote.command(&["cli"]).write_stdin(lines).assert().code(9);
-    told.stdout("OK\nQUEUED\n").stderr(contains("<stdin>:3"));
+    let output = remote.command(&["cli"]).write_stdin(lines).assert().code(9);
+    output.stdout("OK\nQUEUED\n").stderr(contains("<stdin>:3"));
     assert!(!remote.fake.asked().contains(&"EXEC".to_owned()));
 }

@@ -47,8 +47,8 @@ fn collections_are_named_and_not_shown() {
     place.write("h.jsonl", line);
     place.text(&["import", "h.jsonl"]);
     let refused = place.run(&["get", "h"]).failure();
-    let told = String::from_utf8_lossy(&refused.get_output().stderr).into_owned();
-    assert!(told.contains("key \"h\" has a value of type hash, not a string"), "{told}");
+    let output = String::from_utf8_lossy(&refused.get_output().stderr).into_owned();
+    assert!(output.contains("key \"h\" has a value of type hash, not a string"), "{output}");
     assert_eq!(place.json(&["get", "h"])["type"], "hash");
     assert_eq!(place.text(&["list", "--values"]), "h\t(hash)\n");
     assert_eq!(place.text(&["log"]).trim_end(), line);
@@ -62,8 +62,8 @@ fn a_dump_file_is_loaded() {
     let dump = include_bytes!("../../../values/tests/snapshots/all-types.rdb");
     // The name does not matter.
     place.write("backup.jsonl", dump);
-    let told = place.run(&["import", "backup.jsonl"]).success();
-    told.stdout("imported 15 records; skipped 1 expired key\n").stderr("");
+    let output = place.run(&["import", "backup.jsonl"]).success();
+    output.stdout("imported 15 records; skipped 1 expired key\n").stderr("");
     for (key, value) in [
         ("text", json!("hello")),
         ("number", json!("-70000")),
@@ -125,18 +125,18 @@ fn parts_of_a_dump_file() {
     piped.success().stdout("imported 2 records\n");
     assert_eq!(place.text(&["list", "--prefix", "h3", "--values"]), "h3\t{\"f\":\"v\"}\n");
     place.text(&["keyspaces", "create", "own"]);
-    let told = place.run(&["--keyspace", "own", "import", "dump.rdb"]).code(2);
-    told.stderr(contains("choose one with --db"));
+    let output = place.run(&["--keyspace", "own", "import", "dump.rdb"]).code(2);
+    output.stderr(contains("choose one with --db"));
     // What is before the end of a truncated file is stored.
     place.write("cut.rdb", &dump[..dump.len() - 20]);
-    let told = place.run(&["import", "cut.rdb"]).code(9).stdout("");
+    let output = place.run(&["import", "cut.rdb"]).code(9).stdout("");
     let offset = format!("cut.rdb: truncated at offset {}", dump.len() - 20);
-    told.stderr(contains("after 14 records: ").and(contains(offset)));
-    let mut damaged = include_bytes!("../../../values/tests/snapshots/all-types.rdb").to_vec();
-    *damaged.last_mut().unwrap() ^= 1;
-    place.write("damaged.rdb", damaged);
-    let told = place.run(&["import", "damaged.rdb"]).code(9);
-    told.stderr(contains("after 15 records: ").and(contains("the checksum at offset")));
+    output.stderr(contains("after 14 records: ").and(contains(offset)));
+    let mut corrupt = include_bytes!("../../../values/tests/snapshots/all-types.rdb").to_vec();
+    *corrupt.last_mut().unwrap() ^= 1;
+    place.write("damaged.rdb", corrupt);
+    let output = place.run(&["import", "damaged.rdb"]).code(9);
+    output.stderr(contains("after 15 records: ").and(contains("the checksum at offset")));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn files_of_other_kinds_are_not_stored_as_lines() {
     place.run(&["import", "dump.txt", "--format", "lines"]).success();
     assert_eq!(place.text(&["get", "1"]), json);
     place.text(&["backup", "copy"]);
-    let told = place.run(&["import", "copy"]).code(9);
-    told.stderr(contains("restore copy`").and(contains("--dir copy export")));
+    let output = place.run(&["import", "copy"]).code(9);
+    output.stderr(contains("restore copy`").and(contains("--dir copy export")));
 }
 
 #[test]

@@ -252,8 +252,8 @@ fn a_bad_kvs1_line_is_named_and_nothing_is_converted() {
     let place = Place::new();
     let text = format!("{KVS1_FIRST}{{\"cmd\":\"Set\",\"key\":\"\",\"value\":\"\"}}\nnot json\n");
     let log = place.write("store/logs/1.log", &text);
-    let told = place.run(&["log"]).code(3).stderr(contains("1.log line 3"));
-    assert_eq!(told.get_output().stdout.iter().filter(|byte| **byte == b'\n').count(), 2);
+    let output = place.run(&["log"]).code(3).stderr(contains("1.log line 3"));
+    assert_eq!(output.get_output().stdout.iter().filter(|byte| **byte == b'\n').count(), 2);
     let verified = place.run(&["verify"]).code(3);
     verified
         .stdout(contains("1.log line 3").and(contains("1.log line 4")))
@@ -321,9 +321,9 @@ fn compaction_reports_the_corruption_that_it_left_alone() {
         }
     }
     assert_eq!(changed, 1);
-    let told = place.run(&["compact"]).code(3).stdout(contains("compacted"));
+    let output = place.run(&["compact"]).code(3).stdout(contains("compacted"));
     let verify = format!("`aryavarth --dir {} verify`", place.store().display());
-    told.stderr(contains("skipped 1 corrupt segment").and(contains(verify)));
+    output.stderr(contains("skipped 1 corrupt segment").and(contains(verify)));
     assert_eq!(place.text(&["get", "a"]), "3\n");
     place.run(&["get", "b"]).code(3);
 }

@@ -64,8 +64,8 @@ fn corruption_that_the_checkpoint_covers_does_not_make_the_next_segment_a_torn_o
     let store = open(&disk).unwrap();
     assert_eq!(store.len(), keys as u64, "the last one was acknowledged");
     assert_eq!(store.get(key(keys - 1)).unwrap().as_deref(), Some(&b"value"[..]));
-    let damaged = |number: &usize| matches!(store.get(key(*number)), Err(Error::Corrupt { .. }));
-    assert_eq!((0..keys).filter(damaged).count(), 1);
+    let corrupt = |number: &usize| matches!(store.get(key(*number)), Err(Error::Corrupt { .. }));
+    assert_eq!((0..keys).filter(corrupt).count(), 1);
 }
 
 #[test]

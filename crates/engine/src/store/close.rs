@@ -64,8 +64,8 @@ impl Core {
         if self.contents.segments.fence.check().is_err() {
             // Writers that waited for a sync got the error. With other durability settings, the
             // last writes may still be synced.
-            let was_told = self.options.durability == Durability::Always;
-            return if was_told { Ok(()) } else { self.syncer.sync() };
+            let were_notified = self.options.durability == Durability::Always;
+            return if were_notified { Ok(()) } else { self.syncer.sync() };
         }
         // Acknowledged writes come first. The rest only shortens the next opening, so a full disk
         // does not matter.

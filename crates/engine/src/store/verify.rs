@@ -114,15 +114,15 @@ fn verify_kvs1(
     let lengths = logs.iter().map(|log| log.length(disk)).collect::<Result<Vec<_>>>()?;
     let total = lengths.iter().sum();
     for (log, length) in logs.iter().zip(lengths) {
-        let (before, mut told) = (report.bytes, 0);
+        let (before, mut reported) = (report.bytes, 0);
         let read = log.lines(disk, |line| {
             match line.command {
                 Ok(_) => report.records += 1,
                 Err(error) => report.corruption.push(error),
             }
-            if line.offset - told >= PROGRESS_STEP {
-                told = line.offset;
-                progress(Progress { done: before + told, total });
+            if line.offset - reported >= PROGRESS_STEP {
+                reported = line.offset;
+                progress(Progress { done: before + reported, total });
             }
             ControlFlow::Continue(())
         });

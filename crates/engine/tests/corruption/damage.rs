@@ -66,9 +66,9 @@ fn corruption_of_a_killed_store() {
             }
             let flip = |disk: &SimDisk| disk.flip_bit(&path, offset, (offset % 8) as u8);
             subject.judge(flip, &[place(&path, offset, offset + 1)], tail);
-            let damaged = subject.copy();
-            flip(&damaged);
-            let lost = reopen(&damaged, Durability::Always)
+            let corrupt = subject.copy();
+            flip(&corrupt);
+            let lost = reopen(&corrupt, Durability::Always)
                 .is_ok_and(|store| store.get(b"key-10").is_ok_and(|value| value.is_none()));
             taken_back += u64::from(lost);
         }

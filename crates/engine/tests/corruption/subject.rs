@@ -139,14 +139,14 @@ impl Subject {
     /// Corrupted as `damage` says, the store is opened, verified and salvaged, and must do all three
     /// well. `touched` is what was corrupted; nothing else is.
     pub fn judge(&self, damage: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
-        let damaged = self.copy();
-        damage(&damaged);
-        if self.same_files(&damaged) {
+        let corrupt = self.copy();
+        damage(&corrupt);
+        if self.same_files(&corrupt) {
             return;
         }
-        self.judge_open(&damaged.crashed_image(CrashPlan::KillProcess), touched, tail);
-        self.judge_verify(&damaged.crashed_image(CrashPlan::KillProcess), touched, tail);
-        self.judge_salvage(&damaged.crashed_image(CrashPlan::KillProcess), touched);
+        self.judge_open(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
+        self.judge_verify(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
+        self.judge_salvage(&corrupt.crashed_image(CrashPlan::KillProcess), touched);
     }
 
     fn same_files(&self, other: &SimDisk) -> bool {

@@ -95,9 +95,9 @@ fn conversion_of_a_store_left_to_the_system() {
 #[test]
 fn a_log_with_a_corrupt_beginning_is_neither_removed_nor_left_out() {
     for damage in [&b"\0\0\0\0\0\0\0\0"[..], b"z"] {
-        for damaged in [&LOGS[..1], &LOGS[..]] {
+        for corrupt in [&LOGS[..1], &LOGS[..]] {
             let disk = SimDisk::with_seed(1);
-            for (name, text) in damaged {
+            for (name, text) in corrupt {
                 disk.put_file(&logs().join(name), text.as_bytes());
             }
             disk.overwrite(&logs().join("1.log"), 0, damage);

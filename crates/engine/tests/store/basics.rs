@@ -296,8 +296,8 @@ fn a_compaction_cut_by_a_read_error_leaves_nothing_behind() {
     // Ends the segment that the cut rewrite was writing to.
     store.backup("/backup").unwrap();
     store.compact().unwrap();
-    let damaged = (0..1500).filter(|i| store.get(format!("key{i}")).is_err()).count();
-    assert_eq!(damaged, 1, "only the record on the broken media");
+    let corrupt = (0..1500).filter(|i| store.get(format!("key{i}")).is_err()).count();
+    assert_eq!(corrupt, 1, "only the record on the broken media");
 }
 
 /// Each of these calls would wait for a lock that its own thread holds.

@@ -372,11 +372,17 @@ fn a_submitted_batch_is_acknowledged_only_after_a_sync_that_covers_it() {
             assert!(receiver.try_recv().is_err(), "acknowledged before anything was synced");
             bench.gate().set(false);
         }
-        let told: Vec<_> = receiver.iter().collect();
-        assert_eq!(told.len(), 50);
-        assert!(told.iter().all(|(_, applied, _)| *applied), "acknowledged before it was applied");
-        assert!(told.iter().all(|(_, _, durable)| *durable), "acknowledged before it was durable");
-        assert!(told.is_sorted_by_key(|(version, ..)| *version), "acknowledged out of order");
+        let reported: Vec<_> = receiver.iter().collect();
+        assert_eq!(reported.len(), 50);
+        assert!(
+            reported.iter().all(|(_, applied, _)| *applied),
+            "acknowledged before it was applied"
+        );
+        assert!(
+            reported.iter().all(|(_, _, durable)| *durable),
+            "acknowledged before it was durable"
+        );
+        assert!(reported.is_sorted_by_key(|(version, ..)| *version), "acknowledged out of order");
         assert_eq!(bench.store.get("newest").unwrap().unwrap(), b"49");
     }
 }

@@ -128,8 +128,8 @@ fn kvs1_with_a_line_that_is_no_command_is_left_alone() {
     assert_eq!(fs::read(copy.path().join("logs/1.log")).unwrap(), original);
     assert!(!copy.path().join("kvs1-originals").exists());
     // Repaired as the error says, it opens.
-    let mended = String::from_utf8(original).unwrap().replace(":2}", ":\"2\"}");
-    fs::write(copy.path().join("logs/1.log"), mended).unwrap();
+    let repaired = String::from_utf8(original).unwrap().replace(":2}", ":\"2\"}");
+    fs::write(copy.path().join("logs/1.log"), repaired).unwrap();
     assert_eq!(KvStore::open(copy.path()).unwrap().len(), 3);
 }
 

@@ -22,8 +22,8 @@ fn open(disk: &PanickingDisk, durability: Durability) -> KvStore {
 
 /// Writes on a thread of its own; returns the outcome.
 fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>> {
-    let (store, (told, outcome)) = (store.clone(), mpsc::channel());
-    let write = move || drop(told.send(store.set(key, "2")));
+    let (store, (sender, outcome)) = (store.clone(), mpsc::channel());
+    let write = move || drop(sender.send(store.set(key, "2")));
     std::thread::Builder::new().name(name.to_owned()).spawn(write).unwrap();
     outcome
 }
@@ -72,11 +72,11 @@ fn those_who_wait_for_the_commit_thread_learn_that_it_panicked() {
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();
     disk.panic_in("aryavarth-commit");
-    let (told, outcomes) = mpsc::channel();
+    let (sender, outcomes) = mpsc::channel();
     for _ in 0..100 {
-        let (told, mut batch) = (told.clone(), WriteBatch::new());
+        let (sender, mut batch) = (sender.clone(), WriteBatch::new());
         batch.set("key", "value");
-        store.submit(&batch, move |outcome| told.send(outcome).unwrap());
+        store.submit(&batch, move |outcome| sender.send(outcome).unwrap());
     }
     for _ in 0..100 {
         let outcome = outcomes.recv_timeout(PATIENCE).expect("a callback is never called");

@@ -211,7 +211,8 @@ impl SharedClock {
 
     /// Sets the clock, if the time can be determined.
     fn start(&self, seen: &[Seen], members: usize, demand: Demand) {
-        let told: Vec<i64> = seen.iter().filter(|s| s.reading.is_set).map(|s| s.ahead).collect();
+        let reported: Vec<i64> =
+            seen.iter().filter(|s| s.reading.is_set).map(|s| s.ahead).collect();
         let guessed: Vec<i64> = seen.iter().map(|s| s.ahead).chain([0]).collect();
         let waited = {
             let mut waiting = self.waiting.lock();
@@ -221,10 +222,10 @@ impl SharedClock {
             }
             waiting.map_or(Duration::ZERO, |since| since.elapsed())
         };
-        let correction = match majority_time(&told, told.len()) {
+        let correction = match majority_time(&reported, reported.len()) {
             Some(correction) => Some(correction),
             // They disagree. The earliest clock does the least harm.
-            None if !told.is_empty() => told.iter().min().copied(),
+            None if !reported.is_empty() => reported.iter().min().copied(),
             None => majority_time(&guessed, members).or_else(|| {
                 // Enough nodes answer to lead a shard, but not enough to agree on the time.
                 (waited > PATIENCE).then(|| guessed.iter().min().copied()).flatten()
@@ -242,8 +243,9 @@ impl SharedClock {
 
     /// Corrects the clock, if a majority of the set clocks agrees.
     fn follow(&self, seen: &[Seen]) -> Compared {
-        let told = seen.iter().filter(|seen| seen.reading.is_set);
-        let measured: Vec<_> = told.filter_map(|seen| Some((seen.ahead, seen.error?))).collect();
+        let reported = seen.iter().filter(|seen| seen.reading.is_set);
+        let measured: Vec<_> =
+            reported.filter_map(|seen| Some((seen.ahead, seen.error?))).collect();
         let error = measured.iter().map(|(_, error)| *error).max().unwrap_or(0);
         let readings: Vec<i64> = measured.iter().map(|(ahead, _)| *ahead).chain([0]).collect();
         let Some(correction) = majority_time(&readings, readings.len()) else {
@@ -273,9 +275,9 @@ impl SharedClock {
         let set = seen.iter().filter(|seen| seen.reading.is_set);
         let deviations: Vec<i64> = set.map(|seen| seen.reading.deviation).chain([own]).collect();
         // Only the voters of the meta group have readings of all nodes. The others use theirs.
-        let told: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
-        let agreed =
-            majority_time(&deviations, members).or_else(|| majority_time(&told, told.len()));
+        let reported: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
+        let agreed = majority_time(&deviations, members)
+            .or_else(|| majority_time(&reported, reported.len()));
         let Some(agreed) = agreed else { return };
         self.clock().set_agreed_deviation(agreed);
         let error = agreed - own;

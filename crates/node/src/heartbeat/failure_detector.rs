@@ -63,8 +63,8 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
 pub(crate) fn summarize(member: &Member) {
     let leads = member.leads_meta();
     let mut known = member.known();
-    let is_told = known.summarized.is_some_and(|at| at.elapsed() < SUMMARY_TIMEOUT);
-    if is_told && !leads {
+    let is_reported = known.summarized.is_some_and(|at| at.elapsed() < SUMMARY_TIMEOUT);
+    if is_reported && !leads {
         return;
     }
     let now = Instant::now();

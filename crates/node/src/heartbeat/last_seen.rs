@@ -138,10 +138,10 @@ impl LastSeen {
 
     /// Records the membership of a group. Returns false if a newer one is known.
     fn note_membership(&mut self, led: &LeaderReport) -> bool {
-        let told = (led.term, led.config);
+        let reported = (led.term, led.config);
         let newest = self.memberships.entry(led.shard).or_default();
-        *newest = told.max(*newest);
-        told == *newest
+        *newest = reported.max(*newest);
+        reported == *newest
     }
 
     /// Discards all reports about a group.

@@ -109,16 +109,16 @@ fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
         let has_moved = || noted(node).as_ref() != Some(&heartbeat.peer);
         node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT) && has_moved()
     };
-    let heard = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
-    heard.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
+    let seen = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
+    seen.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
 }
 
 /// Uses the addresses that `from` reports, except those of nodes that report their own.
 fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
     let known = member.known();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
-        let is_heard = || known.last_seen.is_recent(node, Instant::now(), FAILURE_TIMEOUT);
-        if node == from || node != member.id() && !is_heard() {
+        let is_seen = || known.last_seen.is_recent(node, Instant::now(), FAILURE_TIMEOUT);
+        if node == from || node != member.id() && !is_seen() {
             member.node.roster().set_address(node, address);
         }
     }
@@ -131,9 +131,9 @@ pub(crate) fn overview(member: &Member) -> News {
     news.heartbeats =
         known.last_seen.heartbeats().map(|(node, heartbeat)| (node.0, heartbeat.clone())).collect();
     let millis = |since: Instant| since.elapsed().as_millis() as u64;
-    let last_heard = |node: NodeId| Some((node.0, millis(known.last_seen.times(node)?.0)));
+    let last_seen_at = |node: NodeId| Some((node.0, millis(known.last_seen.times(node)?.0)));
     news.silent_ms =
-        known.last_seen.heartbeats().filter_map(|(node, _)| last_heard(node)).collect();
+        known.last_seen.heartbeats().filter_map(|(node, _)| last_seen_at(node)).collect();
     let stalled = known.stalled_copies.nodes().into_iter();
     news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
     let leaderless = known.leaderless.iter();

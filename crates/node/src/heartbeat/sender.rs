@@ -201,13 +201,13 @@ pub(crate) async fn announce_leaving(member: &Arc<Member>) {
     let number = member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1;
     let heartbeat = Heartbeat { number, leaving: true, synced: member.data.synced().0, ..last };
     receiver::receive_heartbeat(member, member.id(), heartbeat.clone());
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for node in heartbeat_targets(member, member.topology().as_deref()) {
         let (member, question) =
             (Arc::clone(member), PeerRequest::Heartbeat(Box::new(heartbeat.clone())));
-        told.push(spawn(async move { member.ask(node, &question, GOODBYE).await.map(drop) }));
+        reported.push(spawn(async move { member.ask(node, &question, GOODBYE).await.map(drop) }));
     }
-    all(told).await;
+    all(reported).await;
 }
 
 async fn send_heartbeat(

@@ -9,7 +9,7 @@ use super::Member;
 use crate::error::NodeError;
 use crate::peers::messages::Health;
 use crate::repair::RepairCounts;
-use crate::repair::replacement_request::is_damaged;
+use crate::repair::replacement_request::is_corrupt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -95,6 +95,6 @@ impl Member {
 
     /// Whether this node needs a replacement.
     pub(crate) fn waits_to_be_replaced(&self) -> bool {
-        is_damaged(&self.identity_file.lock())
+        is_corrupt(&self.identity_file.lock())
     }
 }

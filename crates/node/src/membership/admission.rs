@@ -196,8 +196,8 @@ impl Known {
     /// Whether a node was seen recently, even a removed one: as long as it runs, it votes.
     fn answers(&self, node: NodeId) -> bool {
         let reachability = self.node_reachability.get(&node);
-        let is_heard = !self.silent_nodes.contains(&node);
-        matches!(reachability, Some(Reachability::Reachable | Reachability::Lost)) && is_heard
+        let is_seen = !self.silent_nodes.contains(&node);
+        matches!(reachability, Some(Reachability::Reachable | Reachability::Lost)) && is_seen
     }
 }
 
@@ -310,28 +310,28 @@ mod tests {
             known.topology = Some(Arc::new(topology));
             known
         };
-        let told = |known: &Known| removal_notice(known, NodeId(2), NodeId(1));
-        let all = told(&gone(&[2, 3, 4, 5])).unwrap();
+        let reported = |known: &Known| removal_notice(known, NodeId(2), NodeId(1));
+        let all = reported(&gone(&[2, 3, 4, 5])).unwrap();
         assert!(all.contains("as lost"), "{all}");
         // Shard 1 has a majority only with this node.
-        assert_eq!(told(&gone(&[3, 4, 5])), None);
+        assert_eq!(reported(&gone(&[3, 4, 5])), None);
         // Node 3 has not been seen since this node started.
         let silent_nodes = BTreeSet::from([NodeId(3)]);
-        assert_eq!(told(&Known { silent_nodes, ..gone(&[2, 3, 4, 5]) }), None);
+        assert_eq!(reported(&Known { silent_nodes, ..gone(&[2, 3, 4, 5]) }), None);
         // The replica on node 3 may be corrupt.
-        let mut damaged = gone(&[2, 3, 4, 5]);
-        let mut topology = Topology::clone(damaged.topology.as_ref().unwrap());
+        let mut corrupt = gone(&[2, 3, 4, 5]);
+        let mut topology = Topology::clone(corrupt.topology.as_ref().unwrap());
         topology.apply(&Change::note_corruption(NodeId(3), Some(Corruption::Waits))).unwrap();
         // So node 3 may leave while node 1 is there.
-        damaged.node_reachability.insert(NodeId(1), Reachability::Lost);
-        damaged.can_do_without(&topology, NodeId(3)).unwrap();
-        damaged.silent_nodes.insert(NodeId(1));
-        damaged.can_do_without(&topology, NodeId(3)).unwrap_err();
-        damaged.topology = Some(Arc::new(topology));
-        assert_eq!(told(&damaged), None);
-        assert_eq!(told(&known(1..=3, &[])), None, "it was not removed");
-        let told = removal_notice(&known(1..=3, &[]), NodeId(2), NodeId(0)).unwrap();
-        assert!(told.contains("was removed"), "{told}");
+        corrupt.node_reachability.insert(NodeId(1), Reachability::Lost);
+        corrupt.can_do_without(&topology, NodeId(3)).unwrap();
+        corrupt.silent_nodes.insert(NodeId(1));
+        corrupt.can_do_without(&topology, NodeId(3)).unwrap_err();
+        corrupt.topology = Some(Arc::new(topology));
+        assert_eq!(reported(&corrupt), None);
+        assert_eq!(reported(&known(1..=3, &[])), None, "it was not removed");
+        let reported = removal_notice(&known(1..=3, &[]), NodeId(2), NodeId(0)).unwrap();
+        assert!(reported.contains("was removed"), "{reported}");
     }
 
     #[test]

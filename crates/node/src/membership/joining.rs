@@ -191,11 +191,11 @@ pub(crate) fn join_request(
 pub(crate) async fn once_there_is_room<T>(
     mut attempt: impl FnMut() -> Result<T, NodeError>,
 ) -> Result<T, NodeError> {
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
         match attempt() {
             Err(NodeError::Store(error @ aryavarth::Error::DiskFull { .. })) => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut is_reported, true) {
                     tracing::warn!(%error, "disk full: the node joins once there is space");
                 }
                 tokio::time::sleep(RETRY_DELAY).await;

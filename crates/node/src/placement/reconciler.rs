@@ -180,9 +180,9 @@ async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(
 /// The change of the topology for a node with a new address or zone.
 fn moved(member: &Member, topology: &Topology) -> Option<Change> {
     let (known, now) = (member.known(), Instant::now());
-    let is_heard =
+    let is_seen =
         |node: NodeId| node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT);
-    known.last_seen.heartbeats().filter(|(id, _)| is_heard(*id)).find_map(|(id, heartbeat)| {
+    known.last_seen.heartbeats().filter(|(id, _)| is_seen(*id)).find_map(|(id, heartbeat)| {
         let node = topology.node(id)?;
         let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
         let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
@@ -196,7 +196,7 @@ fn moved(member: &Member, topology: &Topology) -> Option<Change> {
         // If two nodes report the same address, nothing can be done here. Otherwise the other
         // node has moved or is gone.
         let mut others =
-            known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_heard(*other));
+            known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_seen(*other));
         if others.any(|(_, other)| other.client == heartbeat.client || other.peer == heartbeat.peer)
         {
             return None;

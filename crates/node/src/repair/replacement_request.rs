@@ -37,7 +37,7 @@ use crate::repair::replacement;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Whether the identity file notes corruption that hides keys.
-pub(crate) fn is_damaged(identity_file: &IdentityFile) -> bool {
+pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
     matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
 }
 
@@ -105,7 +105,7 @@ impl ReplacementSeeker {
     fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
         let mut identity_file = self.member.identity_file.lock();
         // It may be ending already.
-        if is_damaged(&identity_file) {
+        if is_corrupt(&identity_file) {
             *identity_file =
                 replacement::prepare(&self.member.context.options.home, *identity_file, topology)?;
             let why = "corruption hides keys on this node, and the other nodes can do without it: start the node \

@@ -63,7 +63,7 @@ pub(crate) struct LogPositions {
     saved: BTreeMap<NodeId, NodePositions>,
     saved_at: Option<Instant>,
     /// Whether the log already says that this node was rolled back and goes on.
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// How far the log of one node has come.
@@ -228,8 +228,8 @@ pub(crate) async fn check(
     let others = asked(&known, node, start);
     let begun = Instant::now();
     loop {
-        let told = ask_all(options, &identity_file, node, &others).await;
-        let Some(furthest) = told.into_iter().max_by_key(|told| told.synced) else {
+        let reported = ask_all(options, &identity_file, node, &others).await;
+        let Some(furthest) = reported.into_iter().max_by_key(|reported| reported.synced) else {
             return Ok(());
         };
         if furthest.synced <= end {
@@ -272,11 +272,11 @@ async fn ask_all(
         })
     });
     let asking: Vec<_> = asking.collect();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for answer in asking {
-        told.extend(answer.await.ok().flatten());
+        reported.extend(answer.await.ok().flatten());
     }
-    told
+    reported
 }
 
 /// The task that saves how far the logs of other nodes have come.
@@ -330,7 +330,7 @@ pub(crate) fn compare_log(member: &Member, synced: u64) {
     let is_alone = member.topology().is_some_and(|it| alone(&it, member.id()).is_some());
     if !is_alone {
         member.context.host.end(rolled_back);
-    } else if !std::mem::replace(&mut member.log_positions().is_told, true) {
+    } else if !std::mem::replace(&mut member.log_positions().is_reported, true) {
         tracing::error!(%rolled_back, "{GOES_ON}");
     }
 }

@@ -88,22 +88,22 @@ fn said(summary: &Summary) -> String {
 
 #[test]
 fn a_node_that_gets_no_copies_is_a_problem() {
-    let heard = three();
+    let seen = three();
     let stalled = BTreeMap::from([(NodeId(3), ShardId(2))]);
-    let summary = Evidence { stalled, ..heard.evidence() }.summary();
+    let summary = Evidence { stalled, ..seen.evidence() }.summary();
     assert!(said(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
 }
 
 #[test]
 fn a_running_move_is_no_problem() {
-    let mut heard = three();
-    assert_eq!(heard.summary(), Summary { state: Condition::Ok, ..Summary::default() });
-    heard.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    let mut seen = three();
+    assert_eq!(seen.summary(), Summary { state: Condition::Ok, ..Summary::default() });
+    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
     let (node, state) = (NodeId(4), NodeState::Active);
-    heard.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     let step = Move { add: [NodeId(4)].into(), remove: [NodeId(2)].into() };
-    heard.topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
-    let summary = heard.summary();
+    seen.topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
+    let summary = seen.summary();
     assert_eq!(
         (summary.state, summary.to_string().as_str()),
         (Condition::Ok, "ok, 1 move under way")
@@ -112,9 +112,9 @@ fn a_running_move_is_no_problem() {
 
 #[test]
 fn after_an_unreachable_node_the_other_copies_are_critical() {
-    let mut heard = three();
-    heard.silent.insert(NodeId(3), Duration::from_secs(12));
-    let summary = heard.summary();
+    let mut seen = three();
+    seen.silent.insert(NodeId(3), Duration::from_secs(12));
+    let summary = seen.summary();
     assert_eq!((summary.state, &summary.outages[..]), (Condition::AtRisk, &[][..]));
     assert_eq!(
         said(&summary),
@@ -123,8 +123,8 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
     );
     let action = summary.problems[0].action.as_deref().unwrap();
     assert!(action.contains("cluster remove 3 --lost"), "{action}");
-    let group = heard.topology.replicas(ShardId(1)).unwrap();
-    let copies = heard.evidence().copies(ShardId(1), group);
+    let group = seen.topology.replicas(ShardId(1)).unwrap();
+    let copies = seen.evidence().copies(ShardId(1), group);
     assert_eq!(
         (copies.wanted, &copies.live[..], &copies.stops_without[..]),
         (3, &[1, 2][..], &[1, 2][..])
@@ -133,14 +133,14 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
 
 #[test]
 fn stopped_replicas_of_reachable_nodes_do_not_count() {
-    let mut heard = three();
-    let heartbeat = heard.heartbeats.get_mut(&NodeId(2)).unwrap();
+    let mut seen = three();
+    let heartbeat = seen.heartbeats.get_mut(&NodeId(2)).unwrap();
     heartbeat.stopped.insert(1, Missing::DiskFull);
-    let summary = heard.summary();
+    let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
     assert!(said(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
-    heard.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, Missing::DiskFull);
-    let summary = heard.summary();
+    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, Missing::DiskFull);
+    let summary = seen.summary();
     assert_eq!(summary.state, Condition::Down);
     assert_eq!(summary.outages[0].reason, OutageReason::NoMajority);
     assert!(said(&summary).starts_with("shard 1 down: a majority of the copies is missing\n"));
@@ -148,29 +148,29 @@ fn stopped_replicas_of_reachable_nodes_do_not_count() {
 
 #[test]
 fn a_node_that_stops_is_reported_at_once() {
-    let mut heard = three();
-    heard.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
-    let summary = heard.summary();
+    let mut seen = three();
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
+    let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
     assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): stopping\n");
 }
 
 #[test]
 fn a_slow_disk_is_reported() {
-    let mut heard = three();
-    heard.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
-    let summary = heard.summary();
+    let mut seen = three();
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
+    let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
     assert_eq!(said(&summary), "node 2 (10.0.0.2:6379): disk slow, a sync takes 320 ms\n");
 }
 
 #[test]
 fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
-    let mut heard = three();
-    heard.leaderless.insert(META_GROUP, Duration::from_secs(1));
-    assert_eq!(heard.summary().state, Condition::Ok);
-    heard.leaderless.insert(META_GROUP, Duration::from_secs(3));
-    let summary = heard.summary();
+    let mut seen = three();
+    seen.leaderless.insert(META_GROUP, Duration::from_secs(1));
+    assert_eq!(seen.summary().state, Condition::Ok);
+    seen.leaderless.insert(META_GROUP, Duration::from_secs(3));
+    let summary = seen.summary();
     assert_eq!(
         (summary.state, summary.outages[0].reason),
         (Condition::Down, OutageReason::NoLeader)
@@ -179,11 +179,11 @@ fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
 
 #[test]
 fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
-    let mut heard = three();
+    let mut seen = three();
     let (node, state) = (NodeId(3), NodeState::Gone);
-    heard.topology.apply(&Change::SetNodeState { node, state }).unwrap();
-    heard.silent.insert(node, Duration::from_secs(100));
-    let summary = heard.summary();
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.silent.insert(node, Duration::from_secs(100));
+    let summary = seen.summary();
     assert_eq!(summary.state, Condition::AtRisk);
     assert!(said(&summary).contains("removed, and no other node can hold its 3 copies"));
     let action = summary.problems[0].action.as_deref().unwrap();
@@ -192,40 +192,40 @@ fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
 
 #[test]
 fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
-    let mut heard = three();
+    let mut seen = three();
     for id in [4, 5] {
-        heard.topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        seen.topology.apply(&Change::AddNode(new_node(id))).unwrap();
         let (node, state) = (NodeId(id), NodeState::Active);
-        heard.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+        seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     }
     let voters = (1..=5).map(NodeId).collect();
-    heard.topology.apply(&Change::AdoptVoters { shard: META_GROUP, voters }).unwrap();
-    let leader = heard.heartbeats.get_mut(&NodeId(1)).unwrap();
+    seen.topology.apply(&Change::AdoptVoters { shard: META_GROUP, voters }).unwrap();
+    let leader = seen.heartbeats.get_mut(&NodeId(1)).unwrap();
     leader.led[0].voters = (1..=5).collect();
     let (node, state) = (NodeId(5), NodeState::Gone);
-    heard.topology.apply(&Change::SetNodeState { node, state }).unwrap();
-    heard.silent.insert(node, Duration::from_secs(100));
-    let summary = heard.summary();
+    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.silent.insert(node, Duration::from_secs(100));
+    let summary = seen.summary();
     assert_eq!(
         said(&summary),
         "node 5 (10.0.0.5:6379): removed, and the meta group keeps its place for another node\n"
     );
     let action = summary.problems[0].action.as_deref().unwrap();
     assert!(action.contains("`aryavarth cluster remove 5 --lost`"), "{action}");
-    heard.topology.apply(&Change::note_leaving(node)).unwrap();
-    let summary = heard.summary();
+    seen.topology.apply(&Change::note_leaving(node)).unwrap();
+    let summary = seen.summary();
     assert!(said(&summary).contains("removed, 1 copy not replaced yet"), "{}", said(&summary));
 }
 
 #[test]
 fn no_action_is_needed_while_another_node_can_hold_the_copies_of_a_removed_one() {
-    let mut heard = three();
-    heard.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    let mut seen = three();
+    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
     for (id, state) in [(4, NodeState::Active), (3, NodeState::Gone)] {
-        heard.topology.apply(&Change::SetNodeState { node: NodeId(id), state }).unwrap();
+        seen.topology.apply(&Change::SetNodeState { node: NodeId(id), state }).unwrap();
     }
-    heard.silent.insert(NodeId(3), Duration::from_secs(100));
-    let summary = heard.summary();
+    seen.silent.insert(NodeId(3), Duration::from_secs(100));
+    let summary = seen.summary();
     assert!(said(&summary).contains("removed, 3 copies not replaced yet"), "{}", said(&summary));
     assert!(summary.problems[0].action.as_deref().unwrap().starts_with("wait"));
 }

@@ -8,7 +8,7 @@ use aryavarth_topology::{
     ClusterId, NewNode, ReplicationFactor, ShardCount, ShardMap, Sharding, Topology,
 };
 
-use super::harness::{FakeHost, Place, SHARDS, found, replicated, settled};
+use super::harness::{FakeHost, Place, SHARDS, await_stable, found, replicated};
 use crate::member::Member;
 use crate::membership::founding::FIRST;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
@@ -119,7 +119,7 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
             _ => Start::Listed { nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()] },
         };
         place.start(start).unwrap_or_else(|error| panic!("{until:?}: {error}"));
-        settled(&[&place], 1, 1);
+        await_stable(&[&place], 1, 1);
         assert_eq!(place.running().topology().cluster(), CLUSTER, "{until:?}");
         let identity_file = IdentityFile::read(&place.home()).unwrap().unwrap();
         assert!(matches!(identity_file.phase, Phase::Member { .. }), "{until:?}");
@@ -144,7 +144,7 @@ fn keys_from_before_an_interrupted_founding_are_replicated() {
     let (mut second, mut third) = (Place::new(), Place::new());
     second.join(&place);
     third.join(&place);
-    settled(&[&place, &second, &third], 3, 3);
+    await_stable(&[&place, &second, &third], 3, 3);
     for number in 0..20 {
         replicated(&[&place, &second, &third], &format!("old-{number}"), "1");
     }

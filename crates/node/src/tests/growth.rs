@@ -7,7 +7,7 @@ use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding,
 };
 
-use super::harness::{Place, eventually, found, replicated, settled, write};
+use super::harness::{Place, await_stable, eventually, found, replicated, write};
 use crate::Start;
 use crate::peers::messages::AdminRequest;
 use crate::status::Condition;
@@ -22,13 +22,13 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     }
     standalone.close().unwrap();
     first.start(found()).unwrap();
-    settled(&[&first], 1, 1);
+    await_stable(&[&first], 1, 1);
     write(&[&first], "alone", "1");
 
     let (mut second, mut third) = (Place::new(), Place::new());
     second.join(&first);
     third.join(&second);
-    settled(&[&first, &second, &third], 3, 3);
+    await_stable(&[&first, &second, &third], 3, 3);
     write(&[&first, &second, &third], "three", "3");
     for number in 0..50 {
         replicated(&[&first, &second, &third], &format!("old-{number}"), &number.to_string());
@@ -39,7 +39,7 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     fourth.join(&third);
     fifth.join(&first);
     let all = [&first, &second, &third, &fourth, &fifth];
-    settled(&all, 3, 5);
+    await_stable(&all, 3, 5);
     for (key, value) in [("old-7", "7"), ("alone", "1"), ("three", "3")] {
         replicated(&all, key, value);
     }
@@ -78,7 +78,7 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     let why = eventually("it is notified", || second.running().ended());
     assert!(why.contains("removed"), "{why}");
     let rest = [&first, &third, &fourth, &fifth];
-    settled(&rest, 3, 3);
+    await_stable(&rest, 3, 3);
     replicated(&rest, "old-7", "7");
 }
 
@@ -92,7 +92,7 @@ fn a_lost_node_is_replaced() {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
     }
-    settled(&places.iter().collect::<Vec<_>>(), 3, 3);
+    await_stable(&places.iter().collect::<Vec<_>>(), 3, 3);
     write(&places.iter().collect::<Vec<_>>(), "k", "v");
     let mut dead = places.remove(0);
     let id = dead.id();
@@ -100,7 +100,7 @@ fn a_lost_node_is_replaced() {
     dead.stop();
     let rest: Vec<&Place> = places.iter().collect();
     eventually("it is removed", || rest[0].running().topology().node(id).is_none().then_some(()));
-    settled(&rest, 3, 3);
+    await_stable(&rest, 3, 3);
     replicated(&rest, "k", "v");
     // It returns too late.
     dead.start(Start::Resume).unwrap();
@@ -119,7 +119,7 @@ fn a_removed_node_without_a_replacement_may_return() {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
     }
-    settled(&places.iter().collect::<Vec<_>>(), 3, 3);
+    await_stable(&places.iter().collect::<Vec<_>>(), 3, 3);
     let mut away = places.remove(1);
     let id = away.id();
     away.kill();
@@ -130,7 +130,7 @@ fn a_removed_node_without_a_replacement_may_return() {
     away.start(Start::Resume).unwrap();
     eventually("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
     let all = [rest[0], rest[1], &away];
-    settled(&all, 3, 3);
+    await_stable(&all, 3, 3);
     replicated(&all, "k", "v");
     assert_eq!(away.running().ended(), None);
 }
@@ -145,7 +145,7 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
         joiners[0].join(&members[0]);
     }
     let all: Vec<&Place> = places.iter().collect();
-    settled(&all, 3, 3);
+    await_stable(&all, 3, 3);
     // Either of them can be drained, but not both.
     let (one, other) = (all[2].id().0, all[3].id().0);
     let drain = |asked: &Place, node| asked.running().node.request(AdminRequest::Drain(node));
@@ -184,7 +184,7 @@ fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
         eventually("it is met", || waiting.node.member().map(|_| ()));
     }
     let all: Vec<&Place> = places.iter().collect();
-    settled(&all, 3, 3);
+    await_stable(&all, 3, 3);
     let to = all[2].id();
     all[1].running().node.request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
     let shards = all[0].running().topology().shards();
@@ -192,7 +192,7 @@ fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
         shards.shards().all(|shard| all[2].running().leads(shard)).then_some(())
     });
     all[0].running().node.request(AdminRequest::Rebalance).unwrap();
-    settled(&all, 3, 3);
+    await_stable(&all, 3, 3);
 }
 
 /// The shards with data.
@@ -207,7 +207,7 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
     let mut first = Place::new();
     let sharding = Sharding::Growing(ShardCount::new(8).unwrap());
     first.start(Start::Found { shards: sharding, factor: ReplicationFactor::Three }).unwrap();
-    settled(&[&first], 1, 1);
+    await_stable(&[&first], 1, 1);
     let keys = || (0..60).map(|number| format!("key-{number}"));
     keys().for_each(|key| write(&[&first], &key, "old"));
     let (mut second, mut third, mut fourth) = (Place::new(), Place::new(), Place::new());
@@ -218,7 +218,7 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
         places.iter().all(|place| shards(place) == [1, 5].map(ShardId)).then_some(())
     };
     eventually("there are two shards", || are_two(&three));
-    settled(&three, 3, 3);
+    await_stable(&three, 3, 3);
     keys().for_each(|key| replicated(&three, &key, "old"));
     eventually(
         "each node says that it has the clients' keys, and not how many are its own",
@@ -234,7 +234,7 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
     three.iter_mut().for_each(|place| _ = place.start(Start::Resume).unwrap());
     fourth.join(&three[1]);
     let all: Vec<&Place> = three.iter().chain([&fourth]).collect();
-    settled(&all, 3, 3);
+    await_stable(&all, 3, 3);
     are_two(&all).expect("a fourth node has a replica without another shard");
     for (number, key) in keys().enumerate() {
         replicated(&all, &key, if number % 2 == 0 { "new" } else { "old" });

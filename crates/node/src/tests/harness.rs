@@ -259,7 +259,7 @@ pub fn write(places: &[&Place], key: &str, value: &str) {
 
 /// Waits until the cluster is stable: no replica moves, each group has a leader and this number of
 /// voters, and leaderships are balanced.
-pub fn settled(places: &[&Place], voters: usize, meta: usize) {
+pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
     eventually("the cluster comes to rest", || {
         let topology = places[0].running().topology();
         let agreed =

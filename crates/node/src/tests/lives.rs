@@ -8,7 +8,7 @@ use aryavarth::{EntryIndex, KvStore, SEGMENTS, UnixMillis, WriteBatch};
 use aryavarth_replication::Basis;
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
 
-use super::harness::{Place, Running, eventually, found, free, replicated, settled, write};
+use super::harness::{Place, Running, await_stable, eventually, found, free, replicated, write};
 use crate::Start;
 use crate::heartbeat::receiver;
 use crate::leadership::transfer;
@@ -26,7 +26,7 @@ fn three() -> Vec<Place> {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
     }
-    settled(&places.iter().collect::<Vec<_>>(), 3, 3);
+    await_stable(&places.iter().collect::<Vec<_>>(), 3, 3);
     places
 }
 
@@ -42,7 +42,7 @@ fn all_nodes_crash_and_restart() {
     for place in &mut places {
         place.start(Start::Resume).unwrap();
     }
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     write(&all(&places), "again", "2");
     replicated(&all(&places), "k", "1");
     replicated(&all(&places), "again", "2");
@@ -111,7 +111,7 @@ fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     for place in &mut places {
         place.start(Start::Resume).unwrap();
     }
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     write(&all(&places), "k", "1");
     let change = Change::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
     eventually("the topology is changed", || {
@@ -178,7 +178,7 @@ fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
     for place in others {
         places[place].start(Start::Resume).unwrap();
     }
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     replicated(&all(&places), "k", "v");
 }
 
@@ -218,7 +218,7 @@ fn a_node_restarts_at_another_address() {
         let topology = places[0].running().topology();
         (topology.node(id)?.peer.to_string() == peer).then_some(())
     });
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     replicated(&all(&places), "meanwhile", "1");
 }
 
@@ -260,7 +260,7 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
     places[1].stop();
     write(&[&places[0], &places[2]], "without", "1");
     places[1].start(Start::Resume).unwrap();
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     replicated(&all(&places), "without", "1");
 }
 
@@ -319,6 +319,6 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
         });
     }
     places[2].start(Start::Resume).unwrap();
-    settled(&all(&places), 3, 3);
+    await_stable(&all(&places), 3, 3);
     replicated(&all(&places), "{same}", "399");
 }

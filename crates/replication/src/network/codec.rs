@@ -141,9 +141,9 @@ mod tests {
     fn every_flipped_bit_and_missing_byte_is_detected() {
         let whole = sealed(&EntryId { term: 3, index: 1 << 40 });
         for bit in 0..8 * whole.len() {
-            let mut damaged = whole.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            let error = open::<EntryId>(damaged.into()).unwrap_err();
+            let mut corrupted = whole.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            let error = open::<EntryId>(corrupted.into()).unwrap_err();
             assert_eq!(error.code(), tonic::Code::DataLoss, "bit {bit}");
         }
         for length in 0..whole.len() {

@@ -230,10 +230,11 @@ async fn serve(
             }
         };
         fail(first.drain(..).map(|asked| asked.on_answer));
-        let is_told = |(at, known): &(Instant, Failure)| *known == failure && at.elapsed() < QUIET;
+        let is_reported =
+            |(at, known): &(Instant, Failure)| *known == failure && at.elapsed() < QUIET;
         let peer = signer.to();
         match &failure {
-            Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_told) => {
+            Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {
                 tracing::warn!("node {peer} refuses this node: {refusal}");
             }
             // The failure detector logs that a node is unreachable, once.

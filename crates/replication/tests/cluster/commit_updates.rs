@@ -31,8 +31,8 @@ async fn the_next_entry_carries_the_commit_update() {
     cluster.put("second", "2").await;
     let leader = cluster.leader().await;
     for follower in followers(&cluster, leader) {
-        let told = || follower.records().contains_key(&b"first"[..]).then_some(());
-        eventually(told).await.expect("the second entry reports the first");
+        let applied = || follower.records().contains_key(&b"first"[..]).then_some(());
+        eventually(applied).await.expect("the second entry reports the first");
     }
 }
 
@@ -79,7 +79,7 @@ async fn a_follower_applies_no_entry_before_the_leader() {
     drop(lock);
     written.await.unwrap();
     for follower in followers(&cluster, leader) {
-        let told = || (value(follower).as_deref() == Some(b"new")).then_some(());
-        eventually(told).await.expect("it is reported once the leader shows it");
+        let applied = || (value(follower).as_deref() == Some(b"new")).then_some(());
+        eventually(applied).await.expect("it is reported once the leader shows it");
     }
 }

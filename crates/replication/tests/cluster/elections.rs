@@ -36,8 +36,8 @@ async fn a_thousand_batches_from_several_tasks_reach_all_replicas() {
     }
     let records = cluster.agree().await;
     assert_eq!(records.len(), 1000);
-    let settled = || Some(leader.group().status()).filter(|status| status.lag() == 0);
-    let status = eventually(settled).await.expect("all that is committed is applied");
+    let caught_up = || Some(leader.group().status()).filter(|status| status.lag() == 0);
+    let status = eventually(caught_up).await.expect("all that is committed is applied");
     assert!(status.held() >= 1000);
     assert_eq!(status.members.len(), 3);
     assert!(leader.store.syncs() - syncs < 500, "many entries share a sync");

@@ -116,7 +116,7 @@ impl Subscriptions {
     }
 
     /// The number in confirmations: channels and patterns together, or shard channels.
-    pub fn told(&self, kind: Kind) -> usize {
+    pub fn reported(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.len(Kind::Channel) + self.len(Kind::Pattern),
             Kind::Shard => self.len(Kind::Shard),
@@ -173,7 +173,7 @@ mod tests {
             assert!(subscriptions.add(kind, b"a").is_some());
             assert!(subscriptions.add(kind, b"a").is_none());
         }
-        assert_eq!(Kind::ALL.map(|kind| subscriptions.told(kind)), [2, 2, 1]);
+        assert_eq!(Kind::ALL.map(|kind| subscriptions.reported(kind)), [2, 2, 1]);
         assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD));
         for kind in Kind::ALL {
             assert!(subscriptions.remove(kind, b"a"));

@@ -240,7 +240,7 @@ fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply
         if let Some(name) = subscriptions.add(kind, name) {
             registry.add(kind, &name, client);
         }
-        confirm(reply, cx.spec.full_name, Some(name), subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, Some(name), subscriptions.reported(kind));
     }
     client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
 }
@@ -258,10 +258,10 @@ fn end(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'
         if subscriptions.remove(kind, name) {
             registry.remove(kind, name, client);
         }
-        confirm(reply, cx.spec.full_name, Some(name), subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, Some(name), subscriptions.reported(kind));
     }
     if names.is_empty() {
-        confirm(reply, cx.spec.full_name, None, subscriptions.told(kind));
+        confirm(reply, cx.spec.full_name, None, subscriptions.reported(kind));
     }
     client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
     receiver.take_if(|receiver| receiver.is_idle());

@@ -313,7 +313,7 @@ impl<'s> Context<'_, 's> {
             self.turn.stats.looked_up(answer.is_some());
             if answer.is_none() && self.turn.server.notifier.events().wants(KeyEvents::MISS) {
                 let database = self.turn.database;
-                self.turn.server.notifier.tell(KeyEvents::MISS, "keymiss", database, key);
+                self.turn.server.notifier.notify(KeyEvents::MISS, "keymiss", database, key);
             }
         }
         Ok(answer)

@@ -208,7 +208,7 @@ impl HashAt<'_, '_, '_> {
         // Nothing changes, so there is no batch with which to send the events.
         let is_missing = !self.cx.exists(key)?;
         for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
-            self.cx.server().notifier.tell(class, event, self.cx.turn.database, key);
+            self.cx.server().notifier.notify(class, event, self.cx.turn.database, key);
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ impl Notifier {
     }
 
     /// Publishes an event to the clients of this node.
-    pub(crate) fn tell(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]) {
+    pub(crate) fn notify(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]) {
         let mut publication = Publication::default();
         self.add_event(&mut publication, (class, event), database, key);
         self.send(publication);

@@ -196,7 +196,7 @@ impl Tracking {
         {
             if let Some((_, clients)) = table.forget(&oldest) {
                 let clients: Vec<ClientId> = clients.into_keys().collect();
-                table.tell(&clients, Some(array(&[&*oldest])), &mut publication);
+                table.notify(&clients, Some(array(&[&*oldest])), &mut publication);
             }
         }
         if table.ages.len() > 2 * table.keys.len() + MAX_KEYS {
@@ -227,7 +227,7 @@ impl Tracking {
             let Some((name, mut own)) = table.forget(key) else { continue };
             let others: Vec<ClientId> =
                 own.keys().copied().filter(|client| !writes.are_own(*client, key)).collect();
-            table.tell(&others, Some(array(&[*key])), &mut publication);
+            table.notify(&others, Some(array(&[*key])), &mut publication);
             own.retain(|client, last| {
                 *last == LastAccess::Read && others.binary_search(client).is_err()
             });
@@ -252,14 +252,14 @@ impl Tracking {
                 clients.iter().copied().partition(|client| writes.authors.contains(client));
             if !others.is_empty() {
                 for keys in encoded.entry((first, count)).or_insert_with(|| encode(all)) {
-                    table.tell(&others, Some(Arc::clone(keys)), &mut publication);
+                    table.notify(&others, Some(Arc::clone(keys)), &mut publication);
                 }
             }
             for author in authors {
                 let foreign = all.iter().copied().filter(|key| !writes.are_own(author, key));
                 let foreign: Vec<&[u8]> = foreign.collect();
                 for keys in encode(&foreign) {
-                    table.tell(&[author], Some(keys), &mut publication);
+                    table.notify(&[author], Some(keys), &mut publication);
                 }
             }
         }
@@ -273,7 +273,7 @@ impl Tracking {
         let forgotten = (std::mem::take(&mut table.keys), std::mem::take(&mut table.ages));
         table.memory = 0;
         let all: Vec<ClientId> = table.trackers.keys().copied().collect();
-        table.tell(&all, None, &mut publication);
+        table.notify(&all, None, &mut publication);
         // Clients that read keys need the lock.
         drop(table);
         drop(forgotten);
@@ -360,7 +360,7 @@ impl Table {
     }
 
     /// Addresses an invalidation: an array of keys, or `None` for all.
-    fn tell(&self, clients: &[ClientId], keys: Option<Arc<[u8]>>, publication: &mut Publication) {
+    fn notify(&self, clients: &[ClientId], keys: Option<Arc<[u8]>>, publication: &mut Publication) {
         let mut by_worker: BTreeMap<usize, Vec<ClientId>> = BTreeMap::new();
         // Those that have stopped to track are not among them any more.
         for tracker in clients.iter().filter_map(|client| self.trackers.get(client)) {
@@ -393,8 +393,8 @@ mod tests {
     }
 
     /// The clients to notify, each with its keys.
-    fn told(publication: &Publication) -> Vec<(u64, String)> {
-        let mut told = Vec::new();
+    fn reported(publication: &Publication) -> Vec<(u64, String)> {
+        let mut reported = Vec::new();
         for (_, deliveries) in &publication.deliveries {
             for Delivery { to, content } in deliveries {
                 let text = match content {
@@ -406,11 +406,11 @@ mod tests {
                     Content::Invalidation(None) => "all".to_owned(),
                     other => format!("{other:?}"),
                 };
-                told.extend(to.iter().map(|client| (client.0, text.clone())));
+                reported.extend(to.iter().map(|client| (client.0, text.clone())));
             }
         }
-        told.sort();
-        told
+        reported.sort();
+        reported
     }
 
     fn read(tracking: &Tracking, client: &Client, key: &str) -> Publication {
@@ -425,14 +425,14 @@ mod tests {
         read(&tracking, &clients[1], "a");
         read(&tracking, &clients[1], "b");
         let write = |keys: &[&str]| {
-            told(&tracking.invalidate(keys.iter().map(|key| key.as_bytes()).collect(), &[]))
+            reported(&tracking.invalidate(keys.iter().map(|key| key.as_bytes()).collect(), &[]))
         };
         assert_eq!(write(&["a", "c"]), [(1, "a".to_owned()), (2, "a".to_owned())]);
         assert!(write(&["a"]).is_empty());
         tracking.stop(&clients[1]);
         assert!(write(&["b"]).is_empty());
         assert!(tracking.is_on());
-        assert_eq!(told(&tracking.invalidate_all()), [(1, "all".to_owned())]);
+        assert_eq!(reported(&tracking.invalidate_all()), [(1, "all".to_owned())]);
     }
 
     #[test]
@@ -441,7 +441,7 @@ mod tests {
         tracking.start(&clients[0], None);
         for (key, forgotten) in [("a", None), ("b", None), ("a", None), ("c", Some("a"))] {
             let forgotten = forgotten.map(|key: &str| (1, key.to_owned()));
-            assert_eq!(told(&read(&tracking, &clients[0], key)), Vec::from_iter(forgotten));
+            assert_eq!(reported(&read(&tracking, &clients[0], key)), Vec::from_iter(forgotten));
         }
         assert_eq!(tracking.size(), TrackingSize { keys: 2, items: 2, prefixes: 0 });
     }
@@ -456,10 +456,13 @@ mod tests {
         let note = Note::Author { client: clients[0].id, key: b"user:1"[..].into() };
         let keys: Vec<&[u8]> = vec![b"user:2", b"user:1", b"x"];
         let publication = tracking.invalidate(keys, std::slice::from_ref(&note));
-        assert_eq!(told(&publication), [(1, "user:2".to_owned()), (2, "user:1 user:2".to_owned())]);
+        assert_eq!(
+            reported(&publication),
+            [(1, "user:2".to_owned()), (2, "user:1 user:2".to_owned())]
+        );
         // Both have written the key.
         let publication = tracking.invalidate(vec![b"user:1", b"user:1"], &[note]);
-        assert_eq!(told(&publication).len(), 2);
+        assert_eq!(reported(&publication).len(), 2);
     }
 
     #[test]
@@ -505,7 +508,7 @@ mod tests {
         let author = clients[0].id;
         let notes: Vec<Note> =
             keys.iter().map(|key| Note::Author { client: author, key: (*key).into() }).collect();
-        assert!(told(&tracking.invalidate(keys, &notes)).is_empty());
+        assert!(reported(&tracking.invalidate(keys, &notes)).is_empty());
     }
 
     #[test]
@@ -513,7 +516,7 @@ mod tests {
         let (tracking, clients) = (Tracking::default(), clients(2));
         tracking.start(&clients[0], None);
         let author = clients[0].id;
-        let commit = |notes: &[Note]| told(&tracking.invalidate(vec![b"a"], notes));
+        let commit = |notes: &[Note]| reported(&tracking.invalidate(vec![b"a"], notes));
         let own = [Note::Author { client: author, key: b"a"[..].into() }];
         tracking.note_own_write(author, b"a");
         read(&tracking, &clients[0], "a");
@@ -530,10 +533,10 @@ mod tests {
         let (tracking, clients) = (Tracking::default(), clients(2));
         tracking.start(&clients[0], Some(Arc::clone(&clients[1])));
         read(&tracking, &clients[0], "a");
-        assert_eq!(told(&tracking.invalidate(vec![b"a"], &[])), [(2, "a".to_owned())]);
+        assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[])), [(2, "a".to_owned())]);
         clients[1].killed.store(true, Ordering::Relaxed);
         read(&tracking, &clients[0], "a");
-        assert_eq!(told(&tracking.invalidate(vec![b"a"], &[]))[0].0, 1);
+        assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[]))[0].0, 1);
         assert!(clients[0].has_broken_redirection.load(Ordering::Relaxed));
     }
 }

@@ -23,12 +23,12 @@ pub(crate) fn await_client_migration(server: &Server) {
         return;
     }
     let begun = clock::monotonic();
-    let (mut heard, mut since) = (server.stats.counts().received, begun);
+    let (mut seen, mut since) = (server.stats.counts().received, begun);
     while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
         std::thread::sleep(SILENCE / 10);
-        let now_heard = server.stats.counts().received;
-        if now_heard != heard {
-            (heard, since) = (now_heard, clock::monotonic());
+        let now_received = server.stats.counts().received;
+        if now_received != seen {
+            (seen, since) = (now_received, clock::monotonic());
         }
     }
 }

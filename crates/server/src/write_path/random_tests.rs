@@ -311,7 +311,7 @@ impl World {
         let mut replies = &*output;
         let alone = server(None);
         let mut other = ManualWorker::new(&alone).unwrap();
-        let mut tell = |command: &str| {
+        let mut notify = |command: &str| {
             other.ask(lines(&[command]).as_bytes());
             other.take_output()
         };
@@ -331,13 +331,13 @@ impl World {
                 let end = memchr::memmem::find(replies, b"\r\n").unwrap() + 2;
                 replies = &replies[end..];
                 if has_failed && self.logged.contains(batch) {
-                    tell(command);
+                    notify(command);
                 } else if command == "EXEC" {
-                    tell("DISCARD");
+                    notify("DISCARD");
                 }
                 continue;
             }
-            let expected = tell(command);
+            let expected = notify(command);
             assert!(
                 replies.starts_with(&expected),
                 "{command}: {:?} instead of {:?}",

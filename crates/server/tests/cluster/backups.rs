@@ -241,8 +241,8 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
     ask(&["set", "later", "x"]);
-    for damaged in [&flipped[..], &whole[..whole.len() - 9]] {
-        std::fs::write(&file, damaged).unwrap();
+    for corrupt in [&flipped[..], &whole[..whole.len() - 9]] {
+        std::fs::write(&file, corrupt).unwrap();
         let (code, said) = refused(restore(&["--replace"]));
         assert!(code == 3 && said.contains("shard-2.blocks"), "{said}");
         assert_eq!(refused(local(&backup, &["verify"])).0, 3);

@@ -106,8 +106,8 @@ fn a_node_notifies_its_own_clients_of_the_keys_that_it_leads() {
     assert!(matches!(writer.ask(&["SET", "key", "value", "PX", "300"]), Outcome::Answered(_)));
     for event in ["set", "expired"] {
         let channel = format!("__keyevent@0__:{event}");
-        let told = message(&mut subscribers[leader]);
-        assert_eq!(told, ["pmessage", "__keyevent@0__:*", channel.as_str(), "key"]);
+        let reported = message(&mut subscribers[leader]);
+        assert_eq!(reported, ["pmessage", "__keyevent@0__:*", channel.as_str(), "key"]);
     }
     for subscriber in &mut subscribers {
         subscriber.send(&["PING"]).unwrap();

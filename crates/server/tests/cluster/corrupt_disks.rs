@@ -298,7 +298,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
-    let damaged = [(1, cluster.id(1)), (2, cluster.id(2))];
+    let corrupt = [(1, cluster.id(1)), (2, cluster.id(2))];
     rot(&cluster, 1, &key(33));
     rot(&cluster, 2, &key(44));
     await_that("they are not replaced", || {
@@ -310,7 +310,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
             assert_eq!(cluster.await_end(*node), REFUSED, "{}", cluster.said(*node));
             cluster.run(*node);
         }
-        damaged.iter().all(|(node, id)| aside(&cluster, *node, *id).exists())
+        corrupt.iter().all(|(node, id)| aside(&cluster, *node, *id).exists())
     });
     cluster.await_whole();
     (0..3).for_each(|node| await_read(&cluster, node));

@@ -74,7 +74,7 @@ fn large_commands_cause_no_elections() {
             assert_eq!(answer.unwrap(), expected, "{}", words[0]);
             (begun.elapsed(), waited.join().unwrap())
         });
-        crate::tell(&format!("{} took {took:?}, others waited {waited:?}", words[0]));
+        crate::report(&format!("{} took {took:?}, others waited {waited:?}", words[0]));
         (took, waited)
     };
     let number = |count: usize| Reply::Number(count as i64);

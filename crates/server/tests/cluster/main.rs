@@ -54,7 +54,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 /// Says something; not as `eprintln`, which is not shown of a test that passes.
-fn tell(text: &str) {
+fn report(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 

@@ -145,7 +145,7 @@ impl Network {
     }
 
     /// It arrives again.
-    pub fn mend(&self, from: usize, to: usize) {
+    pub fn repair(&self, from: usize, to: usize) {
         self.host(from).ip(&format!("neigh del {} dev eth0\n", self.address(to)));
     }
 
@@ -160,8 +160,8 @@ impl Network {
     /// Repairs them.
     pub fn join(&self, pairs: &[(usize, usize)]) {
         for (one, other) in pairs {
-            self.mend(*one, *other);
-            self.mend(*other, *one);
+            self.repair(*one, *other);
+            self.repair(*other, *one);
         }
     }
 

@@ -67,14 +67,14 @@ fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut(chief, *other));
     load.await_all_written(BOUND);
-    others.iter().for_each(|other| cluster.network().mend(chief, *other));
+    others.iter().for_each(|other| cluster.network().repair(chief, *other));
     cluster.await_whole();
     // It receives nothing, and the others receive its messages.
     let chief = cluster.chief();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut(*other, chief));
     load.await_all_written(BOUND);
-    others.iter().for_each(|other| cluster.network().mend(*other, chief));
+    others.iter().for_each(|other| cluster.network().repair(*other, chief));
     load.judge(&cluster);
 }
 

@@ -16,7 +16,7 @@ use crate::load::Load;
 use crate::network::Network;
 use crate::nodes::Cluster;
 use crate::proxies::Weather;
-use crate::tell;
+use crate::report;
 
 /// The duration without the variable.
 const SHORT: Duration = Duration::from_secs(12);
@@ -159,7 +159,7 @@ fn wanted() -> (Duration, u64) {
 #[ignore = "needs root"]
 fn faults_at_random() {
     let (time, seed) = wanted();
-    tell(&format!("random faults for {time:?}: ARYAVARTH_FAULTS={},{seed}", time.as_secs() / 60));
+    report(&format!("random faults for {time:?}: ARYAVARTH_FAULTS={},{seed}", time.as_secs() / 60));
     let (begun, mut random) = (Instant::now(), Rng::with_seed(seed));
     let mut nodes = [3, 5][random.usize(..2)];
     while begun.elapsed() < time {
@@ -169,7 +169,7 @@ fn faults_at_random() {
             load.await_all_written(BOUND);
             let faults = faults(&mut random, nodes);
             let lasts = Duration::from_millis(300 + 100 * random.u64(..30));
-            tell(&format!("{:?}, {nodes} nodes, for {lasts:?}: {faults:?}", begun.elapsed()));
+            report(&format!("{:?}, {nodes} nodes, for {lasts:?}: {faults:?}", begun.elapsed()));
             faults.iter().for_each(|(fault, node)| patient.begin(*fault, *node));
             std::thread::sleep(lasts);
             faults.iter().rev().for_each(|(fault, node)| patient.end(*fault, *node));

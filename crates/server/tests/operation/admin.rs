@@ -81,11 +81,11 @@ fn parse(text: &str) -> BTreeMap<(String, String), f64> {
             family = help.split(' ').next().unwrap().to_owned();
             assert!(families.insert(family.clone()), "{family} is there twice");
             kind.clear();
-        } else if let Some(told) = line.strip_prefix("# TYPE ") {
+        } else if let Some(reported) = line.strip_prefix("# TYPE ") {
             assert!(kind.is_empty(), "{line}");
-            let (name, told) = told.split_once(' ').unwrap();
+            let (name, reported) = reported.split_once(' ').unwrap();
             assert_eq!(name, family);
-            kind = told.to_owned();
+            kind = reported.to_owned();
         } else if let Some(unit) = line.strip_prefix("# UNIT ") {
             let (name, unit) = unit.split_once(' ').unwrap();
             assert_eq!(name, family);

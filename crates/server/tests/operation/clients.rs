@@ -29,9 +29,9 @@ fn there_are_no_more_clients_than_there_may_be() {
     let (mut first, mut second) = (service.connect(), service.connect());
     ask(&mut first, PING, PONG);
     ask(&mut second, PING, PONG);
-    let mut told = String::new();
-    service.connect().read_to_string(&mut told).unwrap();
-    assert_eq!(told, "-ERR max number of clients reached\r\n");
+    let mut reported = String::new();
+    service.connect().read_to_string(&mut reported).unwrap();
+    assert_eq!(reported, "-ERR max number of clients reached\r\n");
     drop(first);
     eventually("one has gone", || service.server().clients.count() == 1);
     ask(&mut service.connect(), PING, PONG);
@@ -68,9 +68,9 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
     other.write_all("BITCOUNT large\r\n".repeat(busy).as_bytes()).unwrap();
     client.write_all(b"PING\r\nINCR n\r\nPING\r\n").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
-    let mut told = String::new();
-    client.read_to_string(&mut told).unwrap();
-    assert_eq!(told, PONG);
+    let mut reported = String::new();
+    client.read_to_string(&mut reported).unwrap();
+    assert_eq!(reported, PONG);
     ask(&mut other, "", &":4\r\n".repeat(busy));
     ask(&mut other, "EXISTS n\r\n", ":0\r\n");
 }

@@ -127,10 +127,10 @@ fn all_errors_are_reported_at_once_with_their_places() {
         &[("port", "70000"), ("tcp_backlog", "1")],
     );
     sources.file = Some(scratch.path());
-    let told = Config::load(&sources).unwrap_err().to_string();
-    let told = told.replace(&format!("{}/", scratch.directory.path().display()), "");
+    let message = Config::load(&sources).unwrap_err().to_string();
+    let message = message.replace(&format!("{}/", scratch.directory.path().display()), "");
     assert_eq!(
-        told.lines().collect::<Vec<_>>(),
+        message.lines().collect::<Vec<_>>(),
         [
             "a.toml:2:14: maxclients: `0` is out of bounds; allowed: whole number (clients), 1 to 1000000",
             "a.toml:3:1: no setting is called `prot`; did you mean `port`?",
@@ -151,8 +151,11 @@ fn all_errors_are_reported_at_once_with_their_places() {
 #[test]
 fn columns_count_characters() {
     assert!(errors_of("\"é\" = 1\n").starts_with("a.toml:1:1: "));
-    let told = errors_of("requirepass = \"ünïcödé\" # é\nlog-level = 'é'");
-    assert!(told.starts_with("a.toml:2:13: log-level: `é` is not an allowed value"), "{told}");
+    let message = errors_of("requirepass = \"ünïcödé\" # é\nlog-level = 'é'");
+    assert!(
+        message.starts_with("a.toml:2:13: log-level: `é` is not an allowed value"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -170,8 +173,8 @@ fn values_of_the_wrong_type_are_refused() {
         ("user = \"alice\"", "user: a string is not allowed here"),
         ("port = {}", "port: a table is not allowed here"),
     ] {
-        let told = errors_of(line);
-        assert!(told.contains(what), "{line}: {told}");
+        let message = errors_of(line);
+        assert!(message.contains(what), "{line}: {message}");
     }
 }
 
@@ -204,8 +207,8 @@ fn values_that_mean_nothing_are_refused() {
         ("client-output-buffer-limit = \"replica 1 1 1\"", "Invalid client class"),
         ("user = [\" \"]", "a line lacks the name of the user"),
     ] {
-        let told = errors_of(line);
-        assert!(told.contains(what), "{line}: {told}");
+        let message = errors_of(line);
+        assert!(message.contains(what), "{line}: {message}");
     }
 }
 
@@ -220,8 +223,8 @@ fn names_have_one_spelling_and_slips_are_explained() {
         ("[network]\nport = 1", "write the settings without tables"),
         ("network.port = 1", "write the settings without tables"),
     ] {
-        let told = errors_of(line);
-        assert!(told.contains(what), "{line}: {told}");
+        let message = errors_of(line);
+        assert!(message.contains(what), "{line}: {message}");
     }
     let nothing_near = errors_of("zzzzzz = 1");
     assert_eq!(nothing_near, "a.toml:1:1: no setting is called `zzzzzz`");
@@ -229,10 +232,10 @@ fn names_have_one_spelling_and_slips_are_explained() {
 
 #[test]
 fn lines_that_are_no_toml_are_reported_one_by_one_among_the_rest() {
-    let told = errors_of(
+    let message = errors_of(
         "port = 1\nmaxclients 100\ntimeout = \nprot = 4\nport = 2\nsave é\n\nlog-level = 'x'\n[a\n",
     );
-    let lines: Vec<&str> = told.lines().collect();
+    let lines: Vec<&str> = message.lines().collect();
     for (line, begins) in lines.iter().zip([
         "a.toml:2:12: key with no value, expected `=`; the file is TOML, such as `maxclients = 100`",
         "a.toml:3:11: string values must be quoted",
@@ -244,7 +247,7 @@ fn lines_that_are_no_toml_are_reported_one_by_one_among_the_rest() {
     ]) {
         assert!(line.starts_with(begins), "{line}");
     }
-    assert_eq!(lines.len(), 7, "{told}");
+    assert_eq!(lines.len(), 7, "{message}");
     for text in ["\"", "'''", "bind = [\n'::1'\n", "a = {", "=", "\u{0}", "a = \"\n\n\n", "\n\n["] {
         assert!(errors_of(text).contains("the file is TOML"), "{text}");
     }
@@ -256,8 +259,8 @@ fn files_that_cannot_be_read_are_named() {
     scratch.write(b"port = 1\nrequirepass = \"\xff\"\n");
     assert_eq!(scratch.errors(), "a.toml:2:16: the bytes here are not UTF-8");
     let missing = super::Sources { file: Some(scratch.path().join("x")), ..Default::default() };
-    let told = Config::load(&missing).unwrap_err().to_string();
-    assert!(told.contains("a.toml/x: cannot be read: "), "{told}");
+    let message = Config::load(&missing).unwrap_err().to_string();
+    assert!(message.contains("a.toml/x: cannot be read: "), "{message}");
 }
 
 #[test]
@@ -268,14 +271,14 @@ fn variables_have_one_spelling_too() {
         ("ARYAVARTH_APPENDFSYNC", "did you mean `ARYAVARTH_DURABILITY`?"),
         ("ARYAVARTH_", "no setting is called ``"),
     ] {
-        let told = Config::load(&from(&[(name, "1")], &[])).unwrap_err().to_string();
-        assert!(told.contains(what), "{name}: {told}");
+        let message = Config::load(&from(&[(name, "1")], &[])).unwrap_err().to_string();
+        assert!(message.contains(what), "{name}: {message}");
     }
     let mut sources = from(&[], &[]);
     let bytes = std::ffi::OsString::from_vec(vec![0xff]);
     sources.environment.push(("ARYAVARTH_DIR".into(), bytes));
-    let told = Config::load(&sources).unwrap_err().to_string();
-    assert_eq!(told, "ARYAVARTH_DIR: dir: the value is not UTF-8");
+    let message = Config::load(&sources).unwrap_err().to_string();
+    assert_eq!(message, "ARYAVARTH_DIR: dir: the value is not UTF-8");
 }
 
 #[test]
@@ -289,15 +292,15 @@ fn what_is_for_the_client_is_passed_over() {
     ];
     let config = Config::load(&from(&variables.map(|name| (name, "x")), &[])).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
-    let told = Config::load(&from(&[], &[("user", "alice on")])).unwrap_err().to_string();
-    assert_eq!(told, "--user: user: is allowed only in the file");
+    let message = Config::load(&from(&[], &[("user", "alice on")])).unwrap_err().to_string();
+    assert_eq!(message, "--user: user: is allowed only in the file");
 }
 
 #[test]
 fn secrets_are_in_no_error() {
-    let told = errors_of("requirepass = 12345\nuser = 67890\n");
-    assert!(!told.contains("12345") && !told.contains("67890"), "{told}");
-    assert!(told.contains("requirepass: a number is not allowed here"), "{told}");
+    let message = errors_of("requirepass = 12345\nuser = 67890\n");
+    assert!(!message.contains("12345") && !message.contains("67890"), "{message}");
+    assert!(message.contains("requirepass: a number is not allowed here"), "{message}");
     let users = Scratch::new("user = [\"alice on >hunter2\"]").load().unwrap().user;
     let shown = format!("{users:?}");
     assert!(shown.contains("alice") && !shown.contains("hunter2"), "{shown}");
@@ -315,8 +318,8 @@ fn settings_must_go_together() {
         ("aclfile = 'a'\nuser = ['alice']", "a.toml:2:1: user: there are also users in `aclfile`"),
         ("cluster = true\ndatabases = 17", "databases: a cluster has at most 16 databases"),
     ] {
-        let told = errors_of(text);
-        assert!(told.contains(what), "{text}: {told}");
+        let message = errors_of(text);
+        assert!(message.contains(what), "{text}: {message}");
     }
     for text in [
         "port = 0\nunixsocket = '/s'",
@@ -361,8 +364,8 @@ fn empty_secrets_outside_the_file_are_refused() {
     for name in ["requirepass", "aclfile", "cluster-secret-file"] {
         let variable = format!("ARYAVARTH_{}", name.to_ascii_uppercase().replace('-', "_"));
         for sources in [from(&[], &[(name, " ")]), from(&[(variable.as_str(), "")], &[])] {
-            let told = Config::load(&sources).unwrap_err().to_string();
-            assert!(told.contains("must not be empty"), "{name}: {told}");
+            let message = Config::load(&sources).unwrap_err().to_string();
+            assert!(message.contains("must not be empty"), "{name}: {message}");
         }
     }
 }

@@ -20,7 +20,7 @@ fn set(live: &LiveConfig, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
     live.set(&pairs, |_| Ok(()))
 }
 
-fn told(live: &LiveConfig, pairs: &[(&str, &str)]) -> String {
+fn message(live: &LiveConfig, pairs: &[(&str, &str)]) -> String {
     set(live, pairs).unwrap_err().to_string()
 }
 
@@ -149,7 +149,7 @@ fn set_refuses_in_the_words_of_redis() {
         ),
     ] {
         let text = format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
-        assert_eq!(told(&live, &[(name, value)]), text);
+        assert_eq!(message(&live, &[(name, value)]), text);
     }
 }
 
@@ -160,16 +160,16 @@ fn unknown_fixed_and_repeated_names_get_the_errors_of_redis() {
     let failed = |name: &str, why: &str| {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
     };
-    assert_eq!(told(&live, &[("nosuch", "1")]), unknown);
-    assert_eq!(told(&live, &[("nosuch", "1"), ("port", "3")]), unknown);
-    assert_eq!(told(&live, &[("timeout", "x"), ("nosuch", "1")]), unknown);
+    assert_eq!(message(&live, &[("nosuch", "1")]), unknown);
+    assert_eq!(message(&live, &[("nosuch", "1"), ("port", "3")]), unknown);
+    assert_eq!(message(&live, &[("timeout", "x"), ("nosuch", "1")]), unknown);
     let fixed = "can't set immutable config";
-    assert_eq!(told(&live, &[("PORT", "3"), ("nosuch", "1")]), failed("PORT", fixed));
+    assert_eq!(message(&live, &[("PORT", "3"), ("nosuch", "1")]), failed("PORT", fixed));
     let twice = [("timeout", "5"), ("TIMEOUT", "6")];
-    assert_eq!(told(&live, &twice), failed("TIMEOUT", "duplicate parameter"));
+    assert_eq!(message(&live, &twice), failed("TIMEOUT", "duplicate parameter"));
     let twice = [("durability", "os"), ("appendfsync", "no")];
-    assert_eq!(told(&live, &twice), failed("appendfsync", "duplicate parameter"));
-    assert!(told(&live, &[("user", "alice")]).starts_with("ERR Unknown option"));
+    assert_eq!(message(&live, &twice), failed("appendfsync", "duplicate parameter"));
+    assert!(message(&live, &[("user", "alice")]).starts_with("ERR Unknown option"));
     let split = live.set(&[(b"a\r\nb", b"1")], |_| Ok(())).unwrap_err().to_string();
     assert!(!split.contains(['\r', '\n']), "{split}");
     let bytes = live.set(&[(b"requirepass", b"\xff")], |_| Ok(())).unwrap_err().to_string();
@@ -180,7 +180,7 @@ fn unknown_fixed_and_repeated_names_get_the_errors_of_redis() {
 fn set_changes_all_or_nothing() {
     let live = live();
     let pairs = [("maxclients", "5"), ("timeout", "x")];
-    assert!(told(&live, &pairs).contains("'timeout'"));
+    assert!(message(&live, &pairs).contains("'timeout'"));
     assert_eq!((live.current().maxclients, live.hot().max_clients()), (10_000, 10_000));
 
     let decline = |changes: &Changes| {
@@ -200,7 +200,7 @@ fn set_looks_whether_settings_go_together() {
         "tls-port = 1\ntls-key-file = 'k'\ntls-cert-file = 'c'\ntls-auth-clients = 'no'\n",
     );
     let live = scratch.live();
-    let text = told(&live, &[("timeout", "1"), ("tls-auth-clients", "yes")]);
+    let text = message(&live, &[("timeout", "1"), ("tls-auth-clients", "yes")]);
     assert!(
         text.contains("'tls-auth-clients') - the certificate authority for clients is missing"),
         "{text}"

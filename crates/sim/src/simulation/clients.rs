@@ -151,8 +151,8 @@ impl Client {
                 (Subject::new(self.habits.shards, shard, number), request, words)
             };
             let follows = matches!(words, Style::Stale(_));
-            let told = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
-            hint = if follows { hint } else { told };
+            let reported = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
+            hint = if follows { hint } else { reported };
         }
     }
 
@@ -176,9 +176,9 @@ impl Client {
     }
 
     /// Writes down a call.
-    fn note(&self, call: Call, words: Style, told: Option<Response>) {
+    fn note(&self, call: Call, words: Style, reported: Option<Response>) {
         let Style::Until(terms) = words else { return self.history.add(call) };
-        let deadline = told.map_or(terms.unanswered(), |told| told.deadline);
+        let deadline = reported.map_or(terms.unanswered(), |reported| reported.deadline);
         if let Err(why) = self.history.add_until(call, deadline) {
             self.trace.violation(format_args!("{why}"));
         }
@@ -212,13 +212,13 @@ impl Client {
             let Some(machine) = hint.or_else(|| self.directory.any(&mut self.random)) else {
                 break;
             };
-            let told = self.attempt(machine, subject, request, words).await;
+            let reported = self.attempt(machine, subject, request, words).await;
             self.trace
-                .note(format_args!("c{} m{machine} {name} {request:?}: {told:?}", self.number));
-            match told {
-                Ok(told) => {
-                    let call = answered(call, told.answer, self.trace.now());
-                    self.note(call, words, Some(told));
+                .note(format_args!("c{} m{machine} {name} {request:?}: {reported:?}", self.number));
+            match reported {
+                Ok(reported) => {
+                    let call = answered(call, reported.answer, self.trace.now());
+                    self.note(call, words, Some(reported));
                     return Some(machine);
                 }
                 Err(Refused::Unknown) => {
@@ -259,13 +259,13 @@ impl Client {
         let mut connection = self.connection(machine)?;
         let asking = connection.request(subject, request, words);
         let patience = self.random.millis(TIMEOUT);
-        let told =
+        let reported =
             tokio::time::timeout(patience, asking).await.map_err(|_| unknown_outcome(request))?;
         tokio::time::sleep(self.random.millis(0..=3)).await;
         // Closing the connection discards the rest of a refused transaction.
-        if told.is_ok() {
+        if reported.is_ok() {
             self.connections.insert(machine, connection);
         }
-        told
+        reported
     }
 }

@@ -88,8 +88,8 @@ impl Client {
             _ => (Request::Read, Style::Plain),
         };
         let follows = matches!(words, Style::Stale(_));
-        let told = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
-        if follows { hint } else { told }
+        let answered = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
+        if follows { hint } else { answered }
     }
 }
 

@@ -50,7 +50,7 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
         return;
     }
     // The replacement of a lost node may still lack entries that only the victim has.
-    if cluster.takes_for_lost() && cluster.unsettled().is_some() {
+    if cluster.takes_for_lost() && cluster.unfinished().is_some() {
         return;
     }
     let victim = *cluster.random.pick(&whole);
@@ -58,8 +58,8 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
     let Some(node) = cluster.environment.node_locations.newest(victim) else { return };
     let times = 1 + cluster.random.below(3);
     for _ in 0..times {
-        if let Some(told) = corrupt(machine.disk(), &mut cluster.random) {
-            cluster.trace.note(format_args!("m{victim} {told}"));
+        if let Some(answered) = corrupt(machine.disk(), &mut cluster.random) {
+            cluster.trace.note(format_args!("m{victim} {answered}"));
             cluster.corrupt.insert(victim, node);
         }
     }
@@ -113,7 +113,7 @@ pub async fn await_repaired(
             cluster.corrupt.remove(&machine);
         } else if Instant::now() > look
             && cluster.machines[&machine].joined().is_some()
-            && !cluster.machines[&machine].is_damaged()
+            && !cluster.machines[&machine].is_corrupt()
         {
             if restarted.insert(machine) {
                 cluster.crash(machine, CrashPlan::LoseUnsynced).await;

@@ -36,7 +36,7 @@ impl World {
         }
         self.collections.judge(&self.judge()).await?;
         self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
-        self.supervisor.await_none(&mut self.cluster, cluster::LONG, Cluster::unsettled).await?;
+        self.supervisor.await_none(&mut self.cluster, cluster::LONG, Cluster::unfinished).await?;
         agree(&self.cluster).await?;
         self.expire_all().await?;
         if self.collections.random.is_some() {

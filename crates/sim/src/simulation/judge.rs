@@ -45,13 +45,13 @@ impl Judge<'_> {
                 let asking = connection.request(subject, request, words);
                 let answer = timeout(deadline - Instant::now(), asking).await;
                 match answer.unwrap_or(Err(unknown_outcome(request))) {
-                    Ok(told) => {
-                        let call = answered(call, told.answer, self.cluster.trace.now());
+                    Ok(reported) => {
+                        let call = answered(call, reported.answer, self.cluster.trace.now());
                         match words {
-                            Style::Until(_) => self.history.add_until(call, told.deadline)?,
+                            Style::Until(_) => self.history.add_until(call, reported.deadline)?,
                             _ => self.history.add(call),
                         }
-                        return Ok(told);
+                        return Ok(reported);
                     }
                     Err(Refused::Unknown) => self.history.add(call),
                     Err(Refused::Wrong(why)) => return Err(format!("a wrong answer: {why}")),
@@ -106,11 +106,11 @@ impl Judge<'_> {
                 let subject =
                     Subject::expiring(self.cluster.environment.sharding.most(), shard, number);
                 let words = Style::Until(Terms::Forever);
-                let told = self.insist(shard, &subject, Request::Read, words).await?;
-                if let Answer::Value(Some(value)) = told.answer
-                    && told.deadline != Some(Deadline::Never)
+                let reported = self.insist(shard, &subject, Request::Read, words).await?;
+                if let Answer::Value(Some(value)) = reported.answer
+                    && reported.deadline != Some(Deadline::Never)
                 {
-                    return Ok(Some((value, told.deadline)));
+                    return Ok(Some((value, reported.deadline)));
                 }
             }
         }

@@ -330,18 +330,18 @@ impl Machine {
     }
 
     /// Whether anything is corrupt that its store needs, now or at its next start.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupt(&self) -> bool {
         let Some(process) = self.process() else { return true };
         let look = || -> aryavarth::Result<bool> {
-            let (mut scrub, mut is_damaged) = (process.store.begin_scrub()?, false);
+            let (mut scrub, mut is_corrupt) = (process.store.begin_scrub()?, false);
             while scrub.left() > 0 {
                 process.store.scrub(&mut scrub, AT_ONCE, |place| {
                     let is_quarantined =
                         process.store.is_quarantined(&place.error).unwrap_or(false);
-                    is_damaged |= place.content != CorruptContent::Unused || !is_quarantined;
+                    is_corrupt |= place.content != CorruptContent::Unused || !is_quarantined;
                 })?;
             }
-            Ok(is_damaged)
+            Ok(is_corrupt)
         };
         process.running.host.enter(look).unwrap_or(true)
     }

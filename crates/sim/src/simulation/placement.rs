@@ -23,7 +23,7 @@ impl Cluster {
     }
 
     /// What differs from the wanted placement.
-    pub fn unsettled(&self) -> Option<String> {
+    pub fn unfinished(&self) -> Option<String> {
         let Some(topology) = self.directory.newest() else {
             return Some("no node knows the cluster".to_owned());
         };
@@ -87,10 +87,10 @@ impl Cluster {
             self.groups().into_iter().filter_map(|shard| Some((machine.id, machine.group(shard)?)))
         });
         let leading = groups.filter(|(_, group)| group.is_leader());
-        let told =
+        let answered =
             leading.map(|(id, group)| format!("\n    on machine {id}: {:?}", group.status()));
         let newest = self.directory.newest();
-        told.chain(newest.map(|topology| format!("\n    the topology: {topology:?}"))).collect()
+        answered.chain(newest.map(|topology| format!("\n    the topology: {topology:?}"))).collect()
     }
 
     /// Waits until each shard has a leader that serves.

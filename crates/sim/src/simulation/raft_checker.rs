@@ -245,7 +245,7 @@ pub struct Found {
     /// What is applied.
     pub applied: Option<EntryId>,
     /// Whether a power cut could take nothing of it.
-    pub settled: Durability,
+    pub durability: Durability,
 }
 
 /// Whether a log is completely on the disk.

@@ -174,7 +174,7 @@ impl Supervisor {
         let locations = &cluster.environment.node_locations;
         let is_same = |id: &MachineId, node: &NodeId| locations.newest(*id) == Some(*node);
         if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
-            && cluster.unsettled().is_none()
+            && cluster.unfinished().is_none()
         {
             cluster.corrupt.retain(|id, node| is_same(id, node));
         }

@@ -32,9 +32,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    fn tell(&self, tell: impl FnOnce(&RaftChecker, NodeId)) {
+    fn report(&self, report: impl FnOnce(&RaftChecker, NodeId)) {
         if self.alive.load(Ordering::SeqCst) {
-            tell(&self.raft_checker, self.node);
+            report(&self.raft_checker, self.node);
         }
     }
 }
@@ -79,8 +79,8 @@ impl simulation::Watcher for LogWatcher {
 impl LogWatcher {
     /// Reports the content of the store to the ledger.
     fn report(&self, node: NodeId, store: &EngineStore) -> std::result::Result<(), String> {
-        let is_settled = self.disk.unsynced_writes() == 0;
-        let settled = if is_settled { Durability::OnDisk } else { Durability::InMemory };
+        let is_synced = self.disk.unsynced_writes() == 0;
+        let durability = if is_synced { Durability::OnDisk } else { Durability::InMemory };
         for shard in store.shards() {
             let log = store.log(shard).map_err(|error| error.to_string())?;
             let state = log.state();
@@ -105,7 +105,7 @@ impl LogWatcher {
                 vote: state.vote,
                 committed: state.committed,
                 applied: state.applied,
-                settled,
+                durability,
             };
             self.raft_checker.recovered(node, shard, &found);
         }
@@ -132,7 +132,7 @@ impl NodeStore for WatchedStore {
     fn log(&self, shard: ShardId) -> Result<Arc<dyn EntryLog>> {
         let log = self.store.log(shard)?;
         if let Some(config) = birth(&log.state()) {
-            self.watch.tell(|raft_checker, node| raft_checker.born(node, shard, config));
+            self.watch.report(|raft_checker, node| raft_checker.born(node, shard, config));
         }
         Ok(Arc::new(WatchedLog { log, shard, watch: self.watch.clone() }))
     }
@@ -155,7 +155,7 @@ impl NodeStore for WatchedStore {
 
     fn sync(&self) -> Result<()> {
         self.store.sync()?;
-        self.watch.tell(RaftChecker::synced);
+        self.watch.report(RaftChecker::synced);
         Ok(())
     }
 }
@@ -188,7 +188,7 @@ impl ShardInstall for WatchedInstall {
 
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()> {
         self.install.finish(base, config)?;
-        self.watch.tell(|raft_checker, node| {
+        self.watch.report(|raft_checker, node| {
             raft_checker.reset(node, self.shard, base, config);
             raft_checker.synced(node);
         });
@@ -214,11 +214,11 @@ impl EntryLog for WatchedLog {
     }
 
     fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
-        self.watch.tell(|raft_checker, node| raft_checker.appending(node, self.shard, entries));
+        self.watch.report(|raft_checker, node| raft_checker.appending(node, self.shard, entries));
         let outcome = self.log.append(entries);
         // Those before one that fails are there, as when the disk is full.
         let last = self.log.state().last.map(|id| id.index);
-        self.watch.tell(|raft_checker, node| {
+        self.watch.report(|raft_checker, node| {
             for entry in entries.iter().filter(|entry| Some(entry.id.index) <= last) {
                 raft_checker.appended(node, self.shard, &Seen::new(entry));
             }
@@ -228,26 +228,26 @@ impl EntryLog for WatchedLog {
 
     fn save_vote(&self, vote: &[u8]) -> Result<()> {
         self.log.save_vote(vote)?;
-        self.watch.tell(|raft_checker, node| raft_checker.voted(node, self.shard, vote));
+        self.watch.report(|raft_checker, node| raft_checker.voted(node, self.shard, vote));
         Ok(())
     }
 
     fn save_committed(&self, id: EntryId) -> Result<()> {
         self.log.save_committed(id)?;
-        self.watch.tell(|raft_checker, node| raft_checker.committed(node, self.shard, id.index));
+        self.watch.report(|raft_checker, node| raft_checker.committed(node, self.shard, id.index));
         Ok(())
     }
 
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()> {
         self.log.truncate_after(last)?;
-        self.watch.tell(|raft_checker, node| raft_checker.truncated(node, self.shard, last));
+        self.watch.report(|raft_checker, node| raft_checker.truncated(node, self.shard, last));
         Ok(())
     }
 
     fn purge(&self, up_to: EntryId) -> Result<()> {
         self.log.purge(up_to)?;
         let purged = self.log.state().purged;
-        self.watch.tell(|raft_checker, node| {
+        self.watch.report(|raft_checker, node| {
             if let Some(purged) = purged {
                 raft_checker.purged(node, self.shard, purged);
             }
@@ -264,7 +264,7 @@ impl EntryLog for WatchedLog {
     }
 
     fn apply(&self, up_to: EntryIndex) -> Result<()> {
-        self.watch.tell(|raft_checker, node| raft_checker.committed(node, self.shard, up_to));
+        self.watch.report(|raft_checker, node| raft_checker.committed(node, self.shard, up_to));
         self.log.apply(up_to)
     }
 
@@ -282,19 +282,19 @@ impl EntryLog for WatchedLog {
 
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()> {
         self.log.reset(base, config)?;
-        self.watch.tell(|raft_checker, node| raft_checker.reset(node, self.shard, base, config));
+        self.watch.report(|raft_checker, node| raft_checker.reset(node, self.shard, base, config));
         Ok(())
     }
 
     fn forget(&self) -> Result<()> {
         self.log.forget()?;
-        self.watch.tell(|raft_checker, node| raft_checker.forgot(node, self.shard));
+        self.watch.report(|raft_checker, node| raft_checker.forgot(node, self.shard));
         Ok(())
     }
 
     fn sync(&self) -> Result<()> {
         self.log.sync()?;
-        self.watch.tell(RaftChecker::synced);
+        self.watch.report(RaftChecker::synced);
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ impl World {
         self.supervisor.join(&mut self.cluster, &first).await?;
         if !grows {
             self.supervisor.join(&mut self.cluster, &others).await?;
-            self.supervisor.await_none(&mut self.cluster, TIMEOUT, Cluster::unsettled).await?;
+            self.supervisor.await_none(&mut self.cluster, TIMEOUT, Cluster::unfinished).await?;
         }
         let clients = self.send_clients();
         if grows {

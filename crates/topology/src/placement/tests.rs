@@ -257,8 +257,8 @@ proptest! {
     fn a_wanted_placement_is_stable(topology in any_topology(&["a", "b", "c"])) {
         let mut topology = topology;
         settle(&mut topology);
-        let settled: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();
-        prop_assert_eq!(voters_of(&topology), settled);
+        let stable: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();
+        prop_assert_eq!(voters_of(&topology), stable);
     }
 
     #[test]

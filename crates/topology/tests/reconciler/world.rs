@@ -288,21 +288,21 @@ impl World {
             }
             Step::AddLearner { shard, node } => {
                 assert!(self.is_up(*node));
-                let group = self.settled(*shard);
+                let group = self.stable_group(*shard);
                 assert!(!group.voters.contains(node), "{node} has a vote already");
                 assert!(group.learners.insert(*node), "{node} learns already");
                 group.behind.insert(*node, COPYING);
                 self.check_copies();
             }
             Step::RemoveLearner { shard, node } => {
-                let group = self.settled(*shard);
+                let group = self.stable_group(*shard);
                 assert!(group.learners.remove(node), "{node} does not learn");
                 group.behind.remove(node);
             }
             Step::ChangeVoters { shard, voters } => self.change_voters(*shard, voters),
             Step::Split { shard, into } => {
                 assert!(!self.groups.contains_key(into), "{into} is there already");
-                let group = self.settled(*shard);
+                let group = self.stable_group(*shard);
                 assert!(group.learners.is_empty() && group.behind.is_empty());
                 group.split_off.insert(*into);
                 let group = Group { split_off: BTreeSet::new(), ..group.clone() };
@@ -310,7 +310,7 @@ impl World {
             }
             Step::TransferLeader { shard, to } => {
                 assert!(self.is_up(*to));
-                let group = self.settled(*shard);
+                let group = self.stable_group(*shard);
                 assert!(group.voters.contains(to) && !group.behind.contains_key(to));
                 assert_ne!(group.leader, Some(*to));
                 group.leader = Some(*to);
@@ -320,7 +320,7 @@ impl World {
 
     fn change_voters(&mut self, shard: ShardId, voters: &NodeSet) {
         assert!(self.majority_up(voters), "{voters:?} could not commit");
-        let group = self.settled(shard);
+        let group = self.stable_group(shard);
         let leader = group.leader.unwrap();
         assert!(voters.contains(&leader), "the leader of {shard} takes its own vote");
         for node in voters.difference(&group.voters) {
@@ -335,7 +335,7 @@ impl World {
     }
 
     /// The group, of which nothing may be changed while a change is on its way.
-    fn settled(&mut self, shard: ShardId) -> &mut Group {
+    fn stable_group(&mut self, shard: ShardId) -> &mut Group {
         let group = self.group(shard);
         assert!(
             group.leader.is_some() && group.pending.is_none(),

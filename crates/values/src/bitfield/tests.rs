@@ -132,10 +132,10 @@ proptest! {
     ) {
         let name = if width == 64 { "i64".to_owned() } else { format!("u{width}") };
         let kind = Type::parse(name.as_bytes()).expect("it is one");
-        let told = (0..u64::from(width)).fold(0u64, |sum, bit| {
+        let computed = (0..u64::from(width)).fold(0u64, |sum, bit| {
             sum << 1 | bits::get(&before, offset + bit).to_i64() as u64
         });
-        prop_assert_eq!(kind.load(&before, offset), told.cast_signed());
+        prop_assert_eq!(kind.load(&before, offset), computed.cast_signed());
 
         let step = Step { action: Action::Set(number, Overflow::Wrap), kind, offset };
         let mut value = before.clone();

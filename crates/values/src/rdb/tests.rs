@@ -107,9 +107,9 @@ fn versions_and_checksums() {
     let payload = encode_string(b"value");
     for place in 0..payload.len() {
         for bit in 0..8 {
-            let mut damaged = payload.clone();
-            damaged[place] ^= 1 << bit;
-            assert_eq!(decode(&damaged, LONGEST), Err(DumpError::VersionOrChecksum));
+            let mut corrupt = payload.clone();
+            corrupt[place] ^= 1 << bit;
+            assert_eq!(decode(&corrupt, LONGEST), Err(DumpError::VersionOrChecksum));
         }
     }
 }

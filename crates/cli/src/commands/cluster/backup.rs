@@ -68,7 +68,7 @@ pub(super) fn run(arguments: &ClusterBackup, context: &Context, output: &mut Out
     drop(reader);
     let times = (began_at, now().0);
     let manifest = set.finish(status.cluster, times, functions.as_deref(), shards)?;
-    tell("backed up", &manifest, output)
+    show_result("backed up", &manifest, output)
 }
 
 /// The libraries of functions as `FUNCTION DUMP` returns them. `None` if there are none.
@@ -107,7 +107,7 @@ fn first_slots(status: &ClusterStatus) -> Vec<Vec<Slot>> {
 }
 
 /// Prints the result of a backup or a restore.
-pub(super) fn tell(done: &str, manifest: &Manifest, output: &mut Output) -> Result<()> {
+pub(super) fn show_result(done: &str, manifest: &Manifest, output: &mut Output) -> Result<()> {
     let (shards, records) = (manifest.shards.len() as u64, manifest.records());
     let bytes = manifest.bytes();
     let json = json!({ "id": manifest.id, "shards": shards, "records": records, "bytes": bytes });

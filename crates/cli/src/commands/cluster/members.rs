@@ -12,7 +12,7 @@ use crate::arguments::{Add, Chosen, Drain, Factor, Init, Remove, Transfer};
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, tell};
+use crate::failure::{Failure, Result, print_to_stderr};
 use crate::output::{Output, counted};
 use crate::remote::{Effect, Endpoint, Link, NodeAddress};
 
@@ -241,7 +241,7 @@ fn wait(link: &mut Link, left: impl Fn(&ClusterStatus) -> Option<String>) -> Res
     let mut said = String::new();
     while let Some(text) = left(&look(link)?) {
         if text != said {
-            tell(&text);
+            print_to_stderr(&text);
             said = text;
         }
         std::thread::sleep(INTERVAL);

@@ -88,7 +88,7 @@ pub(super) fn run(
     // The node of the first connection may have failed meanwhile.
     let removed = endpoint.connect()?.ask(&cmd("DEL").arg(MARK), Effect::Writes);
     removed.map_err(unfinished)?;
-    backup::tell("restored", &set.manifest, output)
+    backup::show_result("restored", &set.manifest, output)
 }
 
 fn unfinished(failure: Failure) -> Failure {
@@ -270,5 +270,5 @@ pub fn restore_to_directory(from: &Path, context: &Context, output: &mut Output)
     }
     filler.close()?;
     scratch.release(&Path::new("store").join(SEGMENTS))?;
-    backup::tell("restored", &set.manifest, output)
+    backup::show_result("restored", &set.manifest, output)
 }

@@ -34,7 +34,7 @@ use crate::arguments::Start;
 use crate::command_line::{CommandLine, quoted};
 use crate::commands::serve;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, tell};
+use crate::failure::{Failure, Result, print_to_stderr};
 use crate::remote::{Address, Endpoint, Link};
 
 /// Difference between a node's port for other nodes and its client port.
@@ -55,7 +55,7 @@ struct Process {
     number: u16,
     child: Child,
     /// Whether its exit was reported.
-    told: bool,
+    has_ended: bool,
 }
 
 /// Runs the command until a signal ends it.
@@ -84,7 +84,7 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
         };
         match start(arguments, directory, &secret, number, member) {
             Ok(child) => {
-                nodes.push(Process { number, child, told: false });
+                nodes.push(Process { number, child, has_ended: false });
                 // New nodes start one after the other, so that their ids are in order. Existing
                 // members need each other and start together.
                 if let Some(member) = member.filter(|_| is_new) {
@@ -100,7 +100,7 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
     if await_whole(arguments, directory, &mut nodes, &asked) {
         greet(arguments, directory, &nodes);
     }
-    while asked.load(Ordering::SeqCst) == 0 && tell_of_ends(&mut nodes, directory) > 0 {
+    while asked.load(Ordering::SeqCst) == 0 && report_ends(&mut nodes, directory) > 0 {
         std::thread::sleep(POLL_INTERVAL);
     }
     let all_died = asked.load(Ordering::SeqCst) == 0;
@@ -273,19 +273,19 @@ fn start(
         }
     };
     let mut child = command.spawn().map_err(|error| serve::cannot_start(&error))?;
-    if let Some(told) = child.stderr.take() {
-        std::thread::spawn(move || relay(number, told, log));
+    if let Some(stderr) = child.stderr.take() {
+        std::thread::spawn(move || relay(number, stderr, log));
     }
     Ok(child)
 }
 
 /// Writes the log of a node to its file, and prints errors.
-fn relay(number: u16, told: std::process::ChildStderr, mut log: File) {
-    for line in BufReader::new(told).lines().map_while(std::result::Result::ok) {
+fn relay(number: u16, stderr: std::process::ChildStderr, mut log: File) {
+    for line in BufReader::new(stderr).lines().map_while(std::result::Result::ok) {
         // A node must not stop because its log cannot be written.
         let _ = writeln!(log, "{line}");
         if line.contains(" ERROR ") || line.starts_with("error") {
-            tell(&format!("node-{number} | {line}"));
+            print_to_stderr(&format!("node-{number} | {line}"));
         }
     }
 }
@@ -317,8 +317,8 @@ fn await_whole(
 ) -> bool {
     let mut said = String::new();
     while asked.load(Ordering::SeqCst) == 0 {
-        let running = tell_of_ends(nodes, directory);
-        let Some(first) = nodes.iter().find(|node| !node.told) else { return false };
+        let running = report_ends(nodes, directory);
+        let Some(first) = nodes.iter().find(|node| !node.has_ended) else { return false };
         let endpoint = endpoint(port(arguments, first.number));
         let text = match Link::open(&endpoint).and_then(|mut link| look(&mut link)) {
             Ok(status) => {
@@ -333,7 +333,7 @@ fn await_whole(
             Err(_) => format!("starting node {}", first.number),
         };
         if text != said {
-            tell(&text);
+            print_to_stderr(&text);
             said = text;
         }
         std::thread::sleep(2 * POLL_INTERVAL);
@@ -354,7 +354,7 @@ fn endpoint(port: u16) -> Endpoint {
 
 fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let running: Vec<u16> =
-        nodes.iter().filter(|node| !node.told).map(|node| node.number).collect();
+        nodes.iter().filter(|node| !node.has_ended).map(|node| node.number).collect();
     let Some(first) = running.first().map(|number| port(arguments, *number)) else { return };
     let (mode, what, follow) = match arguments.replicated {
         true => (mode_option(arguments), "replicated server", ""),
@@ -385,16 +385,16 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
         client + PEERS_ABOVE,
         first + PEERS_ABOVE,
     ));
-    tell(&text);
+    print_to_stderr(&text);
 }
 
 /// Reports nodes that have exited by themselves. Returns the number of running nodes.
-fn tell_of_ends(nodes: &mut [Process], directory: &Path) -> usize {
+fn report_ends(nodes: &mut [Process], directory: &Path) -> usize {
     let mut running = 0;
     for node in nodes {
         match node.child.try_wait() {
-            Ok(Some(status)) if !node.told => {
-                node.told = true;
+            Ok(Some(status)) if !node.has_ended => {
+                node.has_ended = true;
                 let how = match (status.code(), status.signal()) {
                     (Some(code), _) => format!("exited with code {code}"),
                     (None, Some(signal)) => format!("was killed by signal {signal}"),
@@ -409,7 +409,7 @@ fn tell_of_ends(nodes: &mut [Process], directory: &Path) -> usize {
                         own.display()
                     ));
                 }
-                tell(&text);
+                print_to_stderr(&text);
             }
             Ok(Some(_)) => {}
             _ => running += 1,
@@ -433,7 +433,7 @@ fn stop(nodes: &mut [Process], asked: &AtomicUsize) {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    tell("All nodes have stopped.");
+    print_to_stderr("All nodes have stopped.");
 }
 
 /// Sends a node the signal to stop.

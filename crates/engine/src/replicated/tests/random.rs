@@ -353,10 +353,10 @@ impl World {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         let found = self.store.iter().map(|entry| entry.unwrap());
         let found = found.map(|entry| (text(entry.key), text(entry.value)));
-        let is_settled = |(key, _): &(String, String)| {
+        let is_committed = |(key, _): &(String, String)| {
             !self.behind.iter().any(|shard| key.starts_with(&format!("{shard}:")))
         };
-        let found: BTreeMap<_, _> = found.filter(is_settled).collect();
+        let found: BTreeMap<_, _> = found.filter(is_committed).collect();
         let logs = self.logs.iter().filter(|(shard, _)| !self.behind.contains(shard));
         let all = logs.map(|(_, log)| &log.values).chain([&self.unlogged]).flatten();
         let lives = all.filter(|(_, (_, until))| until.is_none_or(|until| until > self.now));

@@ -47,9 +47,9 @@ struct Ground(Arc<AtomicBool>, JoinHandle<()>);
 impl Ground {
     fn start(sky: Sky, store: KvStore, write_queues: WriteQueues) -> Ground {
         let over = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&over);
+        let reported = Arc::clone(&over);
         let thread = std::thread::spawn(move || {
-            while !told.load(Ordering::Acquire) {
+            while !reported.load(Ordering::Acquire) {
                 std::thread::sleep(FLIGHT);
                 let landed = sky.lock().unwrap().pop_front();
                 if let Some((queue_id, proposed)) = landed {

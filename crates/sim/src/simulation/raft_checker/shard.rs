@@ -214,7 +214,7 @@ impl Shard {
         replica.check_recovered(&live, reporter);
         replica.live = live;
         replica.acted = committed.map_or(0, |id| id.index.0 + 1);
-        match found.settled {
+        match found.durability {
             Durability::OnDisk => {
                 replica.changed_from = Some(0);
                 replica.sync();
