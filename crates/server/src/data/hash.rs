@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use aryavarth::UnixMillis;
 
-use super::changes::{self, Change};
+use super::changes::{self, Change, Description};
 use super::collections::Found;
 use super::context::Context;
 use super::draws::Draws;
@@ -148,7 +148,7 @@ impl HashAt<'_, '_, '_> {
     }
 
     /// Calls `change`, which may read, set and remove only the fields with these names, and their
-    /// deadlines. It returns `(result, event)`; if the event is `None`, nothing is written.
+    /// deadlines. The closure returns `(result, event)`; if the event is `None`, nothing is written.
     pub fn change<'n, R>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
@@ -156,27 +156,14 @@ impl HashAt<'_, '_, '_> {
     ) -> Result<R, CommandError> {
         let mut fields = self.cx.selections().select_named::<Hash>(self.key, names.clone())?;
         let now = self.cx.now();
-        let mut absent =
-            if changes::are_wanted(self.cx) { fields.expired(now) } else { Vec::new() };
+        let expired = changes::are_wanted(self.cx).then(|| fields.expired(now));
         fields.remove_expired(now);
+        let before = expired.map(|expired| FormerFields::of(&mut fields, names, expired));
         let (result, event) = change(&mut fields)?;
         if let Some(event) = event {
-            let change = Change::partial(self.cx, self.key, |it| {
-                absent.retain(|name| fields.get(name).is_none());
-                let (mut present, mut seen) = (Vec::new(), HashSet::new());
-                // Each repetition of a name would copy its value.
-                for name in names.filter(|name| seen.insert(*name)) {
-                    match fields.get(name) {
-                        Some((value, deadline)) => present.push((name, value.to_vec(), deadline)),
-                        None => absent.push(name.to_vec()),
-                    }
-                }
-                it.set_fields(present.iter().map(|&(name, ref value, deadline)| Field {
-                    name,
-                    value,
-                    deadline,
-                }));
-                it.remove_fields(absent);
+            let change = Change::partial(self.cx, self.key, |it| match before {
+                Some(before) => before.describe(&mut fields, it),
+                None => it.give_up(),
             });
             fields.select_if_expiring()?;
             self.cx.selections().save_named(self.key, &fields, change, (KeyEvents::HASH, event))?;
@@ -184,25 +171,37 @@ impl HashAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// As [`set`](HashAt::set), with a deadline; also publishes `hexpire`. If the deadline has passed,
-    /// removes the fields, and publishes `hset` and `hdel` as Redis does.
-    pub fn set_until(&mut self, fields: Args<'_>, deadline: UnixMillis) -> CommandResult {
+    /// As [`set`](HashAt::set), with a deadline, if `is_met`. Returns that. Also publishes `hexpire`. If the
+    /// deadline has passed, removes the fields, and publishes `hset` and `hdel` as Redis does.
+    pub fn set_until(
+        &mut self,
+        fields: Args<'_>,
+        deadline: UnixMillis,
+        is_met: impl FnOnce(&mut NamedFields) -> bool,
+    ) -> Result<bool, CommandError> {
         let (key, names) = (self.key, fields.iter().step_by(2));
         if deadline > self.cx.now() {
-            self.change(names, |hash| {
+            let is_set = self.change(names, |hash| {
+                if !is_met(hash) {
+                    return Ok((false, None));
+                }
                 fields.pairs().for_each(|(name, value)| _ = hash.set(name, value, Some(deadline)));
-                Ok(((), Some("hset")))
+                Ok((true, Some("hset")))
             })?;
-            self.cx.note_event(key, (KeyEvents::HASH, "hexpire"));
-            return Ok(());
+            if is_set {
+                self.cx.note_event(key, (KeyEvents::HASH, "hexpire"));
+            }
+            return Ok(is_set);
         }
+        let count =
+            |hash: &mut NamedFields| Ok((is_met(hash).then(|| hash.remove(names.clone())), None));
+        let Some(count) = self.change(names.clone(), count)? else { return Ok(false) };
         let (set, removed) = ((KeyEvents::HASH, "hset"), (KeyEvents::HASH, "hdel"));
-        if self.change(names.clone(), |hash| Ok((hash.remove(names.clone()) > 0, None)))? {
+        if count > 0 {
             return self.cx.write_together(|cx| {
                 cx.note_event(key, set);
                 cx.hash(key)
-                    .change(names.clone(), |hash| Ok((hash.remove(names), Some("hdel"))))
-                    .map(drop)
+                    .change(names.clone(), |hash| Ok((hash.remove(names) > 0, Some("hdel"))))
             });
         }
         // Nothing changes, so there is no batch with which to send the events.
@@ -210,11 +209,59 @@ impl HashAt<'_, '_, '_> {
         for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
             self.cx.server().notifier.notify(class, event, self.cx.turn.database, key);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Replaces the value of the key, which must be a hash if it exists.
     pub fn replace(&mut self, hash: &Hash, event: &'static str) -> CommandResult {
         self.cx.collections().store(self.key, hash, None, (KeyEvents::HASH, event))
+    }
+}
+
+/// What the description of a change needs to know of the fields before it.
+struct FormerFields<'n> {
+    /// The named fields, and whether each existed. Each is listed once, so its value is copied once.
+    named: Vec<(&'n [u8], bool)>,
+    /// Fields that had expired. A replica may still have them.
+    expired: Vec<Vec<u8>>,
+    had_deadline: bool,
+}
+
+impl<'n> FormerFields<'n> {
+    fn of(
+        fields: &mut NamedFields,
+        names: impl ExactSizeIterator<Item = &'n [u8]>,
+        expired: Vec<Vec<u8>>,
+    ) -> FormerFields<'n> {
+        let mut former = FormerFields { named: Vec::new(), expired, had_deadline: false };
+        let (is_single, mut seen) = (names.len() == 1, HashSet::new());
+        for name in names.filter(|name| is_single || seen.insert(*name)) {
+            let deadline = fields.get(name).map(|(_, deadline)| deadline);
+            former.named.push((name, deadline.is_some()));
+            former.had_deadline |= deadline.flatten().is_some();
+        }
+        former
+    }
+
+    fn describe(self, fields: &mut NamedFields, it: &mut Description<'_>) {
+        let (mut present, mut absent) = (Vec::new(), self.expired);
+        absent.retain(|name| fields.get(name).is_none());
+        for (name, existed) in self.named {
+            match fields.get(name) {
+                Some((value, deadline)) => present.push((name, value.to_vec(), deadline)),
+                None if existed => absent.push(name.to_vec()),
+                None => {}
+            }
+        }
+        it.set_fields(present.iter().map(|&(name, ref value, deadline)| Field {
+            name,
+            value,
+            deadline,
+        }));
+        // On a copy that is behind, the fields may have expired, and the key with them.
+        if self.had_deadline && !present.is_empty() && fields.key_deadline().is_some() {
+            it.set_deadline(fields.key_deadline());
+        }
+        it.remove_fields(absent);
     }
 }

@@ -225,9 +225,9 @@ impl StringAt<'_, '_, '_> {
         self.cx.collections().put_whole(self.key, &value, SET)
     }
 
-    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. It returns
-    /// `(result, event)`; the event is `None` if nothing has changed. The deadline of the key remains.
-    /// If it fails, nothing was written.
+    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. The closure
+    /// returns `(result, event)`; if the event is `None`, nothing is written. The deadline of the key
+    /// remains. After any error, nothing was written.
     pub fn change<R>(
         &mut self,
         change: impl FnOnce(

@@ -97,13 +97,15 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
     for (key, length) in [("small", 3), ("large", 3000)] {
         let fields: String = (0..length).map(|number| format!(" f{number} value")).collect();
         run(&mut client, &format!("HSET {key}{fields}")).unwrap();
+        run(&mut client, &format!("PEXPIREAT {key} 9500000000000")).unwrap();
         for (command, expected) in [
             (
                 "HPEXPIREAT k 9000000000000 FIELDS 1 f1",
                 "HSET k f1 value, HPEXPIREAT k 9000000000000 FIELDS 1 f1",
             ),
-            ("HPERSIST k FIELDS 3 f1 f1 f1", "HSET k f1 value"),
-            ("HGETDEL k FIELDS 1 f1", "HDEL k f1"),
+            // On a copy that is behind, the field may have expired, and the key with it.
+            ("HPERSIST k FIELDS 3 f1 f1 none", "HSET k f1 value, PEXPIREAT k 9500000000000"),
+            ("HGETDEL k FIELDS 2 f1 none", "HDEL k f1"),
             // The value is copied once, however often its field is named.
             ("HSET k f2 a f2 b f2 last", "HSET k f2 last"),
         ] {
@@ -113,6 +115,11 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
             assert_eq!(found, expected.replace(" k ", &named));
         }
     }
+    // The deadline of its last field is not that of the key.
+    run(&mut client, "HSETEX all PXAT 9000000000000 FIELDS 1 f value").unwrap();
+    let position = now(&mut client);
+    run(&mut client, "HPERSIST all FIELDS 1 f").unwrap();
+    assert_eq!(changes(&mut client, &position).unwrap().0, ["HSET all f value"]);
 }
 
 #[test]

@@ -251,26 +251,26 @@ fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
     let SetOptions { condition, lifetime, fields } = SetOptions::parse(cx, args)?;
     let (mut hash, names) = (cx.hash(&args[1]), fields.iter().step_by(2));
-    if let Some(condition) = condition {
-        let is_present = condition == Condition::AllPresent;
-        let is_met = hash.change(names.clone(), |stored| {
-            Ok((names.clone().all(|name| stored.get(name).is_some() == is_present), None))
-        })?;
-        if !is_met {
-            reply.integer(0);
-            return Ok(());
-        }
-    }
-    reply.integer(1);
-    match lifetime {
-        Lifetime::Until(deadline) => hash.set_until(fields, deadline),
-        Lifetime::Endless => hash.set(fields).map(drop),
-        Lifetime::Kept => hash.change(names, |stored| {
+    let is_met = |stored: &mut NamedFields| {
+        condition.is_none_or(|condition| {
+            let is_present = condition == Condition::AllPresent;
+            fields.pairs().all(|(name, _)| stored.get(name).is_some() == is_present)
+        })
+    };
+    let is_set = match lifetime {
+        Lifetime::Until(deadline) => hash.set_until(fields, deadline, is_met)?,
+        _ => hash.change(names, |stored| {
+            if !is_met(stored) {
+                return Ok((false, None));
+            }
             for (name, value) in fields.pairs() {
-                let deadline = stored.get(name).and_then(|(_, deadline)| deadline);
+                let kept = stored.get(name).filter(|_| lifetime == Lifetime::Kept);
+                let deadline = kept.and_then(|(_, deadline)| deadline);
                 stored.set(name, value, deadline);
             }
-            Ok(((), Some("hset")))
-        }),
-    }
+            Ok((true, Some("hset")))
+        })?,
+    };
+    reply.integer(i64::from(is_set));
+    Ok(())
 }

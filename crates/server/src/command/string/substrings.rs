@@ -75,7 +75,7 @@ pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
     hot.max_argument_length().min(hot.max_value_length())
 }
 
-/// Returns the errors for a write past the maximum length, or at a negative offset.
+/// Returns a function that converts a `RangeError`. Its text names the setting that limits the length.
 fn refusal(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> {
     let hot = cx.server().config.hot();
     let is_own_limit = hot.max_value_length() < hot.max_argument_length();

@@ -28,7 +28,7 @@ use crate::value::types::{Named, Stored};
 /// The elements whose names a command has passed to [`select_named`](Selections::select_named). Its
 /// functions accept no other names.
 pub enum NamedElements<C: Named> {
-    /// The only named element of a large collection, if it does not expire.
+    /// The only named element of a large collection, if it had no deadline before the command.
     One(OneElement<C::Content>),
     /// All other cases.
     Selected(Selection<C>),
@@ -126,7 +126,7 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// Makes a selection of a single field that has got a deadline, as it now has other records.
+    /// Turns `One` into `Selected` if its field has got a deadline: such a field has other records.
     #[inline]
     pub(in crate::data) fn select_if_expiring(&mut self) -> CommandResult {
         if let NamedElements::One(field) = self
@@ -137,6 +137,13 @@ impl NamedElements<Hash> {
             *self = NamedElements::Selected(fields);
         }
         Ok(())
+    }
+
+    pub(in crate::data) fn key_deadline(&self) -> Option<UnixMillis> {
+        match self {
+            NamedElements::One(field) => field.root.expires_at,
+            NamedElements::Selected(fields) => fields.expires_at,
+        }
     }
 
     /// The names of the fields that [`remove_expired`](NamedElements::remove_expired) removes.

@@ -91,7 +91,7 @@ enum Attempt {
     Unchanged,
 }
 
-/// A consumer that claims entries. Its group is separate from the others of the stream.
+/// A consumer that claims entries. `group` is taken out of `others` until it is saved.
 struct Claimant {
     found: OpenStream,
     others: Groups,

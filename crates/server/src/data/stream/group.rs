@@ -13,11 +13,11 @@ const NO_STREAM: CommandError = CommandError::text(
 );
 const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name already exists");
 
-/// A consumer group, which may not exist. Created by [`StreamAt::group`](super::StreamAt::group), whose
-/// rules apply.
+/// A consumer group, which may not exist. Created by [`StreamAt::group`](super::StreamAt::group).
 ///
-/// Without the stream or the group, a function fails as the Redis command that does the same. Redis
-/// checks some arguments only after that, so a function gets a closure that parses them.
+/// Each function has the errors and the events of the Redis command that does the same. If it fails,
+/// nothing was written. Redis checks some arguments only after it has found the group, so a function
+/// gets a closure that parses them.
 pub(crate) struct GroupAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],

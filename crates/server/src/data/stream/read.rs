@@ -47,11 +47,12 @@ pub(crate) struct Delivered<'e> {
 }
 
 impl GroupReader<'_> {
-    /// Delivers the wanted entries of each key, and calls `take` with them. Changes all streams or none.
-    /// With `min_idle`, returns the milliseconds until another entry can be claimed.
+    /// Delivers the wanted entries of each key, and calls `take` with them, even if there are none. Then
+    /// saves all streams, or none. With `min_idle`, returns the milliseconds until another entry can be
+    /// claimed.
     ///
     /// # Errors
-    /// Of the first key that has no such group, or whose wanted entries are an error.
+    /// The first error in the order of the keys: `NOGROUP`, or the one in `keys`. Then those of the write.
     pub fn read<'k>(
         &self,
         cx: &mut Context<'_, '_>,
