@@ -98,7 +98,9 @@ impl Command {
         self
     }
 
-    /// Argument `index` is a key.
+    /// Argument `index` is a key. `flags` are those of Redis' key specifications, which decide on
+    /// permissions: one of `RO`, `RW`, `OW` (overwrites) and `RM` (removes); then `access` if the reply
+    /// shows content, and `update`, `insert` or `delete` for a write.
     pub const fn key(self, index: u8, flags: &str) -> Command {
         self.keys_in(index, 0, 1, flags)
     }

@@ -18,7 +18,8 @@ use crate::resp::{Args, Reply};
 use crate::value::hash::{Field, Fields, Hash};
 use crate::value::types::ValueType;
 
-/// The fields that a command [changes](HashAt::change).
+/// The fields that a command [changes](HashAt::change), with `get`, `set`, `set_deadline` and `remove`.
+/// A missing hash has none.
 pub(crate) type NamedFields = NamedElements<Hash>;
 
 /// The hash at a key, which may not exist. Fields that have expired are invisible.

@@ -107,7 +107,7 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// Sets a field and its deadline. Returns whether the field is new.
+    /// Sets a field and its deadline, which `None` removes. Returns whether the field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> bool {
         match self {
             NamedElements::One(field) => {

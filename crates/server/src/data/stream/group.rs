@@ -16,8 +16,9 @@ const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name a
 /// A consumer group, which may not exist. Created by [`StreamAt::group`](super::StreamAt::group).
 ///
 /// Each function has the errors and the events of the Redis command that does the same. If it fails,
-/// nothing was written. Redis checks some arguments only after it has found the group, so a function
-/// gets a closure that parses them.
+/// nothing was written; for several writes, use [`write_together`](Context::write_together).
+/// Redis checks some arguments only after it has found the group, so a function gets a closure
+/// that parses them.
 pub(crate) struct GroupAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -25,7 +26,8 @@ pub(crate) struct GroupAt<'h, 'c, 's> {
 }
 
 impl GroupAt<'_, '_, '_> {
-    /// Creates the group. `last_id` gets the last id of the stream, and returns that of the group.
+    /// Creates the group. It reads after the id that `last_id` returns for the last id of the stream.
+    /// `entries_read` counts the entries up to there; `None` if that is unknown.
     pub fn create(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
@@ -42,7 +44,8 @@ impl GroupAt<'_, '_, '_> {
         self.save(found, &groups, Some("xgroup-create"))
     }
 
-    /// Sets the id after which the group reads. `last_id` is as in [`create`](GroupAt::create).
+    /// Sets the id after which the group reads. The arguments are as in [`create`](GroupAt::create),
+    /// so `None` makes the count unknown.
     pub fn set_last_id(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
@@ -75,7 +78,8 @@ impl GroupAt<'_, '_, '_> {
         Ok(event.is_some())
     }
 
-    /// Removes a consumer with its pending entries, and returns their number.
+    /// Removes a consumer with its pending entries, and returns their number; 0 if there is no such
+    /// consumer. Fails with `NOGROUP` without the group.
     pub fn remove_consumer(&mut self, consumer: &[u8]) -> Result<usize, CommandError> {
         let (mut found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
         self.among(&mut groups)?;
