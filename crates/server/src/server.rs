@@ -503,8 +503,7 @@ impl Server {
     pub(crate) fn await_all(&self, batches: &[BatchId]) -> std::result::Result<(), CommandError> {
         for batch in batches {
             let failed = self.await_commit(*batch).is_err();
-            if failed && self.write_queues.of(batch.queue_id).outcomes().completed() < batch.number
-            {
+            if failed && !self.write_queues.is_complete(*batch) {
                 return Err(CommandError::retry("TRYAGAIN Earlier writes are not committed yet"));
             }
         }

@@ -1,9 +1,9 @@
 //! Bits of strings: `SETBIT GETBIT BITCOUNT BITPOS BITOP`, and `BITFIELD` for integers in them.
 
 use super::definition::Command;
-use super::distinct_keys::DistinctKeys;
 use super::string::substrings::longest;
 use crate::data::context::Context;
+use crate::data::distinct_keys::DistinctKeys;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Arguments, Reply};
 use crate::spec::arg;

@@ -6,8 +6,8 @@
 use aryavarth::UnixMillis;
 
 use super::definition::Command;
-use super::distinct_keys::DistinctKeys;
 use crate::data::context::Context;
+use crate::data::distinct_keys::DistinctKeys;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

@@ -20,7 +20,6 @@ pub(crate) mod cluster;
 pub(crate) mod connection;
 mod counts;
 mod definition;
-mod distinct_keys;
 mod element_scan;
 mod generic;
 mod geo;

@@ -3,7 +3,7 @@
 //! ```text
 //!  cx.stream(key).add(&entry)?                   entries
 //!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
-//!  GroupReader { … }.read(cx, keys, take)?       a consumer of several streams
+//!  GroupReader { … }.read(cx, keys, …)?          a consumer of several streams
 //!  cx.stream(key).view(&[needed], take)?         any other read
 //! ```
 //!

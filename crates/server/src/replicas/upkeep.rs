@@ -50,9 +50,7 @@ fn run(server: &Server) {
 
 /// Answers the clients whose wait is over, and removes them.
 fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
-    let is_complete = |batch: &BatchId| {
-        server.write_queues.of(batch.queue_id).outcomes().completed() >= batch.number
-    };
+    let is_complete = |batch: &BatchId| server.write_queues.is_complete(*batch);
     let (now, mut must_ask) = (clock::monotonic(), false);
     waits.retain_mut(|wait| {
         let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);

@@ -10,7 +10,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
-//! | `earlier_writes` | waits until they are synced, or on other nodes |
+//! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
 //! | `audit` | logs changes of settings, users and the topology |
 //! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 

@@ -1,8 +1,8 @@
 //! `DEL UNLINK EXISTS TYPE`: whether keys exist, and of which type; removes keys.
 
 use crate::command::definition::Command;
-use crate::command::distinct_keys::DistinctKeys;
 use crate::data::context::Context;
+use crate::data::distinct_keys::DistinctKeys;
 use crate::error::CommandResult;
 use crate::resp::{Args, Reply};
 use crate::spec::arg;

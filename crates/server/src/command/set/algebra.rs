@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use crate::command::counts::{parse_limit, parse_positive};
 use crate::command::definition::Command;
-use crate::command::distinct_keys::DistinctKeys;
 use crate::data::context::Context;
+use crate::data::distinct_keys::DistinctKeys;
 use crate::data::operands::Operands;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};

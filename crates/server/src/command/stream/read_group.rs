@@ -28,32 +28,33 @@ pub(super) fn xreadgroup(
     let Request { delivery, count, min_idle, .. } = request;
     let (group, consumer) = request.group.ok_or(NO_GROUP_OPTION)?;
     let reader = GroupReader { group, consumer, delivery, count, min_idle };
-    let keys = request.keys.iter().copied().zip(request.ids.iter().map(|id| parse_wanted(id)));
+    let wanted = request.ids.iter().map(|id| parse_wanted(id));
     let mut parts = CountedItems::new(reply);
-    let pause = reader.read(cx, keys, |key, wanted, delivered| {
-        if wanted == Wanted::New && delivered.is_empty() {
-            return;
-        }
-        let reply = &mut begin_part(&mut parts, key);
-        reply.array(delivered.len());
-        for Delivered { id, entry, claimed } in delivered {
-            match entry {
-                Some(entry) if wanted == Wanted::New && min_idle.is_some() => {
-                    let (idle, deliveries) = claimed.unwrap_or_default();
-                    reply.array(4);
-                    write_content(reply, entry);
-                    reply.integer(idle);
-                    reply.integer(deliveries);
-                }
-                Some(entry) => write_entry(reply, entry),
-                None => {
-                    reply.array(2);
-                    write_id(reply, *id);
-                    reply.null_array();
+    let pause =
+        reader.read(cx, request.keys.iter().copied(), wanted, |key, wanted, delivered| {
+            if wanted == Wanted::New && delivered.is_empty() {
+                return;
+            }
+            let reply = &mut begin_part(&mut parts, key);
+            reply.array(delivered.len());
+            for Delivered { id, entry, claimed } in delivered {
+                match entry {
+                    Some(entry) if wanted == Wanted::New && min_idle.is_some() => {
+                        let (idle, deliveries) = claimed.unwrap_or_default();
+                        reply.array(4);
+                        write_content(reply, entry);
+                        reply.integer(idle);
+                        reply.integer(deliveries);
+                    }
+                    Some(entry) => write_entry(reply, entry),
+                    None => {
+                        reply.array(2);
+                        write_id(reply, *id);
+                        reply.null_array();
+                    }
                 }
             }
-        }
-    })?;
+        })?;
     match request.timeout {
         _ if parts.count() > 0 => write_parts(&parts, reply),
         None => reply.null_array(),

@@ -2,8 +2,8 @@
 
 use super::options::{self, Answer, Condition, Lifetime, Options, Taker};
 use crate::command::definition::Command;
-use crate::command::distinct_keys::DistinctKeys;
 use crate::data::context::Context;
+use crate::data::distinct_keys::DistinctKeys;
 use crate::data::string::Shown;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Arguments, Reply};

@@ -9,7 +9,7 @@ use aryavarth_topology::Slot;
 use super::{Asker, each_entry};
 use crate::data::context::Context;
 use crate::error::CommandResult;
-use crate::resp::Reply;
+use crate::resp::{CountedItems, Reply};
 use crate::server::Server;
 use crate::server::scope::Scope;
 
@@ -40,15 +40,14 @@ pub(crate) fn show_keys_in_slot(
 ) -> CommandResult {
     let asker = Asker::of(cx);
     cx.offload(reply, move |server, reply| {
-        let mut keys: Vec<Vec<u8>> = Vec::new();
+        let mut keys = CountedItems::new(reply);
         each_key(server, &asker, slot, |key| {
-            if keys.len() < most {
-                keys.push(key.to_vec());
+            if keys.count() < most {
+                keys.add().bulk(key);
             }
-            if keys.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if keys.count() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        reply.array(keys.len());
-        keys.iter().for_each(|key| reply.bulk(key));
+        keys.write_array(reply);
         Ok(())
     })
 }

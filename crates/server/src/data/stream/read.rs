@@ -1,10 +1,9 @@
 //! Delivers entries to a consumer of a group.
 
-use std::collections::BTreeMap;
-
 use super::group::{enter, note_seen};
 use super::{Needed, OpenStream, PendingRange, is_idle};
 use crate::data::context::{Context, Mode};
+use crate::data::distinct_keys::DistinctKeys;
 use crate::error::{CommandError, CommandResult};
 use crate::value::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
 use crate::write_path::planted;
@@ -52,18 +51,19 @@ impl GroupReader<'_> {
     /// claimed.
     ///
     /// # Errors
-    /// The first error in the order of the keys: `NOGROUP`, or the one in `keys`. Then those of the write.
+    /// The first error in the order of the keys: `NOGROUP`, or the one in `wanted`. Then those of the write.
     pub fn read<'k>(
         &self,
         cx: &mut Context<'_, '_>,
-        keys: impl Iterator<Item = (&'k [u8], Result<Wanted, CommandError>)>,
+        keys: impl Iterator<Item = &'k [u8]>,
+        wanted: impl Iterator<Item = Result<Wanted, CommandError>>,
         mut take: impl FnMut(&[u8], Wanted, &[Delivered<'_>]),
     ) -> Result<Option<i64>, CommandError> {
-        let (mut streams, mut places, mut reads) = (Vec::new(), BTreeMap::new(), Vec::new());
-        for (key, wanted) in keys {
-            let place = *places.entry(key).or_insert(streams.len());
+        let DistinctKeys { keys, places } = DistinctKeys::of(keys);
+        let (mut streams, mut reads) = (Vec::new(), Vec::new());
+        for (place, wanted) in places.into_iter().zip(wanted) {
             if place == streams.len() {
-                streams.push(hold(cx, key, (self.group, self.consumer))?);
+                streams.push(hold(cx, keys[place], (self.group, self.consumer))?);
             }
             reads.push((place, wanted?));
         }

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-pub(super) struct DistinctKeys<'k> {
+pub(crate) struct DistinctKeys<'k> {
     /// In the order in which they first occur.
     pub keys: Vec<&'k [u8]>,
     /// For each key of the request, its place in `keys`.
