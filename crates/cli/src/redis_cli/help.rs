@@ -1,9 +1,9 @@
 //! The texts of `--help` and `--version`.
 
-pub const VERSION: &str = concat!("redis-cli 7.2.4 (Aryavarth ", env!("CARGO_PKG_VERSION"), ")");
+pub const VERSION: &str = concat!("redis-cli 7.4.0 (Aryavarth ", env!("CARGO_PKG_VERSION"), ")");
 
 pub const USAGE: &str = concat!(
-    "redis-cli 7.2.4 (Aryavarth ",
+    "redis-cli 7.4.0 (Aryavarth ",
     env!("CARGO_PKG_VERSION"),
     ")\n",
     "\

@@ -48,9 +48,9 @@ mod tests {
     #[test]
     fn the_version_and_the_mode_reveal_the_kind() {
         let kind = |text: &str| ServerKind::from_info(&Info(text.to_owned()));
-        let own = "# Server\r\nredis_version:7.2.4\r\naryavarth_version:0.1.0\r\nredis_mode:";
+        let own = "# Server\r\nredis_version:7.4.0\r\naryavarth_version:0.1.0\r\nredis_mode:";
         assert_eq!(kind(&format!("{own}cluster\r\n")), ServerKind::Cluster);
         assert_eq!(kind(&format!("{own}standalone\r\n")), ServerKind::Standalone);
-        assert_eq!(kind("redis_version:7.2.4\r\nredis_mode:cluster\r\n"), ServerKind::Redis);
+        assert_eq!(kind("redis_version:7.4.0\r\nredis_mode:cluster\r\n"), ServerKind::Redis);
     }
 }

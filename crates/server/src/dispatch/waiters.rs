@@ -31,11 +31,6 @@ use crate::write_path::{QueueId, State, Waiter, WrittenKey, planted};
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);
 
-/// The errors of `XREADGROUP` if the stream or the group is removed while the command waits.
-const NO_STREAM: CommandError = CommandError::text("UNBLOCKED the stream key no longer exists");
-const NO_GROUP: CommandError =
-    CommandError::text("NOGROUP the consumer group this client was blocked on no longer exists");
-
 /// What running a waiting command again has led to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Served {
@@ -170,7 +165,7 @@ impl Turn<'_> {
             if may_answer && is_locked_out(self.queue(queue_id), &waiter) {
                 self.queue(queue_id).waiters().postpone(written);
             } else if may_answer
-                && self.serve(queue_id, &waiter, found) == Served::No
+                && self.serve(queue_id, &waiter) == Served::No
                 && waiter.awaited.is_of_group()
             {
                 written.skip_alike();
@@ -218,7 +213,7 @@ impl Turn<'_> {
     }
 
     /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.
-    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, found: Option<ValueType>) -> Served {
+    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter) -> Served {
         if let Some(state) = self.guard.locked().filter(|state| state.has_much_gathered()) {
             self.reader.interrupted(|| state.propose_gathered());
         }
@@ -230,7 +225,6 @@ impl Turn<'_> {
         let denial = denial::check(acl, &mut session, spec, args).err();
         let refusal =
             denial.map(|it| denial::record(acl, &session, (spec, args), it, LogContext::TopLevel));
-        let is_of_group = waiter.awaited.is_of_group();
         let mut bytes = Vec::new();
         // In a transaction, no command waits for anything.
         let how = (Mode::Transaction, Visibility::Uncommitted);
@@ -239,7 +233,6 @@ impl Turn<'_> {
         let mut reply = server.reply(&mut bytes, waiter.protocol);
         let mut result = match refusal {
             Some(error) => Err(error),
-            None if is_of_group && found != Some(ValueType::Stream) => Err(NO_STREAM),
             None => cx.call(args, &mut reply),
         };
         let (depends, after) = (cx.depends, cx.after);
@@ -261,10 +254,7 @@ impl Turn<'_> {
         }
         let may_retry = result.as_ref().is_err_and(CommandError::may_retry);
         if let Err(error) = result {
-            let mut text = error.to_string();
-            if is_of_group && text.starts_with("NOGROUP ") {
-                text = NO_GROUP.to_string();
-            }
+            let text = error.to_string();
             self.stats.error(&text);
             bytes.clear();
             Reply::new(&mut bytes, waiter.protocol).error(&text);

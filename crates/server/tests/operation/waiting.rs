@@ -53,7 +53,8 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
     eventually("one is served", || waiting(&service) == CONSUMERS - 1);
     ask(&mut client, "XGROUP DESTROY s g\r\n", ":1\r\n");
     eventually("all are answered", || waiting(&service) == 0);
-    let error = "-NOGROUP the consumer group this client was blocked on no longer exists\r\n";
+    let error =
+        "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option\r\n";
     let mut refused = 0;
     for consumer in &mut consumers {
         let mut first = [0];

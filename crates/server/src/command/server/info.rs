@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  # Server
-//!  redis_version:7.2.4        name:value, with the names of Redis where the meaning is the same,
+//!  redis_version:7.4.0        name:value, with the names of Redis where the meaning is the same,
 //!  aryavarth_version:0.1.0    and names with our own prefix elsewhere
 //! ```
 

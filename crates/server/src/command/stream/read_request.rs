@@ -137,11 +137,11 @@ impl<'a> Request<'a> {
 
 fn unbalanced(reader: Reader) -> CommandError {
     let (command, id) = match reader {
-        Reader::Client => ("xread", '$'),
-        Reader::Group => ("xreadgroup", '>'),
+        Reader::Client => ("xread", "ID, '+', or '$'"),
+        Reader::Group => ("xreadgroup", "ID or '>'"),
     };
     CommandError::new(format!(
-        "ERR Unbalanced '{command}' list of streams: for each stream key an ID or '{id}' must be \
+        "ERR Unbalanced '{command}' list of streams: for each stream key an {id} must be \
          specified."
     ))
 }
