@@ -64,7 +64,11 @@ pub fn to_json(value: &impl Serialize) -> String {
 
 /// Formats a number of things: "1 record", "2,000 records".
 pub fn counted(number: u64, thing: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
+    let (thing, plural) = match thing.strip_suffix("library") {
+        _ if number == 1 => (thing, ""),
+        Some(kind) => (kind, "libraries"),
+        None => (thing, "s"),
+    };
     format!("{} {thing}{plural}", HumanCount(number))
 }
 

@@ -166,7 +166,7 @@ pub struct Server {
     pub(crate) backups: backup_progress::BackupProgress,
     /// Clients in `CHANGES` that their thread has not taken yet.
     consumers: Mutex<Vec<Consumer>>,
-    /// Whether `SAVE` writes a dump file: not in a cluster, and not on a simulated disk.
+    /// Whether `SAVE` writes a dump file: not in a sharded cluster, and not on a simulated disk.
     pub writes_dump_file: AtomicBool,
     /// Has a clone for each snapshot that is being sent to a client.
     pub(crate) transfers: Arc<()>,

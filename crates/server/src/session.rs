@@ -117,6 +117,8 @@ pub struct Announced {
     pub only_functions: bool,
     /// It recognizes the end of a snapshot of unknown length.
     pub finds_end: bool,
+    /// The format in which it reads deadlines of hash fields, if it is known to keep them.
+    pub format: Option<crate::value::rdb::Format>,
     /// The port on which the replica listens.
     pub port: u16,
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  start: settings ─▶ store ─▶ users ─▶ listeners ─▶ workers, committer, jobs, admin ─▶ ready
-//!  end:   no new connections ─▶ replies sent ─▶ writes committed ─▶ checkpoint ─▶ store closed
+//!  end:   no new connections ─▶ replies sent ─▶ writes committed ─▶ checkpoint ─▶ dump file ─▶ store closed
 //! ```
 
 pub(crate) mod clustered;
@@ -11,7 +11,6 @@ use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
@@ -26,7 +25,7 @@ use crate::cluster::{
 };
 use crate::command::registry;
 use crate::config::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
-use crate::dump_files::{self, Found, LoadError};
+use crate::dump_files::{self, Found, LoadError, own_files, schedule};
 use crate::error::{Error, Result};
 use crate::metrics::LogMetrics;
 use crate::net::Message;
@@ -111,6 +110,11 @@ impl Running {
         if let Err(error) = self.server.store.checkpoint() {
             tracing::warn!(%error, "checkpoint failed: the next start will take longer");
         }
+        // After the checkpoint: a service manager may not wait for the end of a long save.
+        let saved = match self.server.ended_because() {
+            None => schedule::at_shutdown(&self.server),
+            Some(_) => Ok(()),
+        };
         let closed = self.server.store.clone().close();
         match &closed {
             Ok(()) => tracing::info!("stopped: all data is on disk"),
@@ -128,7 +132,14 @@ impl Running {
         match self.server.ended_because() {
             // This reason explains more than the errors that followed from it.
             Some(why) => Err(why.clone().into()),
-            None => Ok(closed?),
+            None => {
+                closed?;
+                saved.map_err(|error| {
+                    Error::OldData(format!(
+                        "the store has all data, but the files for a Redis are outdated: {error}"
+                    ))
+                })
+            }
         }
     }
 }
@@ -145,14 +156,24 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 ///
 /// # Errors
 /// As [`start`].
-pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
+pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     if config.mode() == Mode::Replicated {
         refuse_old_data(&config, &directory)?;
     }
-    if config.cluster == Switch::Yes {
+    if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
+        if !config.redis.named("save").is_empty() {
+            tracing::warn!("`save` writes no dump file in a sharded cluster: set `backup-to`");
+        }
         return launch(disk, config, sources, start, |_| ());
+    }
+    schedule::inherit_save_points(&mut config);
+    if config.cluster == Switch::Yes {
+        let prepare = |server: &Server| own_files::mark_outdated(&server.config.current());
+        let mut running = launch(disk, config, sources, start, prepare)?;
+        running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
+        return Ok(running);
     }
     let resumed =
         replica::resumed(&config, &directory).map_err(|error| Error::OldData(error.to_string()))?;
@@ -165,13 +186,15 @@ pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Run
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
             server.loading.begin(found.bytes());
+        } else {
+            own_files::mark_outdated(&server.config.current());
         }
         if let Some(resumed) = &resumed {
             resumed.prepare(server);
         }
     })?;
     let server = Arc::clone(&running.server);
-    server.writes_dump_file.store(true, Ordering::Relaxed);
+    running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
     if let Some(resumed) = resumed {
         resumed.follow(&server).map_err(Error::io("start a thread"))?;
     }

@@ -53,6 +53,6 @@ pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode,
     HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage,
-    OutputLimit, OutputLimits, Percentiles, Reads, ReplicaFormat, ReplicaReads, Routing, Seconds,
-    Secret, Share, Span, Switch, TlsVersion, UserLine,
+    OutputLimit, OutputLimits, Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing,
+    Seconds, Secret, Share, Span, Switch, TlsVersion, UserLine,
 };

@@ -19,8 +19,8 @@ use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode, HostName,
     KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage, OutputLimits,
-    Percentiles, Reads, ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch,
-    TlsVersion, UserLine,
+    Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share,
+    Span, Switch, TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -154,9 +154,12 @@ settings! {
         "backup-lag" backup_lag: Span = Span(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
         /// How far back a restore can go; older backups are removed
         "backup-keep" backup_keep: Span = Span(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
-        /// What a Redis gets that follows this server: redis-7, or redis-6 for Redis 6.2, without functions
-        /// and some counters of streams
-        "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Redis7, Restart;
+        /// What replicas get: auto refuses a replica that may lose deadlines of hash fields; redis-7.4
+        /// sends them to all; redis-7 drops them; redis-6 also drops functions and some counters of streams
+        "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Auto, Live;
+        /// Who can load the dump file: auto is the oldest Redis that keeps all data, or Valkey 9 if that
+        /// wrote the last file; redis-7 drops deadlines of hash fields; valkey-9 also applies to `DUMP`
+        "rdb-format" rdb_format: RdbFormat = RdbFormat::Auto, Live;
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
         /// stopping the server
         "skip-unreadable" skip_unreadable: Switch = Switch::No, Restart;

@@ -13,6 +13,7 @@
 //! | `types` | the trait of all collections, and the table of types |
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
 //! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
+//! | `dump` | all keys of a snapshot of the store, in pieces |
 //! | `rdb` | the format of `DUMP` and `dump.rdb` |
 //! | `integer`, `float`, `bits`, `bitfield`, `range`, `lcs`, `digest`, `hyperloglog` | operations on strings |
 //! | `score`, `geo`, `glob`, `time_to_live` | scores, points on the earth, patterns, lifetimes |
@@ -25,6 +26,7 @@ pub mod bitfield;
 pub mod bits;
 pub mod chunks;
 pub mod digest;
+pub mod dump;
 pub mod elements;
 pub mod float;
 pub mod geo;

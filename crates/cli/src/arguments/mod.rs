@@ -425,7 +425,7 @@ pub struct Import {
     /// From Redis: copy only keys that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,
-    /// From Redis: copy only this database, into the one of --addr or --keyspace
+    /// From Redis or jsonl: copy only this database, into the one of --addr or --keyspace
     #[arg(long, value_name = "N")]
     pub db: Option<u64>,
     /// From Redis: exit code 9 if some keys cannot be copied
@@ -457,6 +457,10 @@ pub struct Export {
     /// key may reappear
     #[arg(long)]
     pub skip_damaged: bool,
+    /// Write the file even if it lacks something, such as other databases in tsv; without it, the
+    /// command fails and counts what would be lost
+    #[arg(long)]
+    pub allow_loss: bool,
 }
 
 #[derive(Debug, Args)]

@@ -10,14 +10,15 @@ use aryavarth_values::rdb::is_snapshot;
 use serde_json::json;
 
 use super::fill::{Acknowledge, Filler, Unfit};
-use super::{Context, copy, snapshot};
+use super::snapshot::{self, Databases};
+use super::{Context, copy};
 use crate::arguments::Import;
 use crate::backup_set;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{Place, Source};
-use crate::formats::{Foreign, Format, Operation};
+use crate::formats::{Foreign, Format, Item};
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 
@@ -56,11 +57,12 @@ fn from_file(
             format?
         }
     };
-    refuse_selection(arguments)?;
+    refuse_selection(arguments, format)?;
     let ingest = context.fill()?;
     let acknowledge = Acknowledge::of(arguments);
     let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
-    let read = lines(&mut filler, source, format, &place.input_name());
+    let mut databases = Databases::new(arguments, context);
+    let read = lines(&mut filler, &mut databases, source, format, &place.input_name());
     let result = finish(&mut filler, read);
     let (records, batches) = (filler.stored, filler.batches);
     let closed = filler.close();
@@ -96,8 +98,10 @@ fn refuse_directory(place: &Place, context: &Context) -> Result<()> {
 }
 
 /// Fails with [`Exit::Usage`] if there are options that apply only to keys of Redis.
-fn refuse_selection(arguments: &Import) -> Result<()> {
-    if !arguments.strict && arguments.db.is_none() && arguments.pattern.is_none() {
+fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
+    let has_databases = format == Format::Jsonl;
+    if !arguments.strict && (has_databases || arguments.db.is_none()) && arguments.pattern.is_none()
+    {
         return Ok(());
     }
     let text = "--match, --db and --strict are for --from, and for dump files of Redis";
@@ -152,6 +156,7 @@ impl From<Failure> for Stop {
 /// Reads all lines and submits them in batches. The last batch may not be submitted.
 fn lines(
     filler: &mut Filler<'_>,
+    databases: &mut Databases,
     mut source: Source,
     format: Format,
     name: &str,
@@ -162,10 +167,14 @@ fn lines(
     while source.read_line(&mut line, MAX_LINE_LENGTH)? {
         number += 1;
         bytes += line.len() as u64;
-        let operation = read(&line, format, number)
+        let item = read(&line, format, number)
             .map_err(|detail| Stop::BadLine(format!("{name}:{number}: {detail}")))?;
-        if let Some(operation) = operation {
-            filler.add(operation)?;
+        match item {
+            Some(Item::Record(database, operation)) if databases.select(database, filler)? => {
+                filler.add(operation)?;
+            }
+            Some(Item::Library(code)) => filler.add_library(&code)?,
+            Some(Item::Record(..)) | None => {}
         }
         if filler.is_full() {
             filler.submit()?;
@@ -175,23 +184,21 @@ fn lines(
     Ok(())
 }
 
-/// The operation of a line. `None` for a blank line.
-fn read(
-    line: &[u8],
-    format: Format,
-    number: u64,
-) -> std::result::Result<Option<Operation>, String> {
+/// The content of a line. `None` for a blank line.
+fn read(line: &[u8], format: Format, number: u64) -> std::result::Result<Option<Item>, String> {
     let line = match line.strip_suffix(b"\n") {
         Some(line) => line,
         None if line.len() == MAX_LINE_LENGTH => return Err("line too long".to_owned()),
         None => line,
     };
     let line = if number == 1 { format.without_mark(line) } else { line };
-    let Some(operation) = format.parse(line, number)? else { return Ok(None) };
-    match Unfit::of(&operation) {
-        Some(unfit) => Err(unfit.detail()),
-        None => Ok(Some(operation)),
+    let item = format.parse(line, number)?;
+    if let Some(Item::Record(_, operation)) = &item
+        && let Some(unfit) = Unfit::of(operation)
+    {
+        return Err(unfit.detail());
     }
+    Ok(item)
 }
 
 /// Waits until all submitted records are stored, including those before an invalid line.

@@ -51,9 +51,7 @@ pub fn run(
         filler: &mut filler,
         skipped: Skipped::default(),
         pattern,
-        only: arguments.db,
-        has_target: has_target(context),
-        database: 0,
+        databases: Databases::new(arguments, context),
         style,
     };
     let read = loader.load(first, snapshot, length, &fail);
@@ -89,15 +87,43 @@ fn has_target(context: &Context) -> bool {
     }
 }
 
-struct Loader<'f, 'o> {
-    filler: &'f mut Filler<'o>,
-    skipped: Skipped,
-    pattern: Option<Pattern>,
+/// Maps the databases of a file to those of the target.
+pub struct Databases {
     /// With `--db`: the only database that is loaded, into the target that the user has chosen.
     only: Option<u64>,
     has_target: bool,
     /// The database of the target.
-    database: u64,
+    current: u64,
+}
+
+impl Databases {
+    pub fn new(arguments: &Import, context: &Context) -> Databases {
+        Databases { only: arguments.db, has_target: has_target(context), current: 0 }
+    }
+
+    /// Begins a database of the file. Returns whether its keys are wanted.
+    pub fn select(&mut self, number: u64, filler: &mut Filler<'_>) -> Result<bool> {
+        if let Some(only) = self.only {
+            return Ok(number == only);
+        }
+        if number == self.current {
+            return Ok(true);
+        }
+        if self.has_target {
+            let text = "several databases cannot be copied into one: choose one with --db";
+            return Err(Failure::new(Exit::Usage, text));
+        }
+        filler.select(number)?;
+        self.current = number;
+        Ok(true)
+    }
+}
+
+struct Loader<'f, 'o> {
+    filler: &'f mut Filler<'o>,
+    skipped: Skipped,
+    pattern: Option<Pattern>,
+    databases: Databases,
     style: Style,
 }
 
@@ -114,7 +140,7 @@ impl Loader<'_, '_> {
         let (mut seen, mut is_wanted) = (0_u64, true);
         while let Some(item) = next {
             match item {
-                Item::Database(number) => is_wanted = self.select(number)?,
+                Item::Database(number) => is_wanted = self.databases.select(number, self.filler)?,
                 Item::Library(code) => {
                     self.skipped.store_library(&code, self.filler, self.style)?;
                 }
@@ -128,23 +154,6 @@ impl Loader<'_, '_> {
             next = snapshot.read().map_err(fail)?;
         }
         Ok(())
-    }
-
-    /// Begins a database of the file. Returns whether its keys are wanted.
-    fn select(&mut self, number: u64) -> Result<bool> {
-        if let Some(only) = self.only {
-            return Ok(number == only);
-        }
-        if number == self.database {
-            return Ok(true);
-        }
-        if self.has_target {
-            let text = "several databases cannot be copied into one: choose one with --db";
-            return Err(Failure::new(Exit::Usage, text));
-        }
-        self.filler.select(number)?;
-        self.database = number;
-        Ok(true)
     }
 
     fn matches(&self, key: &[u8]) -> bool {

@@ -4,6 +4,8 @@
 //! {"cmd":"Set","key":"k","value":"v"}
 //! {"cmd":"Set","key_base64":"/w==","value_base64":"AP8=","expires_at":1800000000000}
 //! {"cmd":"Set","key":"h","type":"hash","value":{"name":"john"}}
+//! {"cmd":"Set","db":3,"key":"k","value":"v"}
+//! {"cmd":"Function","value":"#!lua name=library …"}
 //! {"cmd":"Remove","key":"k"}
 //! ```
 //!
@@ -21,17 +23,20 @@ use aryavarth_values::types;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Operation, collections};
+use super::{Item, Operation, collections};
 use crate::spelling::{JsonValue, from_base64, spell, spell_value, tag_named, type_name};
 use crate::store::Record;
 
 /// Fields that KVS1 does not have.
-const EXTENSIONS: [&str; 4] = ["key_base64", "type", "value_base64", "expires_at"];
+const EXTENSIONS: [&str; 5] = ["db", "key_base64", "type", "value_base64", "expires_at"];
 
 /// A line of the output.
 #[derive(Serialize)]
 pub struct JsonRecord<'a> {
     cmd: &'static str,
+    /// Missing for database 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +86,7 @@ impl<'a> JsonRecord<'a> {
         let (key, key_base64) = spell(key);
         JsonRecord {
             cmd: "Remove",
+            db: None,
             key,
             key_base64,
             value_type: None,
@@ -91,9 +97,18 @@ impl<'a> JsonRecord<'a> {
     }
 }
 
-pub fn write(record: &Record, line: &mut Vec<u8>) {
+pub fn write(database: u64, record: &Record, line: &mut Vec<u8>) {
     let json = JsonRecord::set(&record.key, (record.tag, &record.value), record.expires_at);
+    let json = JsonRecord { db: (database > 0).then_some(database), ..json };
     serde_json::to_writer(line, &json).expect("a record is always JSON");
+}
+
+/// Appends a library of functions as a line, with its newline.
+pub fn write_library(code: &[u8], line: &mut Vec<u8>) {
+    let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
+    let json = JsonRecord { cmd: "Function", key: None, ..json };
+    serde_json::to_writer(&mut *line, &json).expect("a record is always JSON");
+    line.push(b'\n');
 }
 
 /// A line of the input.
@@ -101,6 +116,7 @@ pub fn write(record: &Record, line: &mut Vec<u8>) {
 #[serde(deny_unknown_fields)]
 struct Line {
     cmd: String,
+    db: Option<u64>,
     key: Option<String>,
     key_base64: Option<String>,
     #[serde(rename = "type")]
@@ -111,20 +127,20 @@ struct Line {
 }
 
 /// Parses a line. `None` if it is blank. The error describes what is wrong.
-pub fn parse(line: &[u8]) -> Result<Option<Operation>, String> {
+pub fn parse(line: &[u8]) -> Result<Option<Item>, String> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
     match serde_json::from_slice::<Line>(line) {
         Ok(fields) if !matches!(fields.value, Some(Value::Bool(_) | Value::Number(_))) => {
-            fields.operation().map(Some)
+            fields.item().map(Some)
         }
         // Lines in the other spelling of KVS1. Its parser also has the better error messages.
         _ if !is_extended(line) => match kvs1::parse_line(line) {
-            Ok(command) => Ok(Some(command.into())),
+            Ok(command) => Ok(Some(Item::Record(0, command.into()))),
             Err(detail) => Err(detail),
         },
-        Ok(fields) => fields.operation().map(Some),
+        Ok(fields) => fields.item().map(Some),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -135,6 +151,15 @@ fn is_extended(line: &[u8]) -> bool {
 }
 
 impl Line {
+    fn item(self) -> Result<Item, String> {
+        if !self.cmd.eq_ignore_ascii_case("function") {
+            return Ok(Item::Record(self.db.unwrap_or(0), self.operation()?));
+        }
+        let text = self.value.as_ref().and_then(Value::as_str).map(str::to_owned);
+        let code = bytes("value", text, self.value_base64)?;
+        code.map(Item::Library).ok_or_else(|| "a Function has its code in \"value\"".to_owned())
+    }
+
     fn operation(self) -> Result<Operation, String> {
         let key = bytes("key", self.key, self.key_base64)?.ok_or("\"key\" is missing")?;
         let has_value = self.value.is_some() || self.value_base64.is_some();
@@ -163,7 +188,7 @@ impl Line {
                 Err("a Remove has only a key".to_owned())
             }
             "remove" | "rm" => Ok(Operation::Remove { key }),
-            _ => Err(format!("unknown command {:?}; known: Set, Remove", self.cmd)),
+            _ => Err(format!("unknown command {:?}; known: Set, Remove, Function", self.cmd)),
         }
     }
 }
@@ -209,6 +234,14 @@ impl From<Command> for Operation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The operation of a line for database 0.
+    fn parse(line: &[u8]) -> Result<Option<Operation>, String> {
+        Ok(super::parse(line)?.map(|item| match item {
+            Item::Record(0, operation) => operation,
+            other => panic!("{other:?}"),
+        }))
+    }
 
     #[test]
     fn every_spelling_is_read() {

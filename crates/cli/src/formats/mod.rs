@@ -2,7 +2,7 @@
 //!
 //! | format | a line | keeps |
 //! |---|---|---|
-//! | `jsonl` | `{"cmd":"Set","key":"k","value":"v"}` | everything: any bytes, type, expiry; removes too |
+//! | `jsonl` | `{"cmd":"Set","key":"k","value":"v"}` | everything: any bytes, type, expiry, databases, functions; removes too |
 //! | `tsv` | key TAB value, with `\t` `\n` `\r` `\\` escaped | any bytes; no expiry |
 //! | `lines` | the value; the key is the line's number, from 1 | values without newlines |
 //!
@@ -18,12 +18,13 @@ mod tsv;
 use std::time::Duration;
 
 use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_values::rdb;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
 pub use collections::to_json as collection_to_json;
 pub use foreign::Foreign;
-pub use jsonl::JsonRecord;
+pub use jsonl::{JsonRecord, write_library};
 pub use tsv::escape;
 
 use crate::exit::Exit;
@@ -49,8 +50,8 @@ pub enum Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
     Records(Format),
-    /// A dump file of Redis.
-    DumpFile,
+    /// A dump file, with this format if hash fields have deadlines.
+    DumpFile(rdb::Format),
 }
 
 impl ValueEnum for ExportFormat {
@@ -59,16 +60,27 @@ impl ValueEnum for ExportFormat {
             ExportFormat::Records(Format::Jsonl),
             ExportFormat::Records(Format::Tsv),
             ExportFormat::Records(Format::Lines),
-            ExportFormat::DumpFile,
+            ExportFormat::DumpFile(rdb::Format::Redis7_4),
+            ExportFormat::DumpFile(rdb::Format::Valkey9),
+            ExportFormat::DumpFile(rdb::Format::Redis7),
         ]
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
         match self {
             ExportFormat::Records(format) => format.to_possible_value(),
-            ExportFormat::DumpFile => {
-                let help = "Dump file with all databases, which Redis 7.0 and later load";
-                Some(PossibleValue::new("rdb").help(help))
+            ExportFormat::DumpFile(newest) => {
+                let (name, help) = match newest {
+                    rdb::Format::Redis7_4 => (
+                        "rdb",
+                        "Dump file for Redis 7.0; for Redis 7.4 if hash fields have deadlines",
+                    ),
+                    rdb::Format::Valkey9 => {
+                        ("rdb-valkey", "The same, with such deadlines for Valkey 9")
+                    }
+                    _ => ("rdb-7.0", "The same, without such deadlines"),
+                };
+                Some(PossibleValue::new(name).help(help))
             }
         }
     }
@@ -81,7 +93,7 @@ impl ExportFormat {
             Place::File(path)
                 if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
             {
-                Ok(ExportFormat::DumpFile)
+                Ok(ExportFormat::DumpFile(rdb::Format::Redis7_4))
             }
             _ => Format::of(place).map(ExportFormat::Records),
         }
@@ -95,6 +107,15 @@ pub enum LeftOut {
     Key,
     /// The time of expiry.
     Expiry,
+}
+
+/// What a line has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// An operation, and the number of its database.
+    Record(u64, Operation),
+    /// The code of a library of functions.
+    Library(Vec<u8>),
 }
 
 /// An operation from a line of a file or a record of a backup.
@@ -199,22 +220,23 @@ impl Format {
 
     /// Parses line `number`, without its newline. `None` if it is blank. The error describes what
     /// is wrong.
-    pub fn parse(self, line: &[u8], number: u64) -> Result<Option<Operation>, String> {
+    pub fn parse(self, line: &[u8], number: u64) -> Result<Option<Item>, String> {
         match self {
             Format::Jsonl => jsonl::parse(line),
-            Format::Tsv => tsv::parse(line).map(Some),
-            Format::Lines => Ok(Some(lines::parse(line, number))),
+            Format::Tsv => Ok(Some(Item::Record(0, tsv::parse(line)?))),
+            Format::Lines => Ok(Some(Item::Record(0, lines::parse(line, number)))),
         }
     }
 
-    /// Appends `record` as a line. The error says why the format cannot represent it.
-    pub fn write(self, record: &Record, line: &mut Vec<u8>) -> Result<(), String> {
+    /// Appends `record` as a line. Only `jsonl` has the database. The error says why the format cannot
+    /// represent the record.
+    pub fn write(self, database: u64, record: &Record, line: &mut Vec<u8>) -> Result<(), String> {
         if let (Format::Tsv | Format::Lines, Some(name)) = (self, type_name(record.tag)) {
             let key = named(&record.key);
             return Err(format!("{key} has a value of type {name}: only jsonl preserves types"));
         }
         match self {
-            Format::Jsonl => jsonl::write(record, line),
+            Format::Jsonl => jsonl::write(database, record, line),
             Format::Tsv => tsv::write(record, line),
             Format::Lines => lines::write(record, line)?,
         }
@@ -234,7 +256,7 @@ mod tests {
 
     fn line(format: Format, record: &Record) -> Vec<u8> {
         let mut line = Vec::new();
-        format.write(record, &mut line).unwrap();
+        format.write(0, record, &mut line).unwrap();
         assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);
         assert_eq!(line.pop(), Some(b'\n'));
         line
@@ -276,7 +298,10 @@ mod tests {
                 let (key, value) = (entry.key.clone(), entry.value.clone());
                 let read = format.parse(&line(format, &entry), 1);
                 let tag = ValueTag::PLAIN;
-                assert_eq!(read, Ok(Some(Operation::Set { key, value, tag, expires_at })));
+                assert_eq!(
+                    read,
+                    Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at })))
+                );
             }
         }
     }
@@ -289,9 +314,12 @@ mod tests {
             let written = line(Format::Jsonl, &record);
             let (key, value) = (record.key.clone(), record.value.clone());
             let read = Format::Jsonl.parse(&written, 1);
-            assert_eq!(read, Ok(Some(Operation::Set { key, value, tag, expires_at: None })));
-            assert!(Format::Tsv.write(&record, &mut Vec::new()).is_err());
-            assert!(Format::Lines.write(&record, &mut Vec::new()).is_err());
+            assert_eq!(
+                read,
+                Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at: None })))
+            );
+            assert!(Format::Tsv.write(0, &record, &mut Vec::new()).is_err());
+            assert!(Format::Lines.write(0, &record, &mut Vec::new()).is_err());
         }
     }
 
@@ -299,8 +327,8 @@ mod tests {
     fn lines_hold_values_without_newlines() {
         let read = Format::Lines.parse(b" \xffx\r", 7);
         let (key, value) = (b"7".to_vec(), b" \xffx\r".to_vec());
-        assert_eq!(read, Ok(Some(Operation::set(key, value))));
+        assert_eq!(read, Ok(Some(Item::Record(0, Operation::set(key, value)))));
         assert_eq!(line(Format::Lines, &entry(b"7", b" \xffx\r", None)), b" \xffx\r");
-        assert!(Format::Lines.write(&entry(b"7", b"a\nb", None), &mut Vec::new()).is_err());
+        assert!(Format::Lines.write(0, &entry(b"7", b"a\nb", None), &mut Vec::new()).is_err());
     }
 }

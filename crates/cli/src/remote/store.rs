@@ -19,21 +19,33 @@ use crate::store::{Condition, Detail, Flow, Query, Record, Settled, Terms};
 
 pub struct RemoteStore {
     link: Link,
+    /// The database in the address.
+    chosen: Option<u64>,
     /// Initialized at the first use.
     times: Option<Times>,
 }
 
 impl RemoteStore {
     pub fn new(link: Link) -> RemoteStore {
-        RemoteStore { link, times: None }
+        RemoteStore { chosen: link.endpoint().address.database, link, times: None }
     }
 
     /// The databases with keys, or the one that the user has chosen.
     pub fn databases(&mut self) -> Result<BTreeSet<u64>> {
-        match self.link.endpoint().address.database {
+        match self.chosen {
             Some(chosen) => Ok(BTreeSet::from([chosen])),
-            None => databases(&mut self.link),
+            None => databases(&mut self.link).map(|found| &found | &BTreeSet::from([0])),
         }
+    }
+
+    pub fn has_chosen_database(&self) -> bool {
+        self.chosen.is_some()
+    }
+
+    /// Replaces the connection, with the replies that were not read.
+    pub fn reconnect(&mut self) -> Result<()> {
+        self.link = self.link.again()?;
+        Ok(())
     }
 
     /// Uses another database from now on.

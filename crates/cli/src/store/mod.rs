@@ -19,8 +19,8 @@ use aryavarth_values::types;
 
 pub use directory::{Directory, interrupt_changes, no_keyspace};
 pub use ingest::{Batch, Ingest, Outcome, Refused};
-pub use large_collections::LargeCollections;
 use large_collections::refuse;
+pub use large_collections::{LargeCollections, dump_failure};
 pub use span::{Direction, Span};
 
 use crate::failure::Result;

@@ -1,17 +1,17 @@
 //! Reads the keys and the changes of a shard for its backup, during one leadership.
 
 use std::fmt::Display;
+use std::io;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_archive::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
-use aryavarth_resp::{Command, cmd};
-use aryavarth_topology::{ShardId, Slot};
+use aryavarth_resp::Command;
+use aryavarth_topology::ShardId;
 
 use super::SETTINGS_OF_DATA;
 use crate::changes::{Page, Position, Query, ReadError, Start};
-use crate::dump_files::Moment;
+use crate::dump_files::Dump;
 use crate::feed::records;
 use crate::server::{Server, consumers};
 use crate::write_path::{QueueId, QueueIds};
@@ -90,30 +90,16 @@ impl<'s> LedShard<'s> {
         self.check()
     }
 
-    fn add_keys(&self, moment: &Moment<'_>, slots: Slots, pieces: &mut Pieces<'_>) -> Result<u64> {
+    fn add_keys(&self, dump: &Dump, slots: Slots, pieces: &mut Pieces<'_>) -> Result<u64> {
         let mut keys = 0;
-        for (database, keyspace) in &moment.databases {
-            for key in moment.keys(keyspace) {
-                let key = key.map_err(|error| self.failed(error))?;
-                if self.server.is_closing() {
-                    return Err(self.failed("the server stops"));
-                }
-                if !(slots.first..=slots.last).contains(&Slot::of(&key).number()) {
-                    continue;
-                }
-                let Some(value) =
-                    moment.dump(keyspace, &key).map_err(|error| self.failed(error))?
-                else {
-                    continue;
+        for (database, keyspace) in &dump.databases {
+            for key in dump.keys(keyspace, slots.first..=slots.last) {
+                let mut add = |command: Command| match self.server.is_closing() {
+                    true => Err(io::Error::other("the server stops")),
+                    false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
                 };
-                if value.payload.len() as u64 > MAX_VALUE_LENGTH as u64 {
-                    return Err(self.failed("a value exceeds 512 MiB, and could not be restored"));
-                }
-                let restore = cmd("RESTORE").arg(key).number(value.expires_at.unwrap_or(0));
-                pieces.add(
-                    database.0,
-                    restore.arg(value.payload).arg("REPLACE").arg("ABSTTL").packed(),
-                )?;
+                let added = key.and_then(|key| key.commands(&mut add));
+                added.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?;
                 keys += 1;
             }
         }
@@ -174,18 +160,16 @@ impl Shard for LedShard<'_> {
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
         let slots = self.mark()?.slots;
         let observe = || (self.page(Start::Newest), self.time());
-        let taken = Moment::of(self.server, QueueIds::only(QueueId::of(self.id)), observe);
-        let (moment, (page, time)) = taken.map_err(|error| self.failed(error))?;
+        let taken = Dump::begin(self.server, QueueIds::only(QueueId::of(self.id)), observe);
+        let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
         let page = page.map_err(|error| self.failed(error))?;
         let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
         if self.mark()?.slots != slots {
             return Err(self.failed("it was split"));
         }
         self.make_durable()?;
-        let functions =
-            self.server.functions.for_snapshot(self.server).map_err(|error| self.failed(error))?;
-        pieces.add(0, records::functions(functions.as_deref()).packed())?;
-        let keys = self.add_keys(&moment, slots, pieces)?;
+        pieces.add(0, records::functions(dump.libraries.as_deref()).packed())?;
+        let keys = self.add_keys(&dump, slots, pieces)?;
         // The replica may have been removed meanwhile.
         self.check()?;
         tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");

@@ -11,6 +11,7 @@ use super::collections::MALFORMED;
 use super::context::Context;
 use super::{encoding_limits, restore};
 use crate::config::KeyEvents;
+use crate::config::RdbFormat;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::server::eviction::{Kept, frequency};
@@ -52,7 +53,14 @@ impl KeyAt<'_, '_, '_> {
     /// Replies with the value in the form of `DUMP`, or with null.
     pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         self.cx.work().expect_value(self.key)?;
-        let start = reply.buffer().len();
+        let (start, server) = (reply.buffer().len(), self.cx.server());
+        let encode = |mut object: rdb::Object| {
+            object.convert_field_deadlines(|at| server.store.clock().time_of_day(UnixMillis(at)).0);
+            match server.config.current().rdb_format {
+                RdbFormat::Valkey9 => rdb::encode_for(&object, rdb::Format::Valkey9),
+                _ => rdb::encode(&object),
+            }
+        };
         let dumped =
             self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
                 reply.buffer().truncate(start);
@@ -60,7 +68,7 @@ impl KeyAt<'_, '_, '_> {
                     // Without a copy of the value.
                     _ if !reply.allows(value.len()) => {}
                     ValueTag::PLAIN => reply.bulk(&rdb::encode_string(value)),
-                    tag => reply.bulk(&rdb::encode(&types::unpack(tag, value).ok_or(MALFORMED)?)),
+                    tag => reply.bulk(&encode(types::unpack(tag, value).ok_or(MALFORMED)?)),
                 }
                 Ok(())
             })?;

@@ -94,7 +94,10 @@ fn decode(
             (most, needed) = (usize::MAX, 0);
             continue;
         }
-        return decoded.map(types::pack).map_err(CommandError::because);
+        let (mut object, clock) =
+            (decoded.map_err(CommandError::because)?, cx.server().store.clock());
+        object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
+        return Ok(types::pack(object));
     }
 }
 

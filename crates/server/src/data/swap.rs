@@ -31,6 +31,7 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
     let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
     // Clients that cache keys forget them.
     server.exclusively(|| {
+        server.checkpoints.note_unlogged_change();
         server.notifier.flush(|| match server.replicated {
             Some(_) => swap_keys(server, databases, &command),
             None => swap_keyspaces(server, databases, &command),

@@ -142,17 +142,8 @@ fn newer_than_store(config: &Config, directory: &Path) -> Option<PathBuf> {
     let last_use = newest(&stored.collect::<Vec<_>>());
     let mut files = append_only(config, directory).unwrap_or_default();
     files.push(directory.join(config.redis.named("dbfilename")));
+    files.retain(|file| !super::own_files::is_own(file));
     files.into_iter().find(|file| newest(std::slice::from_ref(file)) > last_use)
-}
-
-/// Called after a save. A Redis with `appendonly yes` would load its old file, and lose all later writes.
-pub(crate) fn warn_of_append_only(config: &Config) {
-    if let Some(file) = append_only(config, &config.dir).unwrap_or_default().first() {
-        tracing::warn!(
-            file = %file.display(),
-            "this append-only file is outdated. To go back to Redis, move it away, and start Redis with `appendonly no`"
-        );
-    }
 }
 
 /// Removes the store that an interrupted load has created, but no files of another program.

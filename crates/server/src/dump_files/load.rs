@@ -78,6 +78,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     let seconds = server.loading.seconds();
     let skipped = loader.skipped;
     tracing::info!(keys = server.databases.key_count(), skipped, seconds, "data of Redis loaded");
+    super::own_files::mark_outdated(&server.config.current());
     server.loading.end();
     Ok(())
 }

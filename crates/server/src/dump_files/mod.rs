@@ -3,28 +3,30 @@
 //!
 //! ```text
 //!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─▶ own connection ─▶ a worker ─▶ write path
-//!            dump.rdb, a client ◀─ save ◀─ moment: a snapshot of the store
+//!            dump.rdb, a client ◀─ save ◀─ dump: a snapshot of the store
 //! ```
 //!
 //! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
 //!
 //! Invariants:
-//! - Files of Redis are never changed, except that `SAVE` replaces `dump.rdb` as a whole.
+//! - Files that a Redis wrote are never lost: `own_files` keeps them before they are replaced.
 //! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
 //!   a start that finds it begins again with an empty store.
 
 mod applier;
+mod dump;
 mod found;
 mod load;
-mod moment;
 mod own_connection;
+pub(crate) mod own_files;
 mod save;
+pub(crate) mod schedule;
 mod transfer;
 
 pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
-pub(crate) use found::{Found, find, warn_of_append_only};
+pub(crate) use dump::Dump;
+pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load};
-pub(crate) use moment::Moment;
 pub(crate) use own_connection::OwnConnection;
-pub(crate) use save::{Content, save};
+pub(crate) use save::{AtShutdown, Content, save};
 pub(crate) use transfer::{Pieces, send, start_transfer};

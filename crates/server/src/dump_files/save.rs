@@ -1,4 +1,4 @@
-//! Writes a snapshot that Redis 7.0 loads, beside running writes.
+//! Writes `dump.rdb`, beside running writes.
 //!
 //! All keys are written as they were when the save began. The file replaces the old one when it is complete
 //! and on the disk.
@@ -11,14 +11,18 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use aryavarth_topology::Mode;
+
+use super::dump::Dump;
 use super::found::sync_directory;
-use super::moment::Moment;
+use super::own_files::{self, Header, Lineage};
 use crate::clock;
+use crate::config::{Config, RdbFormat};
+use crate::error::{CommandError, CommandResult};
 use crate::server::Server;
-use crate::value::rdb::{SnapshotWriter, Written};
-use crate::version::REDIS_VERSION;
+use crate::value::rdb::Format;
 
 /// What a snapshot has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,76 +32,140 @@ pub(crate) enum Content {
     Functions,
 }
 
+/// What a save does if the server shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtShutdown {
+    Abort,
+    Continue,
+}
+
 /// Why there is no new snapshot. The old file is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", path.display())]
-pub struct SaveError {
+struct SaveError {
     path: PathBuf,
     source: io::Error,
 }
 
-/// Writes all databases to `path`. Returns the number of keys.
+/// Writes a checkpoint and the dump file, after
+/// [`Checkpoints::begin`](crate::server::checkpoints::Checkpoints::begin).
 ///
 /// # Errors
-/// [`SaveError`].
-pub(crate) fn save(server: &Arc<Server>, path: &Path) -> Result<u64, SaveError> {
+/// Why one of them is missing. The log and `INFO` show that, too.
+pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    let outcome = server.store.checkpoint().map_err(CommandError::from);
+    let outcome = outcome.and_then(|()| replace_file(server, at_shutdown));
+    match &outcome {
+        Ok(()) => server.last_save.store(clock::wall().as_secs(), Ordering::Relaxed),
+        Err(error) => tracing::warn!(%error, "save failed"),
+    }
+    server.checkpoints.end((&outcome).into());
+    outcome
+}
+
+/// The path of the dump file.
+pub(super) fn dump_path(config: &Config) -> PathBuf {
+    config.dir.join(config.redis.named("dbfilename"))
+}
+
+fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    let config = server.config.current();
+    // A node gets its data from the other nodes, so it has the file only if the operator wants one.
+    let is_wanted = config.mode() != Mode::Replicated
+        || !config.redis.named("save").is_empty()
+        || own_files::keeps_append_only(&config);
+    if !server.writes_dump_file.load(Ordering::Relaxed) || !is_wanted {
+        return Ok(());
+    }
+    let path = dump_path(&config);
     let mut unfinished = path.as_os_str().to_owned();
-    unfinished.push(format!(".{}.tmp", std::process::id()));
-    let unfinished = PathBuf::from(unfinished);
-    let saved = write(server, &unfinished).and_then(|keys| {
-        fs::rename(&unfinished, path)?;
-        sync_directory(path)?;
-        Ok(keys)
-    });
-    saved.map_err(|source| {
+    unfinished.push(".tmp");
+    let replace = || {
+        let unlogged = server.checkpoints.unlogged_changes();
+        let (dump, ()) = Dump::begin(server, server.write_queues.queue_ids(), || ())?;
+        let keys = write_file(server, &dump, unfinished.as_ref(), at_shutdown)?;
+        own_files::keep_original_dump(&config)?;
+        fs::rename(&unfinished, &path)?;
+        sync_directory(&path)?;
+        server.checkpoints.set_saved(dump.sequence, unlogged);
+        tracing::info!(file = %path.display(), keys, "dump file written");
+        Ok(())
+    };
+    replace().map_err(|source| {
         // It may not exist.
         let _ = fs::remove_file(&unfinished);
-        SaveError { path: path.to_owned(), source }
+        CommandError::because(SaveError { path, source })
     })
 }
 
-fn write(server: &Arc<Server>, path: &Path) -> io::Result<u64> {
-    let file = BufWriter::with_capacity(1 << 20, File::create(path)?);
-    let (mut file, keys) = write_snapshot(server, file, Content::Everything)?;
+fn write_file(
+    server: &Server,
+    dump: &Dump,
+    path: &Path,
+    at_shutdown: AtShutdown,
+) -> io::Result<u64> {
+    let proceed = || match at_shutdown == AtShutdown::Abort && server.is_ending() {
+        true => Err(io::Error::other("the server is shutting down")),
+        false => Ok(()),
+    };
+    let config = server.config.current();
+    let header = Header { sequence: Some(dump.sequence), lineage: own_files::lineage(&config) };
+    let format = format(&config, dump, proceed)?;
+    let (now, (name, mark)) = (clock::wall().as_secs().to_string(), header.setting());
+    let mut file = Guarded { to: BufWriter::with_capacity(1 << 20, File::create(path)?), proceed };
+    let written = dump.write_rdb(&mut file, format, &[("ctime", &now), (name, &mark)])?;
     file.flush()?;
-    file.get_ref().sync_all()?;
-    Ok(keys)
-}
-
-/// Writes all databases, or only functions, to `to`. Returns it with the number of keys.
-pub(super) fn write_snapshot<W: Write>(
-    server: &Arc<Server>,
-    to: W,
-    content: Content,
-) -> io::Result<(W, u64)> {
-    let moment = Moment::now(server)?;
-    let now = clock::wall().as_secs().to_string();
-    let settings = [("redis-ver", REDIS_VERSION), ("redis-bits", "64"), ("ctime", &now)];
-    let mut writer = SnapshotWriter::begin(to, &settings)?;
-    writer.libraries(&moment.libraries.dump())?;
-    let (mut keys, mut hashes) = (0, 0_u64);
-    for (database, keyspace) in moment.databases.iter().filter(|_| content == Content::Everything) {
-        let count = moment.count(keyspace)?;
-        if count == 0 {
-            continue;
-        }
-        writer.database(u64::from(database.0), count)?;
-        for key in moment.keys(keyspace) {
-            if server.is_ending() {
-                return Err(io::Error::other("the server is shutting down"));
-            }
-            let key = key?;
-            let Some(value) = moment.dump(keyspace, &key)? else { continue };
-            let written = writer.entry(&key, &value.payload, value.expires_at)?;
-            hashes += u64::from(written == Written::WithoutFieldExpiry);
-            keys += 1;
-        }
-    }
-    if hashes > 0 {
+    file.to.get_ref().sync_all()?;
+    if written.lost_field_deadlines > 0 {
+        let fields = written.lost_field_deadlines;
         tracing::warn!(
-            hashes,
-            "snapshot: fields of hashes no longer expire, as Redis 7.0 has no such fields"
+            fields,
+            "the dump file lacks deadlines of hash fields: `rdb-format redis-7`"
         );
     }
-    Ok((writer.finish()?, keys))
+    Ok(written.keys)
+}
+
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+pub(super) fn format(
+    config: &Config,
+    dump: &Dump,
+    proceed: impl FnMut() -> io::Result<()>,
+) -> io::Result<Format> {
+    Ok(match config.rdb_format {
+        RdbFormat::Redis7 => Format::Redis7,
+        RdbFormat::Redis7_4 => Format::Redis7_4,
+        RdbFormat::Valkey9 => Format::Valkey9,
+        RdbFormat::Auto => match dump.count_field_deadlines(proceed)? {
+            0 => Format::Redis7,
+            fields => {
+                let (format, reader) = match own_files::lineage(config) {
+                    Lineage::Redis => (Format::Redis7_4, "Redis 7.4"),
+                    Lineage::Valkey => (Format::Valkey9, "Valkey 9"),
+                };
+                tracing::info!(
+                    fields,
+                    "hash fields have deadlines, so the snapshot needs {reader} or later: see `rdb-format`"
+                );
+                format
+            }
+        },
+    })
+}
+
+/// Fails as soon as `proceed` does.
+struct Guarded<W, P> {
+    to: W,
+    proceed: P,
+}
+
+impl<W: Write, P: Fn() -> io::Result<()>> Write for Guarded<W, P> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.proceed)()?;
+        self.to.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
 }

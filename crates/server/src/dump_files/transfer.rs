@@ -10,8 +10,10 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use super::save::{Content, write_snapshot};
+use super::dump::Dump;
+use super::save::{Content, format};
 use crate::clients::Client;
+use crate::clock;
 use crate::net::{Message, Transfer};
 use crate::server::Server;
 
@@ -41,7 +43,7 @@ pub(crate) fn send(
         let _guard = guard;
         let id = client.id.0;
         to.next = before.into_bytes();
-        let sent = write_snapshot(server, to, content).and_then(|(mut to, keys)| {
+        let sent = write_snapshot(server, &mut to, content).and_then(|keys| {
             to.write_all(after.as_bytes())?;
             to.flush().map(|()| keys)
         });
@@ -50,6 +52,17 @@ pub(crate) fn send(
             Err(error) => tracing::warn!(client = id, %error, "snapshot not sent"),
         }
     })
+}
+
+/// Returns the number of keys.
+fn write_snapshot(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
+    let (mut dump, ()) = Dump::begin(server, server.write_queues.queue_ids(), || ())?;
+    if content == Content::Functions {
+        dump.databases.clear();
+    }
+    let format = format(&server.config.current(), &dump, || Ok(()))?;
+    let now = clock::wall().as_secs().to_string();
+    Ok(dump.write_rdb(to, format, &[("ctime", &now)])?.keys)
 }
 
 /// Runs `write` on a new thread. The client receives what it writes.

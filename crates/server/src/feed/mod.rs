@@ -1,4 +1,4 @@
-//! The feed: the committed changes of a single or replicated server as commands of Redis 7.0, for replicas that follow it.
+//! The feed: the committed changes of a single or replicated server as commands of Redis, for replicas that follow it.
 //!
 //! ```text
 //!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
@@ -17,7 +17,7 @@
 mod backlog;
 mod progress;
 pub(crate) mod records;
-pub(crate) mod redis_6;
+mod redis_6;
 pub(crate) mod translate;
 
 use std::borrow::Cow;
@@ -77,6 +77,8 @@ struct History {
     backlog: Backlog,
     /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
     changed_until: u64,
+    /// The offset after the last deadline of a field that only some replicas may get.
+    field_deadlines_until: u64,
     /// The keyspace of the database that the last `SELECT` has named.
     selected: Option<KeyspaceNumber>,
     /// Set while one command stands for all batches, see [`Feed::described_as`].
@@ -117,6 +119,7 @@ impl Feed {
             term: None,
             backlog: Backlog::default(),
             changed_until: 0,
+            field_deadlines_until: 0,
             selected: None,
             skips_batches: false,
             replicas: Vec::new(),
@@ -124,7 +127,7 @@ impl Feed {
             has_news: false,
             last_followed: Duration::ZERO,
             settings: Settings::default(),
-            format: ReplicaFormat::Redis7,
+            format: ReplicaFormat::Auto,
             max_lag: MAX_LAG,
         };
         let feed = Arc::new(Feed {
@@ -146,7 +149,10 @@ impl Feed {
         let number = |name| config.redis.named(name).parse::<u64>().unwrap_or(0);
         let seconds = |name| Duration::from_secs(number(name));
         let mut history = self.history.lock();
-        history.format = config.replica_format;
+        let before = std::mem::replace(&mut history.format, config.replica_format);
+        if before != history.format && self.is_on() {
+            history.restart("`replica-format` has changed");
+        }
         history.settings = Settings {
             backlog_size: number("repl-backlog-size"),
             backlog_time: seconds("repl-backlog-ttl"),
@@ -193,7 +199,7 @@ impl Feed {
         if self.is_on() {
             match history.format {
                 ReplicaFormat::Redis6 => history.backlog.append(&redis_6::commands(command).packed),
-                ReplicaFormat::Redis7 => history.backlog.append(command),
+                _ => history.backlog.append(command),
             }
             history.trim();
             self.grown.notify_all();
@@ -267,11 +273,19 @@ impl Observer for Feed {
         }
         let History { backlog, selected, changed_until, format, .. } = &mut *history;
         let before = backlog.end();
+        let mut needs_announcement = false;
         let added = translate::changes(&self.store, batch, notes).and_then(|mut changes| {
             for (_, commands) in &mut changes {
-                records::remove_field_deadlines(commands);
-                if *format == ReplicaFormat::Redis6 {
-                    *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                match format {
+                    ReplicaFormat::Auto => {
+                        needs_announcement |= records::has_field_deadlines(commands)
+                    }
+                    ReplicaFormat::Redis7_4 => {}
+                    ReplicaFormat::Redis7 => records::remove_field_deadlines(commands),
+                    ReplicaFormat::Redis6 => {
+                        records::remove_field_deadlines(commands);
+                        *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                    }
                 }
             }
             translate::append(&changes, &self.databases, selected, backlog)
@@ -280,6 +294,9 @@ impl Observer for Feed {
             Some(()) if backlog.end() == before => return,
             Some(()) => *changed_until = backlog.end(),
             None => history.restart("a change is too long for the stream, or has no description"),
+        }
+        if needs_announcement {
+            history.drop_replicas_without_field_deadlines();
         }
         history.trim();
         self.grown.notify_all();
@@ -301,7 +318,10 @@ impl Feed {
     /// Continues after `offset`, if the backlog has all that follows. Returns whether it does.
     pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> bool {
         let mut history = self.history.lock();
+        let is_readable = offset >= history.field_deadlines_until
+            || history.replica(client).is_some_and(|replica| replica.format.is_some());
         let is_kept = self.is_on() && history.id.as_bytes() == id && history.backlog.has(offset);
+        let is_kept = is_kept && is_readable;
         if is_kept && let Some(replica) = history.replica(client) {
             (replica.phase, replica.sent) = (Phase::Online, offset);
         }
@@ -404,12 +424,23 @@ impl History {
         self.backlog.free_before(needed);
     }
 
+    /// Such a replica would ignore the deadlines. It learns the reason when it asks for a snapshot.
+    fn drop_replicas_without_field_deadlines(&mut self) {
+        self.field_deadlines_until = self.backlog.end();
+        let lacks_them = |it: &&mut Progress| it.format.is_none() && it.phase.needs_backlog();
+        for replica in self.replicas.iter_mut().filter(lacks_them) {
+            replica.phase =
+                Phase::Dropped("it may lose deadlines of hash fields: see `replica-format`");
+        }
+    }
+
     /// Begins another history, which no replica can continue.
     fn restart(&mut self, why: &'static str) {
         let (run, count) = self.id.split_at(self.id.len() - 16);
         let count = u64::from_str_radix(count, 16).unwrap_or(0).wrapping_add(1);
         self.id = format!("{run}{count:016x}");
         self.backlog.clear();
+        self.field_deadlines_until = 0;
         self.selected = None;
         for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
             replica.phase = Phase::Dropped(why);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{Feed, History, MAX_LAG};
 use crate::clients::Client;
 use crate::clock;
+use crate::value::rdb::Format;
 use crate::write_path::BatchId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub(crate) struct Progress {
     pub client: Arc<Client>,
     /// The port on which it listens; 0 if it has announced none.
     pub port: u16,
+    /// See [`Announced::format`](crate::session::Announced::format).
+    pub(super) format: Option<Format>,
     pub phase: Phase,
     /// The offset up to which its thread has taken the stream.
     pub(super) sent: u64,
@@ -47,8 +50,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub fn new(client: Arc<Client>, port: u16) -> Progress {
-        Progress { client, port, phase: Phase::Admitted, sent: 0, acknowledged: None }
+    pub fn new(client: Arc<Client>, port: u16, format: Option<Format>) -> Progress {
+        Progress { client, port, format, phase: Phase::Admitted, sent: 0, acknowledged: None }
     }
 
     /// The offset that it has acknowledged.

@@ -1,7 +1,7 @@
-//! Whole values as commands of Redis 7.0.
+//! Whole values as commands of Redis.
 //!
-//! That release has no fields that expire. So their deadlines are separate commands, `HPEXPIREAT`, which only the
-//! change stream keeps. A replica gets the fields without their deadlines, and `HDEL` when they have expired.
+//! Redis and Valkey do not read each other's payloads with deadlines of fields. So these deadlines are separate
+//! commands, `HPEXPIREAT`. A replica also gets `HDEL` when fields have expired.
 
 use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
 use aryavarth_resp::{Command, cmd};
@@ -14,7 +14,7 @@ use crate::value::types::{self, ValueType};
 use crate::write_path::{Commands, State};
 
 /// A value for a replica.
-pub(crate) enum Payload {
+enum Payload {
     /// As `DUMP` replies.
     Dumped(Vec<u8>),
     /// All fields of the hash have expired.
@@ -22,7 +22,7 @@ pub(crate) enum Payload {
 }
 
 /// A packed value without what has expired by `now`. `None` if it is malformed or a root.
-pub(crate) fn payload(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
+fn payload(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
     if tag == ValueTag::PLAIN {
         return Some(Payload::Dumped(rdb::encode_string(bytes)));
     }
@@ -73,14 +73,19 @@ pub(crate) fn field_deadlines<'f>(
     })
 }
 
-/// Removes the [`field_deadlines`], which a replica would refuse.
-pub(super) fn remove_field_deadlines(commands: &mut Cow<'_, Commands>) {
+/// Whether there is one of the [`field_deadlines`].
+pub(super) fn has_field_deadlines(commands: &Commands) -> bool {
     let mut has_any = false;
     // They always follow the command that writes the fields.
     if commands.count > 1 {
         Commands::each(&commands.packed, |words, _| has_any |= words.is(0, "HPEXPIREAT"));
     }
-    if !has_any {
+    has_any
+}
+
+/// Removes the [`field_deadlines`], which Redis 7.2 would refuse.
+pub(super) fn remove_field_deadlines(commands: &mut Cow<'_, Commands>) {
+    if !has_field_deadlines(commands) {
         return;
     }
     let mut others = Commands::default();

@@ -29,6 +29,6 @@ pub(super) fn commands(packed: &[u8]) -> Commands {
 }
 
 /// A payload of `DUMP` that Redis 6.2 reads.
-pub(crate) fn payload(dumped: &[u8]) -> Cow<'_, [u8]> {
+fn payload(dumped: &[u8]) -> Cow<'_, [u8]> {
     rdb::stream_for_redis_6(dumped).map_or(Cow::Borrowed(dumped), Cow::Owned)
 }

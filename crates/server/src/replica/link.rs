@@ -184,6 +184,8 @@ impl Conversation for Input {
         // Old releases may not know these.
         ask(self, &cmd("REPLCONF").arg("listening-port").number(port.into()))?;
         ask(self, &cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
+        // Valkey sends deadlines of hash fields only to a replica that reads its format.
+        ask(self, &cmd("REPLCONF").arg("version").arg("9.0.0"))?;
         Ok(())
     }
 

@@ -22,13 +22,11 @@ use std::time::Duration;
 
 use aryavarth::Term;
 
-use self::snapshot::Moment;
 use crate::clients::Client;
-use crate::dump_files::{Pieces, start_transfer};
-use crate::feed::{Phase, Progress};
+use crate::dump_files::{Dump, Pieces, start_transfer};
+use crate::feed::Progress;
 use crate::net::Transfer;
 use crate::server::Server;
-use crate::server::build::random_id;
 use crate::session::Announced;
 
 /// Interval at which the threads notice that a replica has left, or that the server stops.
@@ -53,7 +51,7 @@ pub(crate) fn serve(
     request: Request,
 ) -> io::Result<Transfer> {
     upkeep::start(server)?;
-    if !server.feed.admit(Progress::new(Arc::clone(client), announced.port)) {
+    if !server.feed.admit(Progress::new(Arc::clone(client), announced.port, announced.format)) {
         return Err(io::Error::other("too many replicas follow this server"));
     }
     let started = start_transfer(server, client, move |server, client, mut to| {
@@ -89,13 +87,14 @@ fn send(
             tracing::info!(replica, offset, "replica continues");
         }
         _ => {
-            let (moment, (id, offset)) = begin(server, client)?;
+            let (dump, (id, offset)) = begin(server, client)?;
+            let format = snapshot::format(server, announced, &dump, to)?;
             check_term()?;
             if matches!(request, Request::After { .. }) {
                 write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
                 to.flush()?;
             }
-            let keys = send_snapshot(server, client, announced, &moment, to)?;
+            let keys = snapshot::send(server, client, announced, (&dump, format), to)?;
             tracing::info!(replica, keys, offset, "replica has got a snapshot");
         }
     }
@@ -121,35 +120,10 @@ fn led_term(server: &Server) -> Option<Term> {
 }
 
 /// Takes a snapshot, with the id and the offset of the feed at that moment.
-fn begin(server: &Server, client: &Client) -> io::Result<(Moment, (String, u64))> {
-    let begun = server.exclusively(|| {
+fn begin(server: &Server, client: &Client) -> io::Result<(Dump, (String, u64))> {
+    Dump::begin(server, server.write_queues.queue_ids(), || {
         let position = server.feed.begin(client.id);
         server.notifier.switch();
-        Ok((Moment::take(server)?, position))
-    });
-    begun.map_err(|error| io::Error::other(error.to_string()))
-}
-
-/// Returns the number of keys.
-fn send_snapshot(
-    server: &Server,
-    client: &Client,
-    announced: Announced,
-    moment: &Moment,
-    to: &mut Pieces<'_>,
-) -> io::Result<u64> {
-    if !announced.finds_end {
-        let length = moment.measure(server, to)?;
-        write!(to, "${length}\r\n")?;
-        let keys = moment.write(server, &mut *to)?;
-        server.feed.end_snapshot(client.id, Phase::Online);
-        return Ok(keys);
-    }
-    let mark = random_id().map_err(io::Error::other)?;
-    write!(to, "$EOF:{mark}\r\n")?;
-    let keys = moment.write(server, &mut *to)?;
-    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
-    server.feed.end_snapshot(client.id, Phase::Loading);
-    to.write_all(mark.as_bytes())?;
-    Ok(keys)
+        position
+    })
 }

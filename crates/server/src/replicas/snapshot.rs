@@ -1,148 +1,108 @@
-//! All data of one moment, in the format of `dump.rdb`. The same moment always gives the same bytes.
+//! Sends a snapshot to a replica, in a format that it can load.
 
 use std::io::{self, Write};
 use std::time::Duration;
 
-use aryavarth::{Entry, Keyspace, Snapshot, UnixMillis, ValueTag};
-use aryavarth_topology::reserved::is_reserved;
-use aryavarth_topology::{Database, is_root};
-
-use crate::clients::memory::Charge;
+use crate::clients::Client;
 use crate::clock;
 use crate::config::ReplicaFormat;
-use crate::error::{CommandError, NO_MEMORY};
-use crate::feed::records::{self, Payload};
-use crate::feed::redis_6;
+use crate::dump_files::{Dump, Pieces};
+use crate::feed::Phase;
 use crate::server::Server;
-use crate::value::chunks::Chunks;
-use crate::value::elements::{CollectionId, Element};
-use crate::value::rdb::SnapshotWriter;
-use crate::value::types::{self, ValueType};
-use crate::version::REDIS_VERSION;
+use crate::server::build::random_id;
+use crate::session::Announced;
+use crate::value::rdb::Format;
 
 /// Time between two signs of life while a snapshot is measured.
 const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Time for a refusal to reach the replica, before its connection is closed.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct Moment {
-    snapshot: Snapshot,
-    now: UnixMillis,
-    /// `SWAPDB` may exchange them later.
-    keyspaces: Vec<(Database, Keyspace)>,
-    /// As `FUNCTION DUMP` replies.
-    libraries: Option<Vec<u8>>,
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+///
+/// # Errors
+/// If the replica may not be able to load it. The replica has got the reason then.
+pub(super) fn format(
+    server: &Server,
+    announced: Announced,
+    dump: &Dump,
+    to: &mut Pieces<'_>,
+) -> io::Result<Format> {
+    let newest = match server.config.current().replica_format {
+        ReplicaFormat::Redis6 => return Ok(Format::Redis6),
+        ReplicaFormat::Redis7 => return Ok(Format::Redis7),
+        ReplicaFormat::Redis7_4 => announced.format.or(Some(Format::Redis7_4)),
+        ReplicaFormat::Auto => announced.format,
+    };
+    let mut heartbeat = Counter::new(to);
+    let count = dump.count_field_deadlines(|| heartbeat.beat())?;
+    if let Some(format) = if count == 0 { Some(Format::Redis7) } else { newest } {
+        return Ok(format);
+    }
+    let text = format!(
+        "the replica may lose deadlines of hash fields (count: {count}), as only Redis 8 and Valkey 9 announce \
+         that they keep them. On the primary, set `replica-format redis-7.4` if the replica is Redis 7.4, or \
+         `replica-format redis-7` to accept the loss"
+    );
+    write!(to, "-ERR {text}\r\n")?;
+    to.flush()?;
+    server.ends_within(REFUSAL_DELAY);
+    Err(io::Error::other(text))
 }
 
-impl Moment {
-    /// The caller must have locked all keys.
-    pub fn take(server: &Server) -> Result<Moment, CommandError> {
-        let keyspace = |database| (database, server.databases.keyspace(database).clone());
-        Ok(Moment {
-            snapshot: server.store.snapshot()?,
-            now: server.store.now(),
-            keyspaces: server.databases.all().map(keyspace).collect(),
-            libraries: server.functions.for_snapshot(server)?,
-        })
+/// Returns the number of keys.
+pub(super) fn send(
+    server: &Server,
+    client: &Client,
+    announced: Announced,
+    (dump, format): (&Dump, Format),
+    to: &mut Pieces<'_>,
+) -> io::Result<u64> {
+    if !announced.finds_end {
+        let mut counter = Counter::new(to);
+        dump.write_rdb(&mut counter, format, &[])?;
+        let length = counter.bytes;
+        write!(to, "${length}\r\n")?;
+        let written = dump.write_rdb(&mut *to, format, &[])?;
+        server.feed.end_snapshot(client.id, Phase::Online);
+        return Ok(written.keys);
     }
-
-    /// The number of bytes that [`write`](Moment::write) writes. Sends empty lines to `replica` meanwhile.
-    pub fn measure(&self, server: &Server, replica: &mut impl Write) -> io::Result<u64> {
-        let mut counter = Counter { bytes: 0, replica, last_beat: clock::monotonic() };
-        self.write(server, &mut counter)?;
-        Ok(counter.bytes)
-    }
-
-    /// Returns the number of keys.
-    pub fn write(&self, server: &Server, to: impl Write) -> io::Result<u64> {
-        let settings = [("redis-ver", REDIS_VERSION), ("redis-bits", "64")];
-        let is_for_redis_6 = server.config.current().replica_format == ReplicaFormat::Redis6;
-        let begin =
-            if is_for_redis_6 { SnapshotWriter::begin_for_redis_6 } else { SnapshotWriter::begin };
-        let (mut writer, mut keys) = (begin(to, &settings)?, 0);
-        if let Some(libraries) = self.libraries.as_ref().filter(|_| !is_for_redis_6) {
-            writer.libraries(libraries)?;
-        }
-        for (database, keyspace) in &self.keyspaces {
-            let mut length = Some(self.snapshot.len(keyspace).map_err(io::Error::other)?);
-            for entry in self.snapshot.iter(keyspace) {
-                let Entry { key, value, tag, expires_at, .. } = entry.map_err(io::Error::other)?;
-                if is_reserved(&key) {
-                    continue;
-                }
-                let expires_at = expires_at.map(|at| server.store.clock().at_time_of_day(at));
-                let deadline = types::key_deadline(tag, &value, expires_at);
-                let mut charge = server.charge();
-                let (tag, value) = match is_root(tag) {
-                    true => self.gather(server, (tag, &value), &mut charge)?,
-                    false => (tag, value),
-                };
-                let payload = records::payload(tag, &value, self.now).ok_or_else(malformed)?;
-                let Payload::Dumped(payload) = payload else { continue };
-                // A replica may have fewer databases, so empty ones are left out.
-                if let Some(length) = length.take() {
-                    writer.database(database.0.into(), length)?;
-                }
-                let deadline = deadline.map(|at| records::time_of_day(&server.store, at));
-                let payload =
-                    if is_for_redis_6 { redis_6::payload(&payload) } else { (&payload).into() };
-                writer.entry(&key, &payload, deadline)?;
-                keys += 1;
-            }
-        }
-        writer.finish()?;
-        Ok(keys)
-    }
-
-    /// The large collection with this root as one value.
-    fn gather(
-        &self,
-        server: &Server,
-        (tag, root): (ValueTag, &[u8]),
-        charge: &mut Charge<'_>,
-    ) -> io::Result<(ValueTag, Vec<u8>)> {
-        let value_type = ValueType::of(tag).ok_or_else(malformed)?;
-        let range = CollectionId::of_root(root).zip(types::main_parts(value_type));
-        let range = range.map(|(id, parts)| id.range(parts)).ok_or_else(malformed)?;
-        let mut take = |bytes| match charge.take(bytes) {
-            true => Ok(()),
-            false => Err(io::Error::other(NO_MEMORY.to_string())),
-        };
-        let mut elements = Vec::new();
-        for entry in self.snapshot.range(server.databases.elements(), range) {
-            let Entry { key, value, .. } = entry.map_err(io::Error::other)?;
-            take(key.len() + value.len() + size_of::<Element>())?;
-            elements.push(Element { key, value });
-        }
-        if value_type == ValueType::String {
-            // Most chunks may be missing.
-            let last = elements.last().cloned().and_then(Chunks::ending_with);
-            take(last.map_or(0, |chunks| chunks.length()))?;
-        }
-        let bytes = types::gather(value_type, &mut elements.into_iter()).ok_or_else(malformed)?;
-        Ok((value_type.tag(), bytes))
-    }
+    let mark = random_id().map_err(io::Error::other)?;
+    write!(to, "$EOF:{mark}\r\n")?;
+    let written = dump.write_rdb(&mut *to, format, &[])?;
+    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
+    server.feed.end_snapshot(client.id, Phase::Loading);
+    to.write_all(mark.as_bytes())?;
+    Ok(written.keys)
 }
 
-fn malformed() -> io::Error {
-    io::Error::other("a stored value is malformed, or a later release wrote it")
-}
-
-/// Counts bytes, and shows a replica that the server is alive.
+/// Counts bytes, and shows a replica by empty lines that the server is alive.
 struct Counter<'r, W> {
     bytes: u64,
     replica: &'r mut W,
     last_beat: Duration,
 }
 
-impl<W: Write> Write for Counter<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes += bytes.len() as u64;
+impl<'r, W: Write> Counter<'r, W> {
+    fn new(replica: &'r mut W) -> Self {
+        Counter { bytes: 0, replica, last_beat: clock::monotonic() }
+    }
+
+    fn beat(&mut self) -> io::Result<()> {
         let now = clock::monotonic();
         if now.saturating_sub(self.last_beat) >= HEARTBEAT {
             self.last_beat = now;
             self.replica.write_all(b"\n")?;
             self.replica.flush()?;
         }
-        Ok(bytes.len())
+        Ok(())
+    }
+}
+
+impl<W: Write> Write for Counter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        self.beat().map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use aryavarth::Sequence;
 use parking_lot::{Condvar, Mutex};
 
 use crate::clock;
@@ -11,8 +12,22 @@ use crate::metrics::Outcome;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
+/// Whether the dump file is written at shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FinalSave {
+    #[default]
+    IfConfigured,
+    Always,
+    Never,
+}
+
 #[derive(Debug, Default)]
 pub struct Checkpoints {
+    final_save: Mutex<FinalSave>,
+    /// The last write of the store that the dump file has.
+    saved: AtomicU64,
+    /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
+    unlogged: AtomicU64,
     under_way: Mutex<bool>,
     ended: Condvar,
     failed: AtomicBool,
@@ -54,6 +69,33 @@ impl Checkpoints {
         }
         *self.under_way.lock() = false;
         self.ended.notify_one();
+    }
+
+    pub fn final_save(&self) -> FinalSave {
+        *self.final_save.lock()
+    }
+
+    pub fn set_final_save(&self, choice: FinalSave) {
+        *self.final_save.lock() = choice;
+    }
+
+    pub fn note_unlogged_change(&self) {
+        self.unlogged.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn unlogged_changes(&self) -> u64 {
+        self.unlogged.load(Ordering::Relaxed)
+    }
+
+    /// The dump file has the writes up to `sequence`, and this many of the unlogged changes.
+    pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
+        self.saved.store(sequence.0, Ordering::Relaxed);
+        self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
+    }
+
+    /// Number of changes that the dump file lacks. That of another store may have a higher sequence.
+    pub fn changes_until(&self, last: Sequence) -> u64 {
+        last.0.abs_diff(self.saved.load(Ordering::Relaxed)).saturating_add(self.unlogged_changes())
     }
 
     pub fn is_under_way(&self) -> bool {

@@ -47,6 +47,16 @@ impl RedisOptions {
         option(name).map_or("", |option| self.get(option))
     }
 
+    /// The value of the option with this name, if the operator has set it.
+    pub fn given(&self, name: &str) -> Option<&str> {
+        self.given.get(name).map(String::as_str)
+    }
+
+    /// Sets `save` to the default of Redis.
+    pub fn use_save_points_of_redis(&mut self) {
+        self.given.insert("save", "3600 1 300 100 60 10000".to_owned());
+    }
+
     pub(super) fn set(&mut self, option: &RedisOption, value: String) {
         self.given.insert(option.name, value);
     }

@@ -131,11 +131,17 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
-        why: "no snapshots are written by themselves",
+        has_effect: true,
+        why: "as in Redis, on a single or replicated server; without `save`, a dump file that exists gets Redis' default",
         options: &[
             live("save", Save, ""),
             live("dbfilename", FileName("dbfilename can't be a path, just a filename"), "dump.rdb"),
+        ],
+    },
+    Group {
+        has_effect: false,
+        why: "the dump file has one form, and a failed save loses no write",
+        options: &[
             live("rdb-del-sync-files", Switch, "no"),
             live("rdb-save-incremental-fsync", Switch, "yes"),
             fixed("rdbchecksum", Switch, "yes"),

@@ -203,7 +203,7 @@ fn options_without_effect_are_named_and_kept() {
         "--daemonize",
         "yes",
     ]);
-    assert_eq!(config.redis.without_effect().collect::<Vec<_>>(), ["save", "activedefrag", "hz"]);
+    assert_eq!(config.redis.without_effect().collect::<Vec<_>>(), ["activedefrag", "hz"]);
     let live = LiveConfig::new(config, &Sources::default());
     let set =
         |name: &str, value: &str| live.set(&[(name.as_bytes(), value.as_bytes())], |_| Ok(()));

@@ -111,8 +111,22 @@ words! {
 words! {
     /// The oldest release that can follow this server.
     pub enum ReplicaFormat {
+        /// What each replica announces that it can read.
+        Auto = "auto",
         Redis6 = "redis-6",
         Redis7 = "redis-7",
+        Redis7_4 = "redis-7.4",
+    }
+}
+
+words! {
+    /// The oldest release that can load the dump file.
+    pub enum RdbFormat {
+        /// The oldest one that keeps all data.
+        Auto = "auto",
+        Redis7 = "redis-7",
+        Redis7_4 = "redis-7.4",
+        Valkey9 = "valkey-9",
     }
 }
 
@@ -140,6 +154,7 @@ kinds_of_words!(
     LogLevel,
     LogFormat,
     OnDamage,
+    RdbFormat,
     Reads,
     ReplicaFormat,
     ReplicaReads,

@@ -27,6 +27,13 @@ impl Object {
             Object::Stream(_) => ValueType::Stream,
         }
     }
+
+    /// Converts the deadlines of the fields of a hash to another clock.
+    pub fn convert_field_deadlines(&mut self, convert: impl Fn(u64) -> u64) {
+        if let Object::Hash(fields) = self {
+            fields.iter_mut().for_each(|field| field.expires_at = field.expires_at.map(&convert));
+        }
+    }
 }
 
 /// A field of a hash.

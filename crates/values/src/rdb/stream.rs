@@ -132,20 +132,26 @@ fn entries_up_to(stream: &Stream, id: EntryId) -> Option<u64> {
     }
 }
 
-/// Writes a stream as Redis 7.0 does.
-/// Writes the first or the second layout.
-pub(super) fn write(stream: &Stream, layout: Layout, out: &mut Vec<u8>) {
-    let nodes = stream.entries.nodes();
-    write_length(out, nodes.len() as u64);
-    for (id, packed) in nodes {
+/// Writes the nodes, without their count.
+pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
+    for (id, packed) in entries.nodes() {
         write_string(out, &id_bytes(id));
         write_length(out, packed.len() as u64);
         out.extend_from_slice(packed);
     }
-    write_length(out, stream.entries.len() as u64);
+}
+
+/// Writes what follows the nodes, in the first or the second layout.
+pub(super) fn write_state(
+    stream: &Stream,
+    (length, first_id): (u64, Option<EntryId>),
+    layout: Layout,
+    out: &mut Vec<u8>,
+) {
+    write_length(out, length);
     write_id(out, stream.last_id);
     if layout > Layout::First {
-        write_id(out, stream.entries.first_id().unwrap_or_default());
+        write_id(out, first_id.unwrap_or_default());
         write_id(out, stream.max_deleted_id);
         write_length(out, stream.entries_added);
     }

@@ -1,10 +1,13 @@
-//! Writes a value of any type.
+//! Writes a value of any type, at once or in pieces.
 
-use super::object::{Field, Object};
-use super::read::kind;
+use aryavarth_topology::ValueType;
+
+use super::object::{EntryId, Field, Object, Stream};
+use super::read::{Dialect, kind};
 use super::stream::Layout;
 use super::string::{write_length, write_string};
 use super::{decode, seal, stream};
+use crate::hash::LATEST_DEADLINE;
 
 /// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0 and 7.4.
 const VERSION_2_6: u16 = 6;
@@ -12,6 +15,34 @@ const VERSION_4_0: u16 = 8;
 const VERSION_5_0: u16 = 9;
 const VERSION_7_0: u16 = 10;
 const VERSION_7_4: u16 = 12;
+
+/// The oldest release that reads what is written. Redis and Valkey do not read each other's deadlines
+/// of fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Without functions, deadlines of fields, and some counters of streams.
+    Redis6,
+    /// Without deadlines of fields. Valkey reads it, too.
+    Redis7,
+    Redis7_4,
+    Valkey9,
+}
+
+impl Format {
+    pub fn has_field_deadlines(self) -> bool {
+        matches!(self, Format::Redis7_4 | Format::Valkey9)
+    }
+
+    /// The first bytes of a file.
+    pub fn header(self) -> &'static [u8] {
+        match self {
+            Format::Redis6 => b"REDIS0009",
+            Format::Redis7 => b"REDIS0010",
+            Format::Redis7_4 => b"REDIS0012",
+            Format::Valkey9 => b"VALKEY080",
+        }
+    }
+}
 
 /// Serialises a string.
 pub fn encode_string(value: &[u8]) -> Vec<u8> {
@@ -21,65 +52,142 @@ pub fn encode_string(value: &[u8]) -> Vec<u8> {
     seal(out, VERSION_2_6)
 }
 
-/// Serialises a value.
+/// Serialises a value as the oldest Redis that can represent it.
 pub fn encode(object: &Object) -> Vec<u8> {
-    let mut out = Vec::new();
-    let version = match object {
-        Object::String(value) => return encode_string(value),
-        Object::List(items) => write_strings(&mut out, kind::LIST, items),
-        Object::Set(members) => write_strings(&mut out, kind::SET, members),
-        Object::SortedSet(members) => {
-            out.push(kind::SORTED_SET);
-            write_length(&mut out, members.len() as u64);
-            for (member, score) in members {
-                write_string(&mut out, member);
-                out.extend_from_slice(&score.to_le_bytes());
-            }
-            VERSION_4_0
-        }
-        Object::Hash(fields) => write_hash(&mut out, fields),
-        Object::Stream(entries) => {
-            out.push(kind::STREAM_2);
-            stream::write(entries, Layout::Second, &mut out);
-            VERSION_7_0
-        }
-    };
+    encode_for(object, Format::Redis7_4)
+}
+
+/// Serialises a value, without what the format cannot represent.
+pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
+    let outline = Outline::of(object, format);
+    let (kind, version) = outline.kind();
+    let mut out = vec![kind];
+    outline.write_whole(object, &mut out);
     seal(out, version)
 }
 
 /// The payload of a stream in the form of Redis 5 and 6, from what [`encode`] returns. `None` for other types.
 pub fn stream_for_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
     payload.first().filter(|kind| **kind == kind::STREAM_2)?;
-    let Object::Stream(entries) = decode(payload, usize::MAX).ok()? else { return None };
-    let mut out = vec![kind::STREAM_1];
-    stream::write(&entries, Layout::First, &mut out);
-    Some(seal(out, VERSION_5_0))
+    Some(encode_for(&decode(payload, usize::MAX).ok()?, Format::Redis6))
 }
 
-fn write_strings(out: &mut Vec<u8>, kind: u8, strings: &[Vec<u8>]) -> u16 {
-    out.push(kind);
-    write_length(out, strings.len() as u64);
-    strings.iter().for_each(|string| write_string(out, string));
-    VERSION_2_6
+/// What the format needs to know of a value before its elements.
+pub(super) struct Outline {
+    format: Format,
+    value_type: ValueType,
+    /// Number of elements; of bytes of a string; of nodes of a stream.
+    count: u64,
+    /// Number of fields with a deadline, and the first of these deadlines.
+    pub field_deadlines: u64,
+    first_deadline: Option<u64>,
+    /// Number of entries of a stream, and the first id.
+    entries: u64,
+    first_id: Option<EntryId>,
 }
 
-fn write_hash(out: &mut Vec<u8>, fields: &[Field]) -> u16 {
-    let first = fields.iter().filter_map(|field| field.expires_at).min();
-    match first {
-        None => out.push(kind::HASH),
-        Some(first) => {
-            out.push(kind::EXPIRING_HASH);
-            out.extend_from_slice(&first.to_le_bytes());
+impl Outline {
+    pub fn new(value_type: ValueType, format: Format) -> Outline {
+        let (first_deadline, first_id) = (None, None);
+        let (count, field_deadlines, entries) = (0, 0, 0);
+        Outline { format, value_type, count, field_deadlines, first_deadline, entries, first_id }
+    }
+
+    pub fn of(object: &Object, format: Format) -> Outline {
+        let mut outline = Outline::new(object.value_type(), format);
+        outline.add(object);
+        outline
+    }
+
+    /// Counts the next piece of the value.
+    pub fn add(&mut self, piece: &Object) {
+        self.count += match piece {
+            Object::String(bytes) => bytes.len(),
+            Object::List(strings) | Object::Set(strings) => strings.len(),
+            Object::SortedSet(members) => members.len(),
+            Object::Hash(fields) => {
+                let deadlines = fields.iter().filter_map(|field| field.expires_at);
+                self.field_deadlines += deadlines.clone().count() as u64;
+                self.first_deadline = deadlines.chain(self.first_deadline).min();
+                fields.len()
+            }
+            Object::Stream(stream) => {
+                self.entries += stream.entries.len() as u64;
+                self.first_id = self.first_id.or_else(|| stream.entries.first_id());
+                stream.entries.nodes().len()
+            }
+        } as u64;
+    }
+
+    /// The number of the type, and the first version that has it.
+    pub fn kind(&self) -> (u8, u16) {
+        match (self.value_type, self.format, self.first_deadline) {
+            (ValueType::String, ..) => (kind::STRING, VERSION_2_6),
+            (ValueType::List, ..) => (kind::LIST, VERSION_2_6),
+            (ValueType::Set, ..) => (kind::SET, VERSION_2_6),
+            (ValueType::SortedSet, ..) => (kind::SORTED_SET, VERSION_4_0),
+            (ValueType::Hash, Format::Redis7_4, Some(_)) => (kind::EXPIRING_HASH, VERSION_7_4),
+            // Valkey has its own meaning for this number.
+            (ValueType::Hash, Format::Valkey9, Some(_)) => {
+                (kind::EXPIRING_HASH_OLD, Dialect::VALKEY_9)
+            }
+            (ValueType::Hash, ..) => (kind::HASH, VERSION_2_6),
+            (ValueType::Stream, Format::Redis6, _) => (kind::STREAM_1, VERSION_5_0),
+            (ValueType::Stream, ..) => (kind::STREAM_2, VERSION_7_0),
         }
     }
-    write_length(out, fields.len() as u64);
-    for field in fields {
-        if let Some(first) = first {
-            // The distance from the first deadline, plus one.
-            write_length(out, field.expires_at.map_or(0, |at| (at - first).saturating_add(1)));
+
+    /// Writes a value that has one piece.
+    pub fn write_whole(&self, object: &Object, out: &mut Vec<u8>) {
+        if let Object::String(bytes) = object {
+            return write_string(out, bytes);
+        }
+        self.write_start(out);
+        self.write_piece(object, out);
+        if let Object::Stream(stream) = object {
+            self.write_stream_state(stream, out);
+        }
+    }
+
+    pub fn write_start(&self, out: &mut Vec<u8>) {
+        if let (Format::Redis7_4, Some(first)) = (self.format, self.first_deadline) {
+            out.extend_from_slice(&first.min(LATEST_DEADLINE).to_le_bytes());
+        }
+        write_length(out, self.count);
+    }
+
+    pub fn write_piece(&self, piece: &Object, out: &mut Vec<u8>) {
+        match piece {
+            Object::String(bytes) => out.extend_from_slice(bytes),
+            Object::List(strings) | Object::Set(strings) => {
+                strings.iter().for_each(|string| write_string(out, string));
+            }
+            Object::SortedSet(members) => {
+                for (member, score) in members {
+                    write_string(out, member);
+                    out.extend_from_slice(&score.to_le_bytes());
+                }
+            }
+            Object::Hash(fields) => fields.iter().for_each(|field| self.write_field(field, out)),
+            Object::Stream(stream) => stream::write_nodes(&stream.entries, out),
+        }
+    }
+
+    /// Writes what follows the entries of a stream.
+    pub fn write_stream_state(&self, state: &Stream, out: &mut Vec<u8>) {
+        let layout = if self.format == Format::Redis6 { Layout::First } else { Layout::Second };
+        stream::write_state(state, (self.entries, self.first_id), layout, out);
+    }
+
+    fn write_field(&self, field: &Field, out: &mut Vec<u8>) {
+        if let (Format::Redis7_4, Some(first)) = (self.format, self.first_deadline) {
+            let distance = |at: u64| at.min(LATEST_DEADLINE) - first.min(LATEST_DEADLINE);
+            write_length(out, field.expires_at.map_or(0, |at| distance(at) + 1));
         }
         write_string(out, &field.name);
         write_string(out, &field.value);
+        if let (Format::Valkey9, Some(_)) = (self.format, self.first_deadline) {
+            out.extend_from_slice(&field.expires_at.unwrap_or(u64::MAX).to_le_bytes());
+        }
     }
-    if first.is_some() { VERSION_7_4 } else { VERSION_2_6 }
 }

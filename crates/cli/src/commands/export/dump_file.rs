@@ -1,192 +1,156 @@
-//! `export FILE.rdb`: all databases as a dump file, which Redis 7.0 and later load at their start.
+//! `export FILE.rdb`: all databases as a dump file, which Redis or Valkey load at their start.
 
-use std::io;
+use std::io::{self, Write};
 
-use aryavarth::{Error, Keyspace, ValueTag};
-use aryavarth_topology::Database;
-use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
-use aryavarth_values::rdb::{SnapshotWriter, Written, encode, encode_string};
+use aryavarth::UnixMillis;
+use aryavarth_topology::ValueType;
+use aryavarth_values::dump::{Key, Reader, Value};
+use aryavarth_values::rdb::{Format, SnapshotWriter};
 use aryavarth_values::types;
 
-use super::{Damage, PROGRESS_STEP, Records};
+use super::losses::Losses;
+use super::source::{Counter, Source, databases};
+use super::{Damage, OnDamage};
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, warn};
+use crate::failure::{Failure, Result};
 use crate::files::Target;
-use crate::output::counted;
-use crate::progress::{Progress, Unit};
-use crate::remote::{RemoteStore, now};
+use crate::remote::now;
 use crate::spelling::named;
-use crate::store::{Detail, Directory, Flow, Query, Record, Span};
+use crate::store::{Directory, Flow, dump_failure};
 
-/// Writes everything to `target`, and returns the number of keys.
-pub fn write(source: &mut Records, target: Target<'_>, damage: &mut Damage) -> Result<u64> {
+type Writer<'t, 'a> = SnapshotWriter<Sink<'t, 'a>>;
+
+/// Writes everything to `target`, and returns the number of keys. The file has the format `newest` only if
+/// Redis 7.0 cannot represent the data.
+pub fn write(
+    source: &mut Source,
+    target: &mut Target<'_>,
+    newest: Format,
+    damage: &mut Damage,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let needs_newest = newest.has_field_deadlines() && has_field_deadlines(source)?;
+    let format = if needs_newest { newest } else { Format::Redis7 };
     let seconds = (now().0 / 1000).to_string();
     let settings = [("redis-bits", "64"), ("ctime", &seconds)];
-    let mut file = DumpFile {
-        target,
-        writer: SnapshotWriter::begin(Vec::new(), &settings).map_err(malformed)?,
-        progress: Progress::new("exporting", Unit::Entries),
-        total: 0,
-        written: 0,
-        without_field_expiry: 0,
+    let mut writer = SnapshotWriter::begin(Sink(target), format, &settings).map_err(failure)?;
+    if let Some(libraries) = source.libraries(damage, lost)? {
+        writer.libraries(&libraries).map_err(failure)?;
+    }
+    let written = match source {
+        Source::Directory(directory, _) => write_directory(directory, &mut writer, damage, lost)?,
+        Source::Server(_) => write_records(source, &mut writer, damage, lost)?,
     };
-    match source {
-        Records::Directory(directory, _) => file.directory(directory, damage)?,
-        Records::Server(server) => file.server(server, damage)?,
-    }
-    if file.without_field_expiry > 0 {
-        let hashes = counted(file.without_field_expiry, "hash");
-        let text = format!(
-            "fields of {hashes} no longer expire, as Redis 7.0 has no such fields: --format jsonl preserves them"
-        );
-        warn(damage.style, Exit::Input, &text);
-    }
-    let DumpFile { mut target, writer, written, .. } = file;
-    target.write(&writer.finish().map_err(malformed)?)?;
-    target.finish()?;
+    lost.field_deadlines = writer.lost_field_deadlines();
+    writer.finish().map_err(failure)?;
     Ok(written)
 }
 
-fn malformed(error: io::Error) -> Failure {
-    Failure::new(Exit::Damage, error.to_string())
-}
-
-struct DumpFile<'a> {
-    target: Target<'a>,
-    /// Has only the bytes that were not passed to `target` yet.
-    writer: SnapshotWriter<Vec<u8>>,
-    progress: Progress,
-    /// Number of keys of the databases so far, about.
-    total: u64,
-    written: u64,
-    without_field_expiry: u64,
-}
-
-impl DumpFile<'_> {
-    /// Writes the databases that a server would have in this directory, or the keyspace that the user has named.
-    fn directory(&mut self, directory: &Directory, damage: &mut Damage) -> Result<()> {
-        if directory.is_named {
-            return self.keyspace(0, directory, &directory.keyspace, damage);
-        }
-        if let Some(libraries) = directory.store.get(FUNCTIONS)? {
-            self.writer.libraries(&libraries).map_err(malformed)?;
-        }
-        let mut others = 0;
-        for known in directory.keyspaces().into_iter().filter(|known| known.len > 0) {
-            match database(&known.name) {
-                Some(Database(number)) => {
-                    let keyspace = directory.store.keyspace(&known.name, known.kind)?;
-                    self.keyspace(number.into(), directory, &keyspace, damage)?;
-                }
-                None => others += 1,
+/// Reads all keys, as the header of the file depends on the answer.
+fn has_field_deadlines(source: &mut Source) -> Result<bool> {
+    let lost = &mut Losses::default();
+    if let Source::Directory(directory, _) = source {
+        let reader = Reader::new(&directory.store)?.salvaging();
+        for (_, keyspace) in databases(directory, lost)? {
+            // The export itself reports what cannot be read.
+            let mut entries = keyspace.export()?.flatten();
+            if entries.any(|entry| reader.field_deadlines(&entry).is_ok_and(|count| count > 0)) {
+                return Ok(true);
             }
         }
-        if others > 0 {
-            let text = format!(
-                "skipped {}, which no server shows as a database: choose one with --keyspace",
-                counted(others, "keyspace")
-            );
-            warn(damage.style, Exit::Input, &text);
-        }
-        Ok(())
+        return Ok(false);
     }
+    let mut has_any = false;
+    source.records(&mut Damage::stopping(), lost, &mut |_, record| {
+        has_any = !types::field_deadlines(record.tag, &record.value, UnixMillis(0)).is_empty();
+        Ok(if has_any { Flow::Stop } else { Flow::Continue })
+    })?;
+    Ok(has_any)
+}
 
-    fn keyspace(
-        &mut self,
-        number: u64,
-        directory: &Directory,
-        keyspace: &Keyspace,
-        damage: &mut Damage,
-    ) -> Result<()> {
-        self.database(number, keyspace.len())?;
+fn write_directory(
+    directory: &Directory,
+    writer: &mut Writer<'_, '_>,
+    damage: &mut Damage,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let reader = match damage.on_damage {
+        OnDamage::Stop => Reader::new(&directory.store)?,
+        OnDamage::LeaveOut => Reader::new(&directory.store)?.salvaging(),
+    };
+    let (mut counter, mut written) = (Counter::new(), 0);
+    for (database, keyspace) in databases(directory, lost)? {
+        // The reader of the file may have fewer databases.
+        if !keyspace.is_empty() {
+            writer.database(database, keyspace.len()).map_err(failure)?;
+        }
+        counter.total += keyspace.len();
         for entry in keyspace.export()? {
             match entry {
-                Ok(entry) if is_reserved(&entry.key) => {}
+                Ok(entry) if ValueType::of(entry.tag).is_none() => lost.unknown_types += 1,
                 Ok(entry) => {
-                    let mut leave_out = |error: Error| damage.leave_out_one(error);
-                    let large = &directory.large_collections;
-                    let record = large.resolve(entry.into(), Detail::Everything, &mut leave_out)?;
-                    record.map_or(Ok(()), |record| self.record(&record))?;
+                    let name = named(&entry.key);
+                    let key = reader.key(entry).map_err(|it| failure(it).prefixed(&name))?;
+                    written +=
+                        key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)).map_err(failure)?;
                 }
                 Err(error) => damage.leave_out_one(error)?,
             }
+            reader.take_unreadable().iter().for_each(|error| damage.leave_out(error));
+            counter.count();
         }
-        Ok(())
     }
+    Ok(written)
+}
 
-    fn server(&mut self, server: &mut RemoteStore, damage: &Damage) -> Result<()> {
-        if let Some(libraries) = server.functions()? {
-            self.writer.libraries(&libraries).map_err(malformed)?;
+fn write_records(
+    source: &mut Source,
+    writer: &mut Writer<'_, '_>,
+    damage: &mut Damage,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let (mut selected, mut written) = (None, 0);
+    source.records(damage, lost, &mut |database, record| {
+        if selected.replace(database) != Some(database) {
+            writer.database(database, 0).map_err(failure)?;
         }
-        let query = Query { prefix: b"", span: Span::default(), detail: Detail::Everything };
-        let mut unknown = 0;
-        for number in server.databases()? {
-            server.select(number)?;
-            self.database(number, server.count(None)?)?;
-            unknown += server.list(&query, &mut |record| {
-                self.record(&record)?;
-                Ok(Flow::Continue)
-            })?;
-        }
-        if unknown > 0 {
-            let text = format!("skipped {} of unknown types", counted(unknown, "key"));
-            warn(damage.style, Exit::Input, &text);
-        }
-        Ok(())
-    }
-
-    fn database(&mut self, number: u64, keys: u64) -> Result<()> {
-        self.total += keys;
-        self.writer.database(number, keys).map_err(malformed)
-    }
-
-    fn record(&mut self, record: &Record) -> Result<()> {
-        let payload = match record.tag {
-            ValueTag::PLAIN => encode_string(&record.value),
-            tag => {
-                let object = types::unpack(tag, &record.value).ok_or_else(|| {
-                    let text = format!("the value of {} is malformed", named(&record.key));
-                    Failure::new(Exit::Damage, text)
-                })?;
-                encode(&object)
-            }
-        };
+        let object = types::unpack(record.tag, &record.value).ok_or_else(|| {
+            Failure::new(Exit::Damage, format!("the value of {} is malformed", named(&record.key)))
+        })?;
         let expires_at = record.expires_at.map(|at| at.0);
-        let written = self.writer.entry(&record.key, &payload, expires_at).map_err(malformed)?;
-        self.without_field_expiry += u64::from(written == Written::WithoutFieldExpiry);
-        self.target.write(self.writer.get_mut())?;
-        self.writer.get_mut().clear();
-        self.written += 1;
-        if self.written.is_multiple_of(PROGRESS_STEP) {
-            self.progress.update(self.written, Some(self.total));
-        }
+        let key = Key { name: record.key, expires_at, value: Value::Whole(object) };
+        written += 1;
+        writer.key(&key).map(|()| Flow::Continue).map_err(failure)
+    })?;
+    Ok(written)
+}
+
+/// Passes the bytes of the file to the target.
+struct Sink<'t, 'a>(&'t mut Target<'a>);
+
+/// A failure of the target, on its way through the writer.
+#[derive(Debug)]
+struct Unwritten(Failure);
+
+impl std::fmt::Display for Unwritten {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("cannot write the export")
+    }
+}
+
+impl std::error::Error for Unwritten {}
+
+impl Write for Sink<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|failure| io::Error::other(Unwritten(failure)))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// The database for which a server has a keyspace with this name.
-fn database(keyspace: &str) -> Option<Database> {
-    let number = keyspace.strip_prefix("db").and_then(|number| number.parse().ok());
-    let database = Database(number.unwrap_or(0));
-    (database.keyspace_name() == keyspace).then_some(database)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keyspaces_of_databases_are_known_by_their_names() {
-        for (name, number) in [
-            ("default", Some(0)),
-            ("db1", Some(1)),
-            ("db70", Some(70)),
-            ("db0", None),
-            ("db01", None),
-            ("db99999", None),
-            ("people", None),
-        ] {
-            assert_eq!(database(name), number.map(Database), "{name}");
-        }
-    }
+fn failure(error: io::Error) -> Failure {
+    error.downcast().map_or_else(dump_failure, |Unwritten(failure)| failure)
 }

@@ -84,7 +84,14 @@ fn flush(
         reply.ok();
         return Ok(());
     }
-    cx.offload_ok(reply, move |server| all_keys::remove(server, &databases))
+    let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
+    cx.offload_ok(reply, move |server| {
+        all_keys::remove(server, &databases)?;
+        if is_all {
+            crate::dump_files::schedule::after_flush(server);
+        }
+        Ok(())
+    })
 }
 
 /// `FLUSHALL SHARDS LOADING|FOLLOWING shard …` of the node that follows a Redis. Fails unless this node leads

@@ -10,12 +10,11 @@ use std::sync::atomic::Ordering;
 use crate::cluster::NotWhole;
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::dump_files;
+use crate::dump_files::{self, AtShutdown};
 use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
 use crate::metrics::Outcome;
 use crate::resp::{Args, Reply};
-use crate::server::Server;
-use crate::server::checkpoints::Busy;
+use crate::server::checkpoints::{Busy, FinalSave};
 use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -82,36 +81,7 @@ const BUSY: CommandError = CommandError::text("ERR Background save already in pr
 /// `SAVE`
 pub(crate) fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.server().checkpoints.begin().map_err(|Busy| BUSY)?;
-    cx.offload_ok(reply, write_files)
-}
-
-/// Writes a checkpoint and the dump file, after
-/// [`Checkpoints::begin`](crate::server::checkpoints::Checkpoints::begin).
-fn write_files(server: &Arc<Server>) -> CommandResult {
-    let outcome = server.store.checkpoint().map_err(CommandError::from).and_then(|()| dump(server));
-    match &outcome {
-        Ok(()) => {
-            server.last_save.store(crate::clock::wall().as_secs(), Ordering::Relaxed);
-            tracing::debug!("checkpoint written");
-        }
-        Err(error) => tracing::warn!(%error, "save failed"),
-    }
-    server.checkpoints.end((&outcome).into());
-    outcome
-}
-
-/// Writes `dbfilename`, with which a Redis can continue.
-fn dump(server: &Arc<Server>) -> CommandResult {
-    if !server.writes_dump_file.load(Ordering::Relaxed) {
-        return Ok(());
-    }
-    let config = server.config.current();
-    let name = config.redis.named("dbfilename");
-    let path = config.dir.join(name);
-    let keys = dump_files::save(server, &path).map_err(CommandError::because)?;
-    tracing::info!(file = %path.display(), keys, "dump file written");
-    dump_files::warn_of_append_only(&config);
-    Ok(())
+    cx.offload_ok(reply, |server| dump_files::save(server, AtShutdown::Abort))
 }
 
 /// `BGSAVE [SCHEDULE]`, and `BGSAVE TO directory` for a copy of the store.
@@ -131,8 +101,8 @@ fn background_save(
     let own = Arc::clone(server);
     // A thread of its own, as other work need not wait for a large file.
     let started = std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
-        // `write_files` logs a failure, and INFO shows it.
-        let _ = write_files(&own);
+        // `save` logs a failure, and INFO shows it.
+        let _ = dump_files::save(&own, AtShutdown::Abort);
     });
     if let Err(error) = started {
         server.checkpoints.end(Outcome::Failed);
@@ -199,8 +169,8 @@ fn time(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandR
     Ok(())
 }
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` also writes
-/// the dump file.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
+/// decide on the dump file in place of the option `save`.
 fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (mut save, mut nosave, mut abort, mut force) = (false, false, false, false);
     for at in 1..args.len() {
@@ -223,13 +193,18 @@ fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if save {
         return cx.offload(reply, move |server, _| {
             server.checkpoints.begin_next();
-            let saved = write_files(server);
+            let saved = dump_files::save(server, AtShutdown::Abort);
             if force || saved.is_ok() {
+                let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
+                server.checkpoints.set_final_save(last);
                 server.end();
                 return Ok(());
             }
             saved
         });
+    }
+    if nosave {
+        cx.server().checkpoints.set_final_save(FinalSave::Never);
     }
     cx.server().end();
     Ok(())

@@ -21,6 +21,7 @@ use crate::resp::{Args, Reply};
 use crate::server::build::random_id;
 use crate::session::ReplyMode;
 use crate::value::integer;
+use crate::value::rdb::Format;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
@@ -57,6 +58,8 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         let value = &args[at + 1];
         match args[at].to_ascii_lowercase().as_slice() {
             b"rdb-only" => announced.only_snapshot = value == b"1",
+            // Redis announces no version, but only Redis 8 has this capability.
+            b"capa" if value == b"rdb-channel-repl" => announced.format = Some(Format::Redis7_4),
             b"capa" => announced.finds_end |= value.eq_ignore_ascii_case(b"eof"),
             b"rdb-filter-only" => {
                 announced.only_functions = match value {
@@ -71,8 +74,12 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
             b"listening-port" => {
                 announced.port = parse_number(value).and_then(|it| it.try_into().ok()).unwrap_or(0);
             }
-            // They describe the replica.
-            b"ip-address" | b"version" => {}
+            // Valkey and this server announce it.
+            b"version" => {
+                let major = value.split(|byte| *byte == b'.').next().and_then(parse_number);
+                announced.format = major.filter(|major| *major >= 9).map(|_| Format::Valkey9);
+            }
+            b"ip-address" => {}
             name => {
                 let name = clipped(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));

@@ -52,6 +52,7 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
     };
     server.exclusively(|| {
         let remove = || server.notifier.flush(|| remove_all(server, databases));
+        server.checkpoints.note_unlogged_change();
         server.feed.described_as(&commands, remove)
     })
 }

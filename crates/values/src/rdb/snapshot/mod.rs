@@ -25,7 +25,7 @@ use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
 
-pub use writer::{SnapshotWriter, Written};
+pub use writer::SnapshotWriter;
 
 /// Opcodes. They have the place of a value's type.
 mod opcode {

@@ -1,31 +1,21 @@
-//! Writes a snapshot that Redis 7.0 and all later releases load.
-//!
-//! A value comes as a payload of `DUMP`: its type and its bytes are those of the file.
+//! Writes a snapshot that Redis or Valkey loads. Only one piece of a value is in memory at a time.
 
 use std::io::{self, Write};
 
 use super::opcode;
-use crate::rdb::object::Object;
+use crate::dump::{Key, Value};
 use crate::rdb::string::{write_length, write_string};
-use crate::rdb::{DumpError, crc64, decode_any_version, encode, open};
-
-/// The version of Redis 7.0.
-const VERSION: u16 = 10;
-
-/// Whether all of a value is in the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
-    Whole,
-    /// Redis 7.0 has no fields that expire: they stay until the hash is deleted.
-    WithoutFieldExpiry,
-}
+use crate::rdb::write::{Format, Outline};
+use crate::rdb::{DumpError, crc64, open};
 
 /// Writes a snapshot from front to back.
 pub struct SnapshotWriter<W> {
     to: W,
+    format: Format,
     checksum: u64,
     /// The next part, which is written at once.
     part: Vec<u8>,
+    lost_field_deadlines: u64,
 }
 
 impl<W: Write> SnapshotWriter<W> {
@@ -33,26 +23,9 @@ impl<W: Write> SnapshotWriter<W> {
     ///
     /// # Errors
     /// Those of `to`.
-    pub fn begin(to: W, settings: &[(&str, &str)]) -> io::Result<SnapshotWriter<W>> {
-        SnapshotWriter::begin_version(to, VERSION, settings)
-    }
-
-    /// As [`begin`](SnapshotWriter::begin), for Redis 5 and 6. The caller must add no libraries, and only
-    /// streams from [`stream_for_redis_6`](crate::rdb::stream_for_redis_6).
-    ///
-    /// # Errors
-    /// Those of `to`.
-    pub fn begin_for_redis_6(to: W, settings: &[(&str, &str)]) -> io::Result<SnapshotWriter<W>> {
-        SnapshotWriter::begin_version(to, VERSION - 1, settings)
-    }
-
-    fn begin_version(
-        to: W,
-        version: u16,
-        settings: &[(&str, &str)],
-    ) -> io::Result<SnapshotWriter<W>> {
-        let mut writer = SnapshotWriter { to, checksum: 0, part: Vec::new() };
-        writer.part.extend_from_slice(format!("REDIS{version:04}").as_bytes());
+    pub fn begin(to: W, format: Format, settings: &[(&str, &str)]) -> io::Result<Self> {
+        let part = format.header().to_vec();
+        let mut writer = SnapshotWriter { to, format, checksum: 0, part, lost_field_deadlines: 0 };
         for (name, value) in settings {
             writer.part.push(opcode::SETTING);
             write_string(&mut writer.part, name.as_bytes());
@@ -62,16 +35,20 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(writer)
     }
 
-    /// The target. What is written is complete up to the last call.
-    pub fn get_mut(&mut self) -> &mut W {
-        &mut self.to
+    /// Number of fields so far whose deadline the format cannot represent.
+    pub fn lost_field_deadlines(&self) -> u64 {
+        self.lost_field_deadlines
     }
 
-    /// Adds the libraries of a payload of `FUNCTION DUMP`. They come before the databases.
+    /// Adds the libraries of a payload of `FUNCTION DUMP`. They come before the databases. Redis 6
+    /// gets none.
     ///
     /// # Errors
     /// Those of `to`, and [`io::ErrorKind::InvalidData`] if the payload is corrupt.
     pub fn libraries(&mut self, payload: &[u8]) -> io::Result<()> {
+        if self.format == Format::Redis6 {
+            return Ok(());
+        }
         let (body, _) = open(payload).map_err(invalid)?;
         self.part.extend_from_slice(body);
         self.write()
@@ -90,35 +67,48 @@ impl<W: Write> SnapshotWriter<W> {
         self.write()
     }
 
-    /// Adds a key with a payload of `DUMP`. `expires_at` is in milliseconds since 1970.
+    /// Adds a key. Reads a large value twice, as its length precedes its elements.
     ///
     /// # Errors
-    /// Those of `to`, and [`io::ErrorKind::InvalidData`] if the payload is corrupt.
-    pub fn entry(
-        &mut self,
-        key: &[u8],
-        payload: &[u8],
-        expires_at: Option<u64>,
-    ) -> io::Result<Written> {
-        let (mut body, version) = open(payload).map_err(invalid)?;
-        let older;
-        let mut written = Written::Whole;
-        if version > VERSION {
-            older = older_form(payload)?;
-            (body, _) = open(&older).map_err(invalid)?;
-            written = Written::WithoutFieldExpiry;
+    /// Those of `to`, and of the reader of the key.
+    pub fn key(&mut self, key: &Key<'_>) -> io::Result<()> {
+        match &key.value {
+            Value::Whole(object) => {
+                let outline = Outline::of(object, self.format);
+                self.begin_key(key, &outline);
+                outline.write_whole(object, &mut self.part);
+            }
+            Value::Large(large) => {
+                let mut outline = Outline::new(large.value_type, self.format);
+                for piece in large.pieces() {
+                    outline.add(&piece?);
+                    // The target can show that the server is alive, or end the work.
+                    let _ = self.to.write(&[])?;
+                }
+                self.begin_key(key, &outline);
+                outline.write_start(&mut self.part);
+                for piece in large.pieces() {
+                    outline.write_piece(&piece?, &mut self.part);
+                    self.write()?;
+                }
+                if let Some(state) = large.stream_state()? {
+                    outline.write_stream_state(&state, &mut self.part);
+                }
+            }
         }
-        let (kind, value) = body.split_first().ok_or_else(|| invalid(DumpError::Format))?;
-        if let Some(at) = expires_at {
+        self.write()
+    }
+
+    fn begin_key(&mut self, key: &Key<'_>, outline: &Outline) {
+        if !self.format.has_field_deadlines() {
+            self.lost_field_deadlines += outline.field_deadlines;
+        }
+        if let Some(at) = key.expires_at {
             self.part.push(opcode::MILLISECONDS);
             self.part.extend_from_slice(&at.to_le_bytes());
         }
-        self.part.push(*kind);
-        write_string(&mut self.part, key);
-        self.write()?;
-        self.checksum = crc64::extend(self.checksum, value);
-        self.to.write_all(value)?;
-        Ok(written)
+        self.part.push(outline.kind().0);
+        write_string(&mut self.part, &key.name);
     }
 
     /// Writes the end, and returns the target.
@@ -138,15 +128,6 @@ impl<W: Write> SnapshotWriter<W> {
         self.part.clear();
         Ok(())
     }
-}
-
-/// The value without the expiry of fields.
-fn older_form(payload: &[u8]) -> io::Result<Vec<u8>> {
-    let mut object = decode_any_version(payload, usize::MAX).map_err(invalid)?;
-    if let Object::Hash(fields) = &mut object {
-        fields.iter_mut().for_each(|field| field.expires_at = None);
-    }
-    Ok(encode(&object))
 }
 
 fn invalid(error: DumpError) -> io::Error {

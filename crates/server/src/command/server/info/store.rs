@@ -34,7 +34,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         page.line("loading_eta_seconds", left as u64);
     }
     page.line("async_loading", 0);
-    page.line("rdb_changes_since_last_save", 0);
+    page.line("rdb_changes_since_last_save", crate::dump_files::schedule::unsaved_changes(server));
     page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_under_way()));
     page.line("rdb_last_save_time", server.last_save.load(Ordering::Relaxed));
     page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));

@@ -1,0 +1,211 @@
+//! The databases and functions of a directory or a server.
+
+use aryavarth::{Error, Keyspace, KvStore};
+use aryavarth_topology::Database;
+use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
+
+use super::losses::Losses;
+use super::{Damage, OnDamage};
+use crate::commands::{Context, Location};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::progress::{Progress, Unit};
+use crate::remote::RemoteStore;
+use crate::store::{Detail, Directory, Flow, Query, Record, Span};
+
+/// Number of records between two updates of the progress bar.
+const PROGRESS_STEP: u64 = 1024;
+
+pub enum Source {
+    /// A store in a directory, and the corruption that was skipped to open it.
+    Directory(Box<Directory>, Vec<Error>),
+    Server(Box<RemoteStore>),
+}
+
+/// Shows how many of about `total` records were read.
+pub struct Counter {
+    progress: Progress,
+    read: u64,
+    pub total: u64,
+}
+
+impl Counter {
+    pub fn new() -> Counter {
+        Counter { progress: Progress::new("exporting", Unit::Entries), read: 0, total: 0 }
+    }
+
+    pub fn count(&mut self) {
+        self.read += 1;
+        if self.read.is_multiple_of(PROGRESS_STEP) {
+            self.progress.update(self.read, Some(self.total));
+        }
+    }
+}
+
+impl Source {
+    pub fn open(context: &Context, on_damage: OnDamage) -> Result<Source> {
+        match (context.location(), on_damage) {
+            (Location::Server(endpoint), OnDamage::Stop) => {
+                Ok(Source::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
+            }
+            _ => {
+                let (store, damage) = open(context, on_damage)?;
+                Ok(Source::Directory(Box::new(context.select(store)?), damage))
+            }
+        }
+    }
+
+    /// A warning for records of a store that could only be opened with `salvage`: an older record
+    /// of a key counts if the newest is corrupt.
+    pub fn caveat(&self) -> &'static str {
+        match self {
+            Source::Directory(_, damage) if !damage.is_empty() => {
+                "; keys whose newest record is corrupt may have an older value, and removed keys may reappear"
+            }
+            _ => "",
+        }
+    }
+
+    /// Whether the user has chosen one keyspace or database.
+    pub fn is_part(&self) -> bool {
+        match self {
+            Source::Directory(directory, _) => directory.is_named,
+            Source::Server(server) => server.has_chosen_database(),
+        }
+    }
+
+    /// The libraries of functions, as `FUNCTION DUMP` returns them.
+    pub fn libraries(&mut self, damage: &mut Damage, lost: &mut Losses) -> Result<Option<Vec<u8>>> {
+        match self {
+            Source::Directory(directory, _) if directory.is_named => Ok(None),
+            Source::Directory(directory, _) => {
+                directory.store.get(FUNCTIONS).or_else(|it| damage.leave_out_one(it).map(|()| None))
+            }
+            Source::Server(server) => server.functions().or_else(|failure| {
+                lost.unread_libraries = failure.is(Exit::Refused);
+                if lost.unread_libraries { Ok(None) } else { Err(failure) }
+            }),
+        }
+    }
+
+    /// Calls `each` with the database and the record of each key, a database after the other.
+    pub fn records(
+        &mut self,
+        damage: &mut Damage,
+        lost: &mut Losses,
+        each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
+    ) -> Result<()> {
+        let mut counter = Counter::new();
+        let directory = match self {
+            Source::Directory(directory, _) => directory,
+            Source::Server(server) => return records_of_server(server, lost, each),
+        };
+        for (database, keyspace) in databases(directory, lost)? {
+            counter.total += keyspace.len();
+            for entry in keyspace.export()? {
+                let mut leave_out = |error| damage.leave_out_one(error);
+                let record = match entry {
+                    Ok(entry) if is_reserved(&entry.key) => None,
+                    Ok(entry) => {
+                        let large = &directory.large_collections;
+                        large.resolve(entry.into(), Detail::Everything, &mut leave_out)?
+                    }
+                    Err(error) => leave_out(error).map(|()| None)?,
+                };
+                counter.count();
+                if record.map(|record| each(database, record)).transpose()? == Some(Flow::Stop) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn records_of_server(
+    server: &mut RemoteStore,
+    lost: &mut Losses,
+    each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
+) -> Result<()> {
+    let query = Query { prefix: b"", span: Span::default(), detail: Detail::Everything };
+    let (mut counter, mut flow) = (Counter::new(), Flow::Continue);
+    for database in server.databases()? {
+        server.select(database)?;
+        counter.total += server.count(None)?;
+        lost.unknown_types += server.list(&query, &mut |record| {
+            counter.count();
+            flow = each(database, record)?;
+            Ok::<Flow, Failure>(flow)
+        })?;
+        if flow == Flow::Stop {
+            // Replies for the rest of the page are still on their way.
+            return server.reconnect();
+        }
+    }
+    Ok(())
+}
+
+/// The databases that a server would have in this directory, or the keyspace that the user has named.
+pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
+    if directory.is_named {
+        return Ok(vec![(0, directory.keyspace.clone())]);
+    }
+    let mut found = Vec::new();
+    for known in directory.keyspaces() {
+        match database(&known.name) {
+            Some(Database(number)) => {
+                found.push((number.into(), directory.store.keyspace(&known.name, known.kind)?));
+            }
+            None => lost.keyspaces += u64::from(known.len > 0),
+        }
+    }
+    found.sort_by_key(|(number, _)| *number);
+    Ok(found)
+}
+
+fn open(context: &Context, on_damage: OnDamage) -> Result<(KvStore, Vec<Error>)> {
+    match context.read_directory(context.directory()?) {
+        Ok(store) => Ok((store, Vec::new())),
+        // An invalid line of a KVS1 log is text that the user can correct: there is no store to
+        // salvage yet.
+        Err(error)
+            if on_damage == OnDamage::LeaveOut
+                && (matches!(error, Error::Corrupt { .. }) || error.is_unreadable()) =>
+        {
+            let store = KvStore::salvage(context.directory()?, context.reading())?;
+            let mut damage = store.skipped_corruption().to_vec();
+            if damage.is_empty() {
+                damage.push(error);
+            }
+            Ok((store, damage))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The database for which a server has a keyspace with this name.
+fn database(keyspace: &str) -> Option<Database> {
+    let number = keyspace.strip_prefix("db").and_then(|number| number.parse().ok());
+    let database = Database(number.unwrap_or(0));
+    (database.keyspace_name() == keyspace).then_some(database)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspaces_of_databases_are_known_by_their_names() {
+        for (name, number) in [
+            ("default", Some(0)),
+            ("db1", Some(1)),
+            ("db70", Some(70)),
+            ("db0", None),
+            ("db01", None),
+            ("db99999", None),
+            ("people", None),
+        ] {
+            assert_eq!(database(name), number.map(Database), "{name}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! All data of one moment, read from a snapshot of the store while clients write. `SAVE`, replicas and
+//! backups get their keys here.
+
+use std::io::{self, Write};
+use std::ops::RangeInclusive;
+
+use aryavarth::{Keyspace, Sequence};
+use aryavarth_topology::Database;
+
+use crate::error::CommandError;
+use crate::server::Server;
+use crate::server::write_lock::WriteLock;
+use crate::value::dump::{ALL_SLOTS, Key, Reader};
+use crate::value::rdb::{Format, SnapshotWriter};
+use crate::version::REDIS_VERSION;
+use crate::write_path::{Locked, QueueIds};
+
+const LOADING: CommandError =
+    CommandError::text("the server is loading, so its data is incomplete");
+
+pub(crate) struct Dump {
+    reader: Reader,
+    /// `SWAPDB` changes these pairs later.
+    pub databases: Vec<(Database, Keyspace)>,
+    /// As `FUNCTION DUMP` replies.
+    pub libraries: Option<Vec<u8>>,
+    /// The last write that the dump has.
+    pub sequence: Sequence,
+}
+
+/// What [`Dump::write_rdb`] has written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    pub keys: u64,
+    /// Number of fields whose deadline the format cannot represent.
+    pub lost_field_deadlines: u64,
+}
+
+impl Dump {
+    /// The present moment of the keys of some queues, with all acknowledged writes, and what `observe`
+    /// returns at that moment. Writers wait until those in flight are committed.
+    ///
+    /// # Errors
+    /// While the server loads, or if a shard has pending writes and no majority.
+    pub fn begin<T>(
+        server: &Server,
+        queue_ids: QueueIds,
+        observe: impl FnOnce() -> T,
+    ) -> io::Result<(Dump, T)> {
+        let take = || {
+            let _lock = WriteLock::take(server, queue_ids, Locked::All)?;
+            if server.loading.is_active() {
+                return Err(LOADING);
+            }
+            // First, as it may switch on the feed, which gets all later changes of the libraries.
+            let observed = observe();
+            let keyspace = |database| (database, server.databases.keyspace(database).clone());
+            let dump = Dump {
+                sequence: server.store.last_version(),
+                reader: Reader::new(&server.store)?,
+                databases: server.databases.all().map(keyspace).collect(),
+                libraries: server.functions.for_snapshot(server)?,
+            };
+            Ok((dump, observed))
+        };
+        take().map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// Each key of clients in these slots, once.
+    pub fn keys<'d>(
+        &'d self,
+        keyspace: &Keyspace,
+        slots: RangeInclusive<u16>,
+    ) -> impl Iterator<Item = io::Result<Key<'d>>> + use<'d> {
+        self.reader.keys(keyspace, slots)
+    }
+
+    /// The number of hash fields with a deadline. Reads all keys, and calls `proceed` before each.
+    pub fn count_field_deadlines(
+        &self,
+        mut proceed: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<u64> {
+        let mut entries = self.databases.iter().flat_map(|(_, it)| self.reader.entries(it));
+        entries.try_fold(0, |count, entry| {
+            proceed()?;
+            Ok(count + self.reader.field_deadlines(&entry?)?)
+        })
+    }
+
+    /// Writes the dump in the format of `dump.rdb`. The same arguments always give the same bytes.
+    pub fn write_rdb(
+        &self,
+        to: impl Write,
+        format: Format,
+        settings: &[(&str, &str)],
+    ) -> io::Result<Written> {
+        let settings = [&[("redis-ver", REDIS_VERSION), ("redis-bits", "64")], settings].concat();
+        let (mut writer, mut keys) = (SnapshotWriter::begin(to, format, &settings)?, 0);
+        if let Some(libraries) = &self.libraries {
+            writer.libraries(libraries)?;
+        }
+        for (database, keyspace) in &self.databases {
+            for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {
+                // The reader may have fewer databases, so empty ones are left out.
+                if number == 0 {
+                    writer.database(database.0.into(), self.reader.count(keyspace)?)?;
+                }
+                writer.key(&key?)?;
+                keys += 1;
+            }
+        }
+        let lost_field_deadlines = writer.lost_field_deadlines();
+        writer.finish()?;
+        Ok(Written { keys, lost_field_deadlines })
+    }
+}

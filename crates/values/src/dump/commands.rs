@@ -1,0 +1,98 @@
+//! A key of any size as commands of bounded size.
+
+use std::io;
+
+use aryavarth_resp::{Command, cmd};
+
+use super::{Key, Large, Value};
+use crate::hash::LATEST_DEADLINE;
+use crate::rdb::{self, EntryId, Object, Stream};
+
+/// Takes the next command.
+type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
+
+impl Key<'_> {
+    /// Calls `add` with the commands that create the key, whatever it had before. The key is the first
+    /// argument of each, and deadlines are absolute.
+    ///
+    /// # Errors
+    /// Those of the reader and of `add`.
+    pub fn commands(&self, add: &mut Add<'_>) -> io::Result<()> {
+        match &self.value {
+            Value::Whole(object) => add(self.restore(object, self.expires_at)),
+            Value::Large(large) => {
+                self.add_pieces(large, add)?;
+                // Not earlier: the next piece would create an expired key again.
+                self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
+            }
+        }
+    }
+
+    fn add_pieces(&self, large: &Large<'_>, add: &mut Add<'_>) -> io::Result<()> {
+        let Some(Stream { last_id, max_deleted_id, entries_added, groups, .. }) =
+            large.stream_state()?
+        else {
+            let mut offset = 0;
+            for (number, piece) in large.pieces().enumerate() {
+                let piece = piece?;
+                match number {
+                    0 => add(self.restore(&piece, None))?,
+                    _ => self.append(&piece, offset, add)?,
+                }
+                if let Object::String(bytes) = piece {
+                    offset += bytes.len() as u64;
+                }
+            }
+            return Ok(());
+        };
+        // The groups come first, as only `RESTORE` keeps all that they know.
+        add(self.restore(&Object::Stream(Stream { groups, ..Stream::default() }), None))?;
+        large.pieces().try_for_each(|piece| self.append(&piece?, 0, add))?;
+        let counters = self.begin("XSETID").arg(text(last_id)).arg("ENTRIESADDED");
+        add(counters.number(entries_added).arg("MAXDELETEDID").arg(text(max_deleted_id)))
+    }
+
+    /// `offset` is the length of a string so far.
+    fn append(&self, piece: &Object, offset: u64, add: &mut Add<'_>) -> io::Result<()> {
+        match piece {
+            Object::String(bytes) => {
+                // Missing bytes are zeros, but the last one determines the length.
+                let zeros = bytes.iter().take(bytes.len() - 1).take_while(|it| **it == 0).count();
+                add(self.begin("SETRANGE").number(offset + zeros as u64).arg(&bytes[zeros..]))
+            }
+            Object::List(items) => add(items.iter().fold(self.begin("RPUSH"), Command::arg)),
+            Object::Set(members) => add(members.iter().fold(self.begin("SADD"), Command::arg)),
+            Object::SortedSet(members) => {
+                add(members.iter().fold(self.begin("ZADD"), |command, (member, score)| {
+                    command.arg(format!("{score:?}")).arg(member)
+                }))
+            }
+            Object::Hash(fields) => {
+                let set = self.begin("HSET");
+                add(fields.iter().fold(set, |set, field| set.arg(&field.name).arg(&field.value)))?;
+                fields.iter().try_for_each(|field| {
+                    let Some(at) = field.expires_at else { return Ok(()) };
+                    let expire = self.begin("HPEXPIREAT").number(at.min(LATEST_DEADLINE));
+                    add(expire.arg("FIELDS").number(1).arg(&field.name))
+                })
+            }
+            Object::Stream(stream) => stream.entries.iter().try_for_each(|entry| {
+                let command = self.begin("XADD").arg(text(entry.id));
+                add(entry.fields.iter().fold(command, |it, (name, value)| it.arg(name).arg(value)))
+            }),
+        }
+    }
+
+    fn restore(&self, object: &Object, expires_at: Option<u64>) -> Command {
+        let restore = self.begin("RESTORE").number(expires_at.unwrap_or(0));
+        restore.arg(rdb::encode(object)).arg("REPLACE").arg("ABSTTL")
+    }
+
+    fn begin(&self, name: &str) -> Command {
+        cmd(name).arg(&self.name)
+    }
+}
+
+fn text(id: EntryId) -> String {
+    format!("{}-{}", id.millis, id.number)
+}

@@ -1,0 +1,156 @@
+//! Reads a large collection or a long string in pieces.
+
+use std::io::{self, ErrorKind};
+use std::iter::from_fn;
+use std::ops::Range;
+
+use aryavarth::ValueTag;
+use aryavarth_topology::ValueType;
+
+use super::{Reader, Value, malformed};
+use crate::chunks;
+use crate::elements::{CollectionId, Element, MainParts, Part};
+use crate::rdb::{self, Object};
+use crate::stream::{ElementKey, Stream, StreamId};
+use crate::types::{self, Collection, Exchange};
+
+/// Length of the records of a piece, in bytes. The last record may exceed it.
+const PIECE: usize = 1 << 20;
+
+/// A value with a record for each element.
+pub struct Large<'r> {
+    reader: &'r Reader,
+    pub value_type: ValueType,
+    id: CollectionId,
+    parts: MainParts,
+}
+
+impl<'r> Large<'r> {
+    pub(super) fn of(reader: &'r Reader, tag: ValueTag, root: &[u8]) -> io::Result<Large<'r>> {
+        let large = || {
+            let (value_type, id) = (ValueType::of(tag)?, CollectionId::of_root(root)?);
+            Some(Large { reader, value_type, id, parts: types::main_parts(value_type)? })
+        };
+        large().ok_or_else(malformed)
+    }
+
+    /// Reads the value at once if it has only one piece. `None` if it has no elements.
+    pub(super) fn into_value(self) -> io::Result<Option<Value<'r>>> {
+        let mut first = self.pieces().take(2).collect::<io::Result<Vec<_>>>()?;
+        if first.len() > 1 {
+            return Ok(Some(Value::Large(self)));
+        }
+        let whole = match (self.stream_state()?, first.pop()) {
+            (Some(state), Some(Object::Stream(rdb::Stream { entries, .. }))) => {
+                Some(Object::Stream(rdb::Stream { entries, ..state }))
+            }
+            (Some(state), _) => Some(Object::Stream(state)),
+            (None, piece) => piece,
+        };
+        Ok(whole.map(Value::Whole))
+    }
+
+    /// The elements, or the bytes of a string, in order. No piece is empty. Those of a stream have only
+    /// entries, see [`stream_state`](Large::stream_state).
+    pub fn pieces(&self) -> Box<dyn Iterator<Item = io::Result<Object>> + '_> {
+        let range = match self.value_type {
+            ValueType::String => return Box::new(self.bytes()),
+            ValueType::Stream => self.blocks(),
+            _ => self.id.range(self.parts),
+        };
+        let mut elements = self.reader.elements(range);
+        let mut next = move || loop {
+            let (mut piece, mut length) = (Vec::new(), 0);
+            while length < PIECE
+                && let Some(element) = elements.next().transpose()?
+            {
+                length += element.key.len() + element.value.len();
+                piece.push(element);
+            }
+            if piece.is_empty() {
+                return Ok(None);
+            }
+            if let Some(object) = self.reader.alive(self.object(piece).ok_or_else(malformed)?) {
+                return Ok(Some(object));
+            }
+        };
+        Box::new(from_fn(move || next().transpose()))
+    }
+
+    /// The counters and the groups of a stream, without its entries. `None` for other types.
+    pub fn stream_state(&self) -> io::Result<Option<rdb::Stream>> {
+        if self.value_type != ValueType::Stream {
+            return Ok(None);
+        }
+        let (all, blocks) = (self.id.range(self.parts), self.blocks());
+        let before = self.reader.elements(all.start..blocks.start);
+        let elements = before.chain(self.reader.elements(blocks.end..all.end));
+        match self.object(elements.collect::<io::Result<_>>()?) {
+            Some(Object::Stream(state)) => Ok(Some(state)),
+            _ => Err(malformed()),
+        }
+    }
+
+    /// See [`Reader::pack`].
+    pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
+        let too_long = || {
+            let (name, limit) = (self.value_type.name(), limit >> 20);
+            let text =
+                format!("this {name} is too long for one value: it has more than {limit} MiB");
+            io::Error::new(ErrorKind::FileTooLarge, text)
+        };
+        let (mut found, mut length) = (Vec::new(), 0);
+        for element in self.reader.elements(self.id.range(self.parts)) {
+            let element = element?;
+            // Each suffix has 8 bytes that the packed value does not contain.
+            length += (element.suffix().len() + element.value.len()).saturating_sub(8);
+            if length > limit {
+                return Err(too_long());
+            }
+            found.push(element);
+        }
+        if found.is_empty() {
+            return Ok(None);
+        }
+        let packed =
+            types::gather(self.value_type, &mut found.into_iter()).ok_or_else(malformed)?;
+        if packed.len() > limit { Err(too_long()) } else { Ok(Some(packed)) }
+    }
+
+    /// The keys of the blocks of a stream.
+    fn blocks(&self) -> Range<Vec<u8>> {
+        let end = self.id.key(Part::Stream, &ElementKey::Block(StreamId::MAX).behind());
+        ElementKey::Block(StreamId::MIN).key_in(self.id)..end
+    }
+
+    fn object(&self, elements: Vec<Element>) -> Option<Object> {
+        let elements = &mut elements.into_iter();
+        match self.value_type {
+            // A part of a stream has no packed form.
+            ValueType::Stream => Stream::gather(elements).map(Exchange::into_object),
+            other => types::unpack(other.tag(), &types::gather(other, elements)?),
+        }
+    }
+
+    /// The pieces of a string, with zeros for the missing chunks.
+    fn bytes(&self) -> impl Iterator<Item = io::Result<Object>> {
+        let mut chunks = self.reader.elements(self.id.range(self.parts));
+        let (mut start, mut later) = (0, None::<Element>);
+        let mut next = move || {
+            let mut piece = Vec::new();
+            while let Some(chunk) = later.take().map(Ok).or_else(|| chunks.next()).transpose()? {
+                let at = chunks::first(chunk.borrowed()).and_then(|first| first.checked_sub(start));
+                let at = at.filter(|at| *at >= piece.len()).ok_or_else(malformed)?;
+                piece.resize(at.min(PIECE), 0);
+                if at >= PIECE {
+                    later = Some(chunk);
+                    break;
+                }
+                piece.extend(chunk.value);
+            }
+            start += piece.len();
+            Ok((!piece.is_empty()).then_some(Object::String(piece)))
+        };
+        from_fn(move || next().transpose())
+    }
+}

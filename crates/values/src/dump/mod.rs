@@ -1,0 +1,199 @@
+//! Reads all keys of one snapshot of a store, in pieces of bounded size. Each way out uses it: `SAVE`,
+//! replicas, backups and `export`.
+//!
+//! ```text
+//!  snapshot ─▶ Reader ─▶ Key ─┬─▶ rdb::SnapshotWriter     a file or a socket
+//!                             └─▶ Key::commands           a backup
+//! ```
+//!
+//! # Invariants
+//! - Deadlines of keys and fields are times of day. Fields that had expired are missing.
+//! - One reader gives the same keys and pieces each time.
+
+mod commands;
+mod large;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::{Range, RangeInclusive};
+
+use aryavarth::{Entry, Error, Keyspace, KvStore, Snapshot, UnixMillis, ValueTag};
+use aryavarth_topology::reserved::is_reserved;
+use aryavarth_topology::{ELEMENTS, Slot, ValueType, is_root};
+
+pub use self::large::Large;
+use crate::elements::{self, CollectionId, Element, MainParts, Part};
+use crate::rdb::Object;
+use crate::types;
+
+pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
+
+/// A key of a client.
+pub struct Key<'r> {
+    pub name: Vec<u8>,
+    /// In milliseconds since 1970.
+    pub expires_at: Option<u64>,
+    pub value: Value<'r>,
+}
+
+pub enum Value<'r> {
+    /// One record of the store, or a collection that fits into one piece.
+    Whole(Object),
+    Large(Large<'r>),
+}
+
+/// Errors of the store are the source of the [`io::Error`]s of a reader. A malformed value is
+/// [`ErrorKind::InvalidData`].
+pub struct Reader {
+    snapshot: Snapshot,
+    /// `None` if no server has used the store.
+    elements: Option<Keyspace>,
+    /// By the clock of the store.
+    now: UnixMillis,
+    /// Milliseconds by which that clock is ahead of the time of day.
+    deviation: i64,
+    /// The elements that were skipped, by their message. `None` if the first one is an error.
+    unreadable: Option<RefCell<BTreeMap<String, Error>>>,
+}
+
+/// The keyspace with the elements of large collections, if a server has created it.
+///
+/// # Errors
+/// If the store is closed.
+pub fn elements_of(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
+    let (name, kind) = (ELEMENTS.name, Keyspace::ordered());
+    if !store.keyspaces().iter().any(|known| known.name == name && known.kind == kind) {
+        return Ok(None);
+    }
+    // An application may have a keyspace with this name.
+    Ok(Some(store.keyspace(name, kind)?).filter(|it| it.number() == ELEMENTS.number))
+}
+
+impl Reader {
+    /// Takes a snapshot.
+    ///
+    /// # Errors
+    /// If the store is closed.
+    pub fn new(store: &KvStore) -> aryavarth::Result<Reader> {
+        Ok(Reader {
+            elements: elements_of(store)?,
+            snapshot: store.snapshot()?,
+            now: store.now(),
+            deviation: store.clock().time_of_day_deviation(),
+            unreadable: None,
+        })
+    }
+
+    /// Skips elements that cannot be read. [`take_unreadable`](Reader::take_unreadable) returns them.
+    pub fn salvaging(self) -> Reader {
+        Reader { unreadable: Some(RefCell::default()), ..self }
+    }
+
+    /// Why elements were skipped since the last call.
+    pub fn take_unreadable(&self) -> Vec<Error> {
+        self.unreadable.iter().flat_map(|errors| errors.take().into_values()).collect()
+    }
+
+    /// About how many keys there are.
+    pub fn count(&self, keyspace: &Keyspace) -> io::Result<u64> {
+        self.snapshot.len(keyspace).map_err(io::Error::other)
+    }
+
+    /// Each key of clients in these slots, once.
+    pub fn keys<'r>(
+        &'r self,
+        keyspace: &Keyspace,
+        slots: RangeInclusive<u16>,
+    ) -> impl Iterator<Item = io::Result<Key<'r>>> + use<'r> {
+        let (names, keyspace) = (self.snapshot.iter(keyspace).keys(), keyspace.clone());
+        let read = move |name: aryavarth::Result<Vec<u8>>| {
+            let name = name.map_err(io::Error::other)?;
+            if !slots.contains(&Slot::of(&name).number()) {
+                return Ok(None);
+            }
+            let entry = self.snapshot.get_entry(&keyspace, name).map_err(io::Error::other)?;
+            entry.map_or(Ok(None), |entry| self.key(entry))
+        };
+        names.map(read).filter_map(Result::transpose)
+    }
+
+    /// The key with this record. `None` if it does not exist for clients.
+    pub fn key(&self, entry: Entry) -> io::Result<Option<Key<'_>>> {
+        let Entry { key: name, value: bytes, tag, expires_at, .. } = entry;
+        if is_reserved(&name) {
+            return Ok(None);
+        }
+        // An entry has a time of day, but the deadline within a hash is by the clock of the store.
+        let stored = expires_at.map(|at| UnixMillis(at.0.saturating_add_signed(self.deviation)));
+        let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
+        let value = match tag {
+            ValueTag::PLAIN => Some(Value::Whole(Object::String(bytes))),
+            tag if is_root(tag) => Large::of(self, tag, &bytes)?.into_value()?,
+            tag => self.alive(types::unpack(tag, &bytes).ok_or_else(malformed)?).map(Value::Whole),
+        };
+        Ok(value.map(|value| Key { name, expires_at, value }))
+    }
+
+    /// The number of fields with a deadline in the value of this record.
+    pub fn field_deadlines(&self, entry: &Entry) -> io::Result<u64> {
+        if entry.tag != ValueType::Hash.root_tag() {
+            return Ok(types::field_deadlines(entry.tag, &entry.value, self.now).len() as u64);
+        }
+        let id = CollectionId::of_root(&entry.value).ok_or_else(malformed)?;
+        self.elements(id.range(MainParts::only(Part::Expiring))).try_fold(0, |count, field| {
+            let (deadline, _) = elements::split_deadline(&field?.value).ok_or_else(malformed)?;
+            Ok(count + u64::from(deadline > self.now))
+        })
+    }
+
+    /// All records of a keyspace, as they are stored.
+    pub fn entries(&self, keyspace: &Keyspace) -> impl Iterator<Item = io::Result<Entry>> + use<> {
+        self.snapshot.iter(keyspace).map(|entry| entry.map_err(io::Error::other))
+    }
+
+    /// Packs the large collection with this root into one value. `None` if it has no elements.
+    ///
+    /// # Errors
+    /// [`ErrorKind::FileTooLarge`] if the value has more than `limit` bytes.
+    pub fn pack(&self, tag: ValueTag, root: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
+        Large::of(self, tag, root)?.pack(limit)
+    }
+
+    fn elements(&self, range: Range<Vec<u8>>) -> impl Iterator<Item = io::Result<Element>> {
+        let entries = self.elements.as_ref().map(|elements| self.snapshot.range(elements, range));
+        entries.into_iter().flatten().filter_map(|entry| match (entry, &self.unreadable) {
+            (Ok(Entry { key, value, .. }), _) => Some(Ok(Element { key, value })),
+            (Err(error), Some(skipped))
+                if error.is_corruption() || matches!(error, Error::Io { .. }) =>
+            {
+                skipped.borrow_mut().insert(error.to_string(), error);
+                None
+            }
+            (Err(error), _) => Some(Err(io::Error::other(error))),
+        })
+    }
+
+    /// Removes expired fields, and converts the deadlines of the others. `None` if none is left.
+    fn alive(&self, mut object: Object) -> Option<Object> {
+        if let Object::Hash(fields) = &mut object {
+            fields.retain(|field| field.expires_at.is_none_or(|at| at > self.now.0));
+            if fields.is_empty() {
+                return None;
+            }
+        }
+        object.convert_field_deadlines(|at| self.time_of_day(at));
+        Some(object)
+    }
+
+    fn time_of_day(&self, deadline: u64) -> u64 {
+        deadline.saturating_add_signed(-self.deviation).clamp(1, i64::MAX.unsigned_abs())
+    }
+}
+
+fn malformed() -> io::Error {
+    let text = "a stored value is malformed, or a later release wrote it";
+    io::Error::new(ErrorKind::InvalidData, text)
+}

@@ -1,0 +1,135 @@
+//! Large values through the reader, and back from what it has written.
+
+use aryavarth::{Effect, WriteBatch};
+
+use super::*;
+use crate::rdb::{self, EntryId, Field, Format, Item, SnapshotWriter, StreamEntry};
+
+const LATER: u64 = 1 << 45;
+
+/// A store with one key, whose value has a record for each element.
+fn store_with(object: Object) -> KvStore {
+    let store = KvStore::in_memory().unwrap();
+    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    let (id, mut batch) = (CollectionId::new(Slot::of(b"key"), 7), WriteBatch::new());
+    let tag = object.value_type().root_tag();
+    batch.push(b"key", Effect::Set { value: &id.root(), tag, expires_at: Some(UnixMillis(LATER)) });
+    batch.in_keyspace(ELEMENTS.number);
+    match types::pack(object).unwrap() {
+        (ValueTag::PLAIN, bytes) => {
+            let chunks = (0_u64..).step_by(4096).zip(bytes.chunks(4096));
+            for (at, chunk) in chunks.filter(|(_, chunk)| chunk.iter().any(|byte| *byte > 0)) {
+                batch.set(id.key(Part::Chunks, &at.to_be_bytes()), chunk);
+            }
+        }
+        (tag, bytes) => {
+            let mut put =
+                |part, suffix: &[u8], value: &[u8]| _ = batch.set(id.key(part, suffix), value);
+            types::scatter(tag, &bytes, &mut put).unwrap();
+        }
+    }
+    store.write(&batch).unwrap();
+    store
+}
+
+/// A value of each type with 3 MB.
+fn large_values() -> Vec<Object> {
+    let texts = || (0..300_u64).map(|number| (number, format!("{number:010000}").into_bytes()));
+    let field = |(number, value): (u64, Vec<u8>)| {
+        let expires_at = number.is_multiple_of(3).then_some(LATER - number);
+        Field { name: format!("{number:03}").into_bytes(), value, expires_at }
+    };
+    let entry = |(number, text)| StreamEntry {
+        id: EntryId::new(number + 1, 0),
+        fields: vec![(b"f".to_vec(), text)],
+    };
+    let group = rdb::Group {
+        name: b"group".to_vec(),
+        last_id: EntryId::new(2, 0),
+        entries_read: Some(2),
+        consumers: vec![rdb::Consumer { name: b"ann".to_vec(), seen_at: 5, active_at: Some(5) }],
+        pending: vec![rdb::Pending {
+            id: EntryId::new(2, 0),
+            consumer: 0,
+            delivered_at: 5,
+            deliveries: 1,
+        }],
+    };
+    vec![
+        Object::String([vec![1; 5000], vec![0; 3 << 20], vec![2; 10]].concat()),
+        Object::List(texts().map(|(_, text)| text).collect()),
+        Object::Set(texts().map(|(_, text)| text).collect()),
+        Object::SortedSet(texts().map(|(number, text)| (text, number as f64)).collect()),
+        Object::Hash(texts().map(field).collect()),
+        Object::Stream(rdb::Stream {
+            entries: texts().map(entry).collect(),
+            last_id: EntryId::new(400, 0),
+            max_deleted_id: EntryId::new(400, 0),
+            entries_added: 301,
+            groups: vec![group],
+        }),
+    ]
+}
+
+fn sorted(mut object: Object) -> Object {
+    match &mut object {
+        Object::Set(members) => members.sort(),
+        Object::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
+        Object::Hash(fields) => fields.sort_by(|one, other| one.name.cmp(&other.name)),
+        _ => {}
+    }
+    object
+}
+
+#[test]
+fn large_values_come_in_bounded_pieces_and_make_the_same_value() {
+    for object in large_values() {
+        let (name, store) = (object.value_type().name(), store_with(object.clone()));
+        let reader = Reader::new(&store).unwrap();
+        let key = reader.keys(&store, ALL_SLOTS).next().unwrap().unwrap();
+        let mut lengths = Vec::new();
+        let mut measure = |command: aryavarth_resp::Command| {
+            lengths.push(command.packed().len());
+            Ok(())
+        };
+        key.commands(&mut measure).unwrap();
+        assert!(lengths.len() > 3 && lengths.iter().all(|it| *it < 1_100_000), "{name}");
+        for format in [Format::Redis7_4, Format::Valkey9] {
+            let mut writer = SnapshotWriter::begin(Vec::new(), format, &[]).unwrap();
+            writer.key(&key).unwrap();
+            let file = writer.finish().unwrap();
+            let mut file = rdb::Snapshot::open(&file[..], 1 << 30).unwrap();
+            let Some(Item::Entry(entry)) = file.read().unwrap() else { panic!("{name}") };
+            let rdb::Value::Object(read) = entry.value else { panic!("{name} is malformed") };
+            assert!(sorted(read) == object && entry.expires_at == Some(LATER), "{name}");
+            assert_eq!(file.read().unwrap(), None);
+        }
+    }
+}
+
+#[test]
+fn expired_fields_are_neither_read_nor_counted() {
+    let field =
+        |name: &str, expires_at| Field { name: name.into(), value: vec![0; 99], expires_at };
+    let alive = vec![field("a", None), field("b", Some(LATER))];
+    let store = store_with(Object::Hash([&alive[..], &[field("c", Some(5))]].concat()));
+    let (reader, entry) = (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+    assert_eq!(reader.field_deadlines(&entry).unwrap(), 1);
+    let Value::Whole(read) = reader.key(entry).unwrap().unwrap().value else { panic!("large") };
+    assert_eq!(sorted(read), Object::Hash(alive));
+    assert_eq!(reader.keys(&store, 0..=0).count(), 0);
+}
+
+#[test]
+fn a_packed_collection_has_a_maximum_length() {
+    let store = store_with(Object::List(vec![vec![b'x'; 5000]; 3]));
+    let (reader, root) = (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+    let pack = |limit| reader.pack(root.tag, &root.value, limit);
+    let packed = pack(20_000).unwrap().unwrap();
+    for limit in [packed.len() - 1, 200] {
+        assert_eq!(pack(limit).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    }
+    assert_eq!(pack(packed.len()).unwrap(), Some(packed));
+    let other = CollectionId::new(Slot::of(b"key"), 8);
+    assert_eq!(reader.pack(root.tag, &other.root(), 400).unwrap(), None);
+}
