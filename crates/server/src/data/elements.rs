@@ -7,11 +7,15 @@
 //!
 //! The queue of the key remains locked, so no other command changes the collection. The store may
 //! apply uncommitted changes at the same time; a command then sees the same elements as before.
+//! A [`Walk`] also sees the same elements if its own command commits these changes.
 //!
 //! A follower in a cluster has only committed elements. It applies no entry while a command reads.
 
 mod committed;
 mod copy;
+#[cfg(test)]
+#[cfg(feature = "simulation")]
+mod copy_tests;
 mod each;
 #[cfg(test)]
 #[cfg(feature = "simulation")]

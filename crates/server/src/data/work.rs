@@ -156,6 +156,11 @@ impl Work<'_, '_, '_> {
         reads.lookups > reads.counted_lookups
     }
 
+    /// Called before a command writes ahead. A new start on another thread would write all again.
+    pub(crate) fn finish_on_thread(&mut self) {
+        self.cx.turn.element_reads.most = usize::MAX;
+    }
+
     /// Called before a command writes. From then on, it cannot start again on another thread.
     #[inline]
     pub(crate) fn stay_on_thread(&mut self) {

@@ -283,7 +283,7 @@ impl State {
     }
 
     /// The oldest batch in flight, or the open one.
-    fn oldest_uncommitted(&self) -> BatchNumber {
+    pub fn oldest_uncommitted(&self) -> BatchNumber {
         self.in_flight.front().map_or(self.open.number, |it| it.proposed.number)
     }
 

@@ -15,7 +15,6 @@ impl Elements<'_, '_, '_> {
     fn walk_parts(&mut self) -> Result<Walk, CommandError> {
         let (owner, end) = (self.id.key(Part::Owner, &[]), self.id.end_of_all());
         let length = self.count((&owner, &end))?;
-        // The command cannot move to another thread once it has written.
         self.cx.work().expect_elements(length)?;
         Ok(Walk::new(self, (Bound::Excluded(owner), Bound::Excluded(end)), End::Left))
     }
@@ -36,6 +35,7 @@ impl Elements<'_, '_, '_> {
     /// Also if there are more than 512 MiB: they remain in memory until they are committed.
     pub(crate) fn copy_to(&mut self, copy: CollectionId) -> CommandResult {
         let (mut walk, mut bytes) = (self.walk_parts()?, 0);
+        self.cx.work().finish_on_thread();
         while let Some(element) = walk.next(self)? {
             bytes += element.key.len() + element.value.len();
             if bytes > MAX_VALUE_LENGTH {

@@ -7,6 +7,9 @@
 //!                    │   the next uncommitted change
 //!                    the next committed element, which comes first
 //! ```
+//!
+//! A command that writes ahead commits batches during a walk. Their changes then leave the queue, and
+//! elements that were read ahead lack them. So the walk reads these elements again.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -16,7 +19,7 @@ use super::committed::Committed;
 use crate::error::CommandError;
 use crate::value::elements::{Element, ElementRef};
 use crate::value::list::End;
-use crate::write_path::ElementChange;
+use crate::write_path::{BatchNumber, ElementChange};
 
 /// The start and the end of a range of keys.
 pub(super) type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -30,6 +33,8 @@ pub struct Walk {
     is_ready: bool,
     /// The next uncommitted change, and its key.
     change: Option<(Vec<u8>, ElementChange)>,
+    /// The oldest uncommitted batch at the last search. `committed` has the changes of earlier ones.
+    oldest: Option<BatchNumber>,
     /// The keys that may have later changes.
     rest: Bounds,
     /// The last uncommitted element that was returned.
@@ -38,9 +43,15 @@ pub struct Walk {
 
 impl Walk {
     pub(super) fn new(elements: &mut Elements<'_, '_, '_>, rest: Bounds, end: End) -> Walk {
-        let committed = Committed::default();
-        let mut walk =
-            Walk { end, committed, is_ready: false, change: None, rest, uncommitted: None };
+        let mut walk = Walk {
+            end,
+            committed: Committed::default(),
+            is_ready: false,
+            change: None,
+            oldest: None,
+            rest,
+            uncommitted: None,
+        };
         walk.find_change(elements);
         walk
     }
@@ -63,7 +74,8 @@ impl Walk {
         Ok(self.uncommitted.or_else(|| self.committed.into_current()))
     }
 
-    /// Searches for the next uncommitted change.
+    /// Searches for the next uncommitted change. The elements before it need no further check: no
+    /// batch that commits later changes them.
     fn find_change(&mut self, elements: &mut Elements<'_, '_, '_>) {
         let (from, to) = as_slices(&self.rest);
         // `range` of a map panics if the start is behind the end.
@@ -71,6 +83,10 @@ impl Walk {
             && let Some(state) = elements.queue()
         {
             self.change = state.next_element((from, to), self.end);
+            let oldest = state.oldest_uncommitted();
+            if self.oldest.replace(oldest).is_some_and(|earlier| earlier != oldest) {
+                (self.committed, self.is_ready) = (Committed::default(), false);
+            }
         }
     }
 
