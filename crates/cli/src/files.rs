@@ -401,15 +401,13 @@ mod tests {
 
     use super::*;
 
-    /// Only root can give files away, so other users have nothing to test.
     #[test]
+    #[ignore = "needs root"]
     fn root_writes_no_secrets_for_other_users() {
         let scratch = tempfile::tempdir().unwrap();
         let path = |name: &str| scratch.path().join(name);
         fs::create_dir(path("foreign")).unwrap();
-        if chown(path("foreign"), Some(12_345), None).is_err() {
-            return;
-        }
+        chown(path("foreign"), Some(12_345), None).unwrap();
         assert!(refuse_foreign_directory(&path("foreign/new/one")).is_err());
         assert!(refuse_foreign_directory(&path("own/one")).is_ok());
         // A file that everybody can read waits for the export.

@@ -1,7 +1,7 @@
 //! The promise "no acknowledged write is lost, no batch is split, it always opens", proven on the
 //! simulated disk by trying every crash there is.
 //!
-//! The longest workloads are ignored by `cargo test`. `.ci/run` includes them. More crashes of each are tried with
+//! The longest workloads are ignored by `cargo test`. `.ci/run full` includes them. More crashes of each are tried with
 //! `ARYAVARTH_EXHAUSTIVE=1`.
 
 #![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]

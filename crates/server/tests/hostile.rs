@@ -17,10 +17,13 @@ use aryavarth_server::config::{Config, Sources};
 use aryavarth_server::{Running, Server, start_on};
 use aryavarth_topology::{ValueType, block};
 
+#[path = "support/delay.rs"]
+mod delay;
+
 /// How long a test waits for what should come at once.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long others may have to wait because of a hostile client, on a busy machine.
-const UNDISTURBED: Duration = Duration::from_secs(2);
+/// A wait that is too long even for an unoptimised build on a busy machine.
+const STALL: Duration = Duration::from_secs(2);
 
 // --- a server and its clients ---
 
@@ -74,7 +77,7 @@ impl Host {
         let begun = Instant::now();
         let mut client = self.client();
         assert_eq!(client.ask(b"SET other 1\r\nGET other\r\n", 12), "+OK\r\n$1\r\n1\r\n");
-        assert!(begun.elapsed() < UNDISTURBED, "others wait");
+        delay::assert_undisturbed(begun.elapsed(), STALL);
     }
 }
 
@@ -694,7 +697,7 @@ fn a_large_value_whose_key_repeats_is_read_once() {
     let unite = [&b"SUNIONSTORE"[..], b"union"].into_iter().chain([&b"set"[..]; 1000]);
     let united = client.ask(&request(&unite.collect::<Vec<_>>()), 8);
     assert_eq!(united, ":20000\r\n");
-    assert!(begun.elapsed() < UNDISTURBED, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < STALL, "{:?}", begun.elapsed());
 }
 
 #[test]

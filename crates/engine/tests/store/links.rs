@@ -29,15 +29,13 @@ fn no_backup_is_written_through_a_link() {
     assert_eq!(target.read_dir().unwrap().count(), 0);
 }
 
-/// Only root can give a directory away, so other users have nothing to test.
 #[test]
+#[ignore = "needs root"]
 fn no_backup_by_root_is_given_to_another_user() {
     let scratch = tempfile::tempdir().unwrap();
     let (source, foreign) = (scratch.path().join("store"), scratch.path().join("foreign"));
     std::fs::create_dir(&foreign).unwrap();
-    if chown(&foreign, Some(12_345), None).is_err() {
-        return;
-    }
+    chown(&foreign, Some(12_345), None).unwrap();
     let store = KvStore::open(&source).unwrap();
     store.set("a", "secret").unwrap();
     for directory in [foreign.clone(), foreign.join("new/one")] {

@@ -6,6 +6,8 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests look from outside")]
 
+#[path = "../support/delay.rs"]
+mod delay;
 mod largest;
 #[path = "../support/ports.rs"]
 mod ports;

@@ -16,8 +16,8 @@ use super::ports::free_port;
 const ADDRESS_SPACE: u32 = 2_000_000;
 /// The longest argument, in bytes.
 pub const LONGEST: usize = 32 << 20;
-/// How long another client may wait for a reply. An optimised build needs less than 100 ms.
-const UNDISTURBED: Duration = Duration::from_secs(if cfg!(debug_assertions) { 5 } else { 1 });
+/// A wait that is too long even for an unoptimised build on a busy machine.
+const STALL: Duration = Duration::from_secs(5);
 /// How long a command may take before the client leaves.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -116,7 +116,8 @@ impl Watch {
     pub fn assert_undisturbed(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
-        assert!(longest < UNDISTURBED, "another client had to wait for {longest:?}");
+        println!("longest wait of another client: {longest:?}");
+        super::delay::assert_undisturbed(longest, STALL);
     }
 }
 

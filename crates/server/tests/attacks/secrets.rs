@@ -75,17 +75,14 @@ fn no_client_can_add_a_line_to_the_log() {
     assert!(!log.contains("\n2026-12-22T00:00:00Z") && !log.contains(['\r', '\u{2028}']), "{log}");
 }
 
-/// Only root can give a directory away, so other users have nothing to test.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "needs root"]
 fn no_backup_goes_into_a_directory_of_another_user() {
     let server = Server::start(&[]);
     let scratch = tempfile::tempdir().unwrap();
     let foreign = scratch.path().join("foreign");
     std::fs::create_dir(&foreign).unwrap();
-    if chown(&foreign, Some(12_345), None).is_err() {
-        return;
-    }
+    chown(&foreign, Some(12_345), None).unwrap();
     let mut client = server.connect();
     client.ask(&words("SET key secret"));
     for directory in [foreign.clone(), foreign.join("new")] {

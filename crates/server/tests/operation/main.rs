@@ -6,6 +6,8 @@ mod admin;
 mod certificates;
 mod clients;
 mod console;
+#[path = "../support/delay.rs"]
+mod delay;
 mod eviction;
 mod followed;
 mod old_data;

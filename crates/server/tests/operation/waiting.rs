@@ -4,10 +4,11 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use super::delay::assert_undisturbed;
 use super::service::{Service, TIMEOUT, ask, eventually};
 
-/// Longest time for which a client may be delayed by others. Generous, as the machine may be busy.
-const LONGEST_DELAY: Duration = Duration::from_secs(10);
+/// A wait that is too long even for an unoptimised build on a busy machine.
+const STALL: Duration = Duration::from_secs(10);
 
 /// Number of commands that wait.
 fn waiting(service: &Service) -> usize {
@@ -42,12 +43,12 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
         ask(&mut client, "PING\r\n", "+PONG\r\n");
         longest = longest.max(asked.elapsed());
     }
-    assert!(longest < LONGEST_DELAY, "{longest:?}");
+    assert_undisturbed(longest, STALL);
     let begun = Instant::now();
     for _ in 0..20 {
         ask(&mut client, "XACK s g 1-1\r\n", ":0\r\n");
     }
-    assert!(begun.elapsed() < LONGEST_DELAY);
+    assert_undisturbed(begun.elapsed(), STALL);
     // Each gets one entry, in the order in which they began to wait.
     ask(&mut client, "XADD s 1-1 a b\r\n", "$3\r\n1-1\r\n");
     eventually("one is served", || waiting(&service) == CONSUMERS - 1);

@@ -234,7 +234,10 @@ fn fewest_additions(topology: &Topology, sizes: &[usize]) -> usize {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig {
+        max_global_rejects: 100_000,
+        ..ProptestConfig::with_cases(512)
+    })]
 
     #[test]
     fn rules_of_every_placement(topology in any_topology(&["a", "b", "c"])) {
@@ -264,9 +267,7 @@ proptest! {
     #[test]
     fn loads_are_even_and_no_replica_moves_without_need(topology in any_topology(&[])) {
         // Too small a cluster is left as it is.
-        if topology.nodes_in(NodeState::Active).len() < 3 {
-            return Ok(());
-        }
+        prop_assume!(topology.nodes_in(NodeState::Active).len() >= 3);
         let voters = voters_of(&topology);
         prop_assert!(spread_of(&loads(&topology, &voters)) <= 1);
     }
@@ -277,9 +278,7 @@ proptest! {
     fn few_replicas_move_without_need(topology in small_topology()) {
         let voters = voters_of(&topology);
         let nodes = topology.nodes_in(NodeState::Active);
-        if nodes.len() < 3 || !voters.iter().all(|voters| voters.is_subset(&nodes)) {
-            return Ok(());
-        }
+        prop_assume!(nodes.len() >= 3 && voters.iter().all(|voters| voters.is_subset(&nodes)));
         let sizes: Vec<_> = voters.iter().map(NodeSet::len).collect();
         let added: usize = topology.groups().zip(&voters)
             .map(|((_, group), voters)| voters.difference(&group.voters).count())
