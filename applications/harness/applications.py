@@ -12,7 +12,9 @@ from urllib.parse import urlsplit
 
 from . import jobs, servers
 
-LANGUAGES = {"python": ".py", "node": ".js", "ruby": ".rb", "php": ".php"}
+# Each of these has a folder of applications.
+LANGUAGES = ("python", "node", "ruby", "php")
+ENDINGS = {"python": ".py", "node": ".js", "ruby": ".rb", "php": ".php", "go": ".go", "rust": ".rs"}
 HELPERS = {"app"}
 
 
@@ -49,22 +51,18 @@ class Application:
         return int((self.note("Jobs that a killed server may cost:") or "0").split(",")[0])
 
 
-def find(here, beginnings):
-    """All applications, or those whose names begin with one of `beginnings`."""
-    found = []
-    for language, ending in LANGUAGES.items():
-        for file in sorted((here / language).glob(f"*{ending}")):
-            name = file.stem.replace("_", "-")
-            if name not in HELPERS and (not beginnings or name.startswith(tuple(beginnings))):
-                found.append(Application(name, language, file))
-    return found
+def find(folder):
+    """The applications in a folder."""
+    return [
+        Application(file.stem.replace("_", "-"), language, file)
+        for language, ending in ENDINGS.items()
+        for file in sorted(folder.glob(f"*{ending}"))
+        if file.stem not in HELPERS
+    ]
 
 
 def run(application, command, options, target):
     """Runs an application on empty servers."""
-    reason = application.why_not(options)
-    if reason:
-        return Result("skipped", reason)
     log = target / "logs" / f"{application.name}.log"
     with servers.running(options, log.with_suffix(".server.log")) as started, log.open("wb") as output:
         start = time.monotonic()

@@ -17,11 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import applications, replicated
-from .packages import Missing
 from .protocol import ask
 from .servers import wait_for
 
-ENDINGS = applications.LANGUAGES | {"go": ".go", "rust": ".rs"}
 # All times are seconds.
 CLIENT_TIMEOUT = 0.5
 PAUSE_BETWEEN_WRITES = 0.02
@@ -84,27 +82,8 @@ class Writer:
         return max(later - earlier for earlier, later in zip(during, during[1:])), back - fault.elected
 
 
-def find(here, beginnings):
-    found = []
-    for language, ending in ENDINGS.items():
-        for file in sorted((here / "sentinel").glob(f"*{ending}")):
-            name = file.stem.replace("_", "-")
-            if name not in applications.HELPERS and (not beginnings or name.startswith(tuple(beginnings))):
-                found.append(applications.Application(name, language, file))
-    return found
-
-
-def run(chosen, packages, options, target):
-    """Prints a line for each writer. Returns the outcomes."""
-    commands, outcomes = [], []
-    for application in chosen:
-        try:
-            commands.append((application, packages.command(application)))
-        except Missing as missing:
-            print(f"skipped {application.name:18}{missing}", flush=True)
-            outcomes.append("skipped")
-    if options.install or not commands:
-        return outcomes
+def run(commands, options, target):
+    """Prints a line for each writer. Returns the outcome for each name."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aryavarth-applications-")))
         output = stack.enter_context((target / "logs" / "sentinel.server.log").open("wb"))
@@ -122,7 +101,7 @@ def run(chosen, packages, options, target):
             faults = [cause(name, servers, writers) for name in ("killed", "paused", "handed over")]
         for writer in writers:
             writer.reader.join()
-        return outcomes + report(writers, faults, servers.await_whole().url)
+        return report(writers, faults, servers.await_whole().url)
 
 
 def start(application, command, servers, stack, target):
@@ -173,15 +152,15 @@ def cause(name, servers, writers):
 def report(writers, faults, url):
     print(f"\n{'':26}{'':29}" + "".join(f"{fault.name:>14}" for fault in faults))
     print(f"{'':26}{'writes':>7}{'errors':>8}{'lost':>7}{'twice':>7}" + f"{'gap':>8}{'back':>6}" * len(faults))
-    outcomes = []
+    outcomes = {}
     for writer in writers:
         stored = writer.stored(url)
         lost = sum(number not in stored for number in writer.acknowledged)
         twice = sum(count > 1 for count in stored.values())
         times = [writer.times(fault) for fault in faults]
         is_good = not lost and all(times) and (not twice or writer.application.note("Repeats writes:"))
-        outcomes.append("passed" if is_good else "failed")
+        outcome = outcomes[writer.application.name] = "passed" if is_good else "failed"
         counts = f"{len(writer.acknowledged):7}{writer.errors:8}{lost:7}{twice:7}"
         cells = "".join(f"{pair[0]:8.2f}{pair[1]:6.2f}" if pair else f"{'never':>14}" for pair in times)
-        print(f"{outcomes[-1]:8}{writer.application.name:18}{counts}{cells}")
+        print(f"{outcome:8}{writer.application.name:18}{counts}{cells}")
     return outcomes

@@ -95,9 +95,12 @@ class Packages:
             return
         log = self.target / "logs" / f"install-{folder.name}.log"
         if folder not in self.failed:
+            print(f"installing {os.path.relpath(versions)} into {os.path.relpath(folder)}", flush=True)
             with log.open("wb") as output:
                 runs = (subprocess.run(command, stdout=output, stderr=output).returncode for command in commands)
                 self.failed[folder] = any(code != 0 for code in runs)
+            if self.failed[folder]:
+                print(log.read_text(errors="replace")[-2000:], flush=True)
         if self.failed[folder]:
             raise Missing(f"its packages cannot be installed: see {os.path.relpath(log)}")
         shutil.copy(versions, installed)

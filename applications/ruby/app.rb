@@ -18,9 +18,9 @@ def wait_for(what, seconds = 60)
 end
 
 # Runs Sidekiq's own program with the jobs of a file, and ends it gracefully.
-def with_worker(file)
+def with_worker(file, *options)
   start = 'Sidekiq::CLI.instance.tap(&:parse).run'
-  worker = spawn(RbConfig.ruby, '-r', 'sidekiq/cli', '-e', start, '--', '-r', file, '-c', '4')
+  worker = spawn(RbConfig.ruby, '-r', 'sidekiq/cli', '-e', start, '--', '-r', file, '-c', '4', *options)
   yield
   Process.kill('TERM', worker)
   Process.wait(worker)
