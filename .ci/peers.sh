@@ -1,0 +1,73 @@
+# Steps with real Redis servers, and with applications that were written for Redis.
+
+# Random commands of all types get the replies of a real Redis 7.0.
+comparison() {
+    need_programs python3
+    need_redis_releases
+    build_programs
+    # Always the same sequences, as many as fit into a minute.
+    PATH=$REDIS_7_0:$PATH crates/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
+}
+
+need_languages() {
+    need_python
+    need_programs node:nodejs npm
+    need_sidekiq
+    need_debian php-cli php-redis
+}
+
+# Installs the packages of the applications that the arguments select, and runs them.
+run_applications() {
+    build_programs
+    try_install applications/run --install "$@" || cannot_run "the packages of the applications cannot be installed"
+    applications/run --program "$PROGRAMS/aryavarth-server" "$@"
+}
+
+# The most used job queues, sessions and clients of each language.
+applications() {
+    need_languages
+    run_applications celery bullmq sidekiq rq django-sessions express-session phpredis ioredis redis-py-streams \
+        socketio-redis-adapter
+}
+
+# Jobs move from the AOF volume of a Redis to this server and back. The full tier has the other pairs.
+moving() {
+    need_python
+    need_sidekiq
+    need_redis_releases
+    run_applications --move "$REDIS_7_0/redis-server" sidekiq
+    run_applications --move "$REDIS_8_8/redis-server" celery
+}
+
+moving_with_each_release() {
+    need_python
+    need_sidekiq
+    need_redis_releases
+    run_applications --move "$REDIS_7_0/redis-server" celery
+    run_applications --move "$REDIS_8_8/redis-server" sidekiq
+    run_applications --move "$VALKEY_9_1/valkey-server"
+}
+
+all_applications() {
+    need_languages
+    run_applications
+}
+
+applications_in_a_cluster() {
+    need_languages
+    run_applications --cluster
+}
+
+applications_with_kills() {
+    need_languages
+    run_applications --kill
+    run_applications --kill --cluster
+}
+
+applications_through_sentinel() {
+    need_languages
+    need_programs go:golang-go
+    need_debian php-nrk-predis golang-gopkg-redis.v5-dev
+    need_redis_client_gem
+    run_applications --sentinel
+}

@@ -1,0 +1,188 @@
+# Steps that run the tests written in Rust.
+
+# The lines of the README that begin with $1.
+readme() {
+    grep -E "^$1" README.md || fail "README.md has no line \"$1\""
+}
+
+tests() {
+    local command
+    command=$(readme 'cargo test' | head -n 1)
+    [[ $command == 'cargo test --workspace' ]] || fail "the README tests with: $command"
+    $command
+}
+
+first_commands() {
+    # With the program that the tests have built: whether the commands work does not depend on optimisation.
+    local line program
+    build_programs
+    program=$PROGRAMS/aryavarth
+    readme 'cargo run --release -- ' | head -n 2 >"$SCRATCH/commands"
+    mkdir "$SCRATCH/first"
+    while read -r line; do
+        echo "$ $line"
+        line=${line/cargo run --release --/\"$program\"}
+        (cd "$SCRATCH/first" && eval "$line" </dev/null) | tee "$SCRATCH/last"
+    done <"$SCRATCH/commands"
+    [[ $(cat "$SCRATCH/last") == john ]] || fail "the last command should have printed: john"
+}
+
+# Runs tests and refuses if there were none, as when a filter no longer matches.
+must_test() {
+    local output
+    output=$(mktemp "$SCRATCH/tests.XXXXXX")
+    "$@" 2>&1 | tee "$output"
+    grep -qE '^running [1-9]' "$output" || fail "no test ran: $*"
+}
+
+# Runs a test program of a crate that the step "tests" has built. `cargo test --test …` would choose other features,
+# and build most crates once more.
+run_built() {
+    local crate=$1 name=$2 program
+    shift 2
+    program=$(cargo test --workspace --no-run --message-format json |
+        grep -F "\"manifest_path\":\"$ROOT/crates/$crate/Cargo.toml\"" |
+        sed -nE "s/.*\"kind\":\[\"(test|lib)\"\].*\"name\":\"$name\".*\"executable\":\"([^\"]+)\".*/\2/p")
+    [[ -n $program ]] || fail "crates/$crate has no test program $name"
+    (cd "crates/$crate" && "$program" "$@")
+}
+
+# Each reason for which `cargo test` may ignore a test, and the step that runs such tests.
+IGNORED=(
+    'long;'                      # long tests
+    'needs root'                 # tests that need root
+    'needs the previous release' # upgrades
+    'needs a process of its own' # goals
+    # These are helpers, not checks.
+    'the process that the other tests start'
+    'writes into the source tree'
+)
+
+ignored_tests() {
+    ! grep -rnE --include='*.rs' '^ *#\[(ignore|cfg_attr\(.*, ignore)' crates/*/src crates/*/tests |
+        grep -vF -e 'cfg_attr(miri,' -f <(printf '#[ignore = "%s\n' "${IGNORED[@]}") ||
+        fail "no step runs the tests above: use a reason from IGNORED in .ci/tests.sh, or add a step"
+}
+
+# Runs all tests that are ignored for a reason that begins with $1.
+marked_tests() {
+    local names passed
+    mapfile -t names < <(grep -rh -A3 --include='*.rs' "^ *#\[ignore = \"$1" crates/*/src crates/*/tests |
+        awk '/#\[ignore/ {is_marked = 1}
+            is_marked && match($0, /fn [a-z0-9_]+/) {print substr($0, RSTART + 3, RLENGTH - 3); is_marked = 0}')
+    [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$1\""
+    cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
+    passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")
+    [[ $passed == "${#names[@]}" ]] || fail "$passed tests ran, but ${#names[@]} are marked \"$1\""
+}
+
+long_tests() {
+    marked_tests 'long;'
+}
+
+# They create network namespaces and mounts, give files to other users, and delay syncs with strace.
+root_tests() {
+    need_namespaces
+    need_programs ip:iproute2 strace
+    marked_tests 'needs root'
+}
+
+# Goals for time and memory. The machine can only add to a delay, so the best of three runs counts.
+goals() {
+    must_test run_built engine aryavarth --ignored bytes_of_resident_memory
+    local optimised=(cargo test --release --workspace) alone=(--include-ignored --test-threads 1)
+    "${optimised[@]}" --test attacks --test hostile --test operation --no-run
+    best_of_three "${optimised[@]}" --test hostile -- "${alone[@]}"
+    best_of_three "${optimised[@]}" --test operation -- "${alone[@]}" delay_no_client
+    best_of_three "${optimised[@]}" --test attacks -- "${alone[@]}" unread_messages
+    best_of_three "${optimised[@]}" --test attacks -- "${alone[@]}" largest_arguments
+}
+
+# Repeats tests only if each failure is a missed goal: see crates/server/tests/support/delay.rs.
+best_of_three() {
+    local attempt missed
+    for attempt in 1 2 3; do
+        if "$@" 2>&1 | tee "$SCRATCH/attempt"; then
+            grep -qE '^running [1-9]' "$SCRATCH/attempt" || fail "no test ran: $*"
+            return
+        fi
+        missed=$(grep -c '^another client waited' "$SCRATCH/attempt") || true
+        grep -q "^test result: FAILED.* $missed failed" "$SCRATCH/attempt" || fail "$*"
+    done
+    fail "the goal was missed in $attempt runs: $*"
+}
+
+# The previous release and this one run together, and open each other's directories.
+upgrades() {
+    local raised previous=$SCRATCH/previous
+    # The previous release is the parent of the last commit that raised the cluster version.
+    raised=$(git log -1 --format=%H -G'const NEWEST' -- crates/topology/src/version.rs 2>/dev/null) || true
+    if ! git cat-file -e "$raised^:crates/topology/src/version.rs" 2>/dev/null; then
+        cannot_run "this copy of the repository lacks its history"
+    fi
+    build_programs
+    mkdir -p "$previous/target/debug/deps"
+    git archive "$raised^" | tar -x -C "$previous"
+    # Reuses the libraries that the tests have built. --examples makes Cargo choose the same features as for the tests.
+    cp -a "$TARGET"/debug/{.fingerprint,build} "$previous/target/debug"
+    find "$TARGET/debug/deps" -maxdepth 1 \( -name 'lib*' -o -name '*.d' \) ! -name '*aryavarth*' \
+        -exec cp -a -t "$previous/target/debug/deps" {} +
+    (cd "$previous" && cargo build --locked --workspace --bins --examples --target-dir target \
+        --config profile.dev.package.aryavarth.opt-level=0)
+    PREVIOUS_RELEASE=$previous/target/debug/aryavarth must_test run_built server cluster --ignored upgrades::
+}
+
+interleavings() {
+    RUSTFLAGS='--cfg loom' CARGO_TARGET_DIR=$TARGET/loom \
+        must_test cargo test -p aryavarth --lib --release loom_tests
+}
+
+exhaustive_crashes() {
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine crash --include-ignored
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built cli command_line survives_kill_9
+}
+
+# Only tests without threads, on the simulated disk: their result does not depend on time.
+exhaustive_corruption() {
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine corruption
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine replicated
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine aryavarth random_steps
+}
+
+exhaustive_ordered() {
+    # The same promises for an ordered keyspace. Keys of KVS1 always come into the default one.
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine crash --skip kvs1
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine crash --ignored writes_
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine corruption
+    ARYAVARTH_KEYSPACE=ordered must_test run_built engine faults --include-ignored
+}
+
+exhaustive_faults() {
+    # Crashes of the server at every call; the step "tests" has tried only some of the calls.
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: scripts::
+}
+
+# Whole nodes under seeds. A failing one prints the command that replays it.
+simulation() {
+    build_programs
+    # The tests and the long tests have run seeds 0 to 4. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
+    "$PROGRAMS/aryavarth-sim" --seeds 5..64
+    "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
+}
+
+# Coverage-guided. Without a sanitizer, a stable compiler is enough.
+fuzzing() {
+    need_programs c++:g++
+    need_cargo_program cargo-fuzz 0.13.2
+    export RUSTC_BOOTSTRAP=1
+    local target targets options=(--sanitizer none --codegen-units 16 --target-dir "$TARGET/fuzz")
+    # The versions of the workspace, instead of the newest ones.
+    cp Cargo.lock fuzz/Cargo.lock
+    targets=$(cargo fuzz list)
+    [[ -n $targets ]] || fail "there is no fuzz target"
+    cargo fuzz build "${options[@]}"
+    for target in $targets; do
+        # Of any length from the start: there is no time to come to long inputs step by step.
+        cargo fuzz run "${options[@]}" "$target" -- -max_total_time=30 -len_control=0 -max_len=1000
+    done
+}
