@@ -116,7 +116,6 @@ impl Watch {
     pub fn assert_undisturbed(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
-        println!("longest wait of another client: {longest:?}");
         super::delay::assert_undisturbed(longest, STALL);
     }
 }
