@@ -6,6 +6,10 @@
 #   another command                     that command
 set -e
 
+case "$0" in
+*-sentinel/*) exec redis-sentinel ;;
+esac
+
 # The variables of Bitnami count if there is no command: other images pass REDIS_PASSWORD as an option, if at all.
 reads_variables=no
 case "${0##*/}:$*" in
@@ -30,6 +34,11 @@ value() {
         value=$(cat "$file")
     fi
     [ -n "$value" ]
+}
+
+# primary NAME: the same for MASTER_NAME, or PRIMARY_NAME as the images of Valkey have it.
+primary() {
+    value "MASTER_$1" || value "PRIMARY_$1"
 }
 
 # The shell's `test -w` does not know of read-only file systems.
@@ -104,9 +113,39 @@ if [ "$reads_variables" = yes ]; then
             set -- --rename-command "$command" '' "$@"
         done
     fi
-    if value REPLICATION_MODE && [ "$value" != master ] && [ "$value" != primary ]; then
-        log "REPLICATION_MODE=$value is not supported: the nodes of a cluster replicate, see docs/cluster.md"
-        exit 2
+    value REPLICA_IP && set -- --replica-announce-ip "$value" "$@"
+    value REPLICA_PORT && set -- --replica-announce-port "$value" "$@"
+    if value REPLICATION_MODE; then
+        mode=$value
+        # A primary needs these as well, after a failover.
+        primary PASSWORD && set -- --masterauth "$value" "$@"
+        primary USER && set -- --masteruser "$value" "$@"
+        value TLS_ENABLED && [ "$value" = yes ] && set -- --tls-replication yes "$@"
+        case $mode in
+        master | primary) ;;
+        slave | replica)
+            if value SENTINEL_HOST; then
+                host=$value
+                value SENTINEL_MASTER_NAME || value SENTINEL_PRIMARY_NAME || value=mymaster
+                host=$value@$host
+                value SENTINEL_PORT_NUMBER || value=26379
+            elif primary HOST; then
+                host=$value
+                primary PORT_NUMBER || value=6379
+            else
+                log "a replica needs REDIS_MASTER_HOST or VALKEY_PRIMARY_HOST"
+                exit 2
+            fi
+            set -- --replicaof "$host" "$value" "$@"
+            ;;
+        *)
+            log "REPLICATION_MODE is $mode: write master, primary, slave or replica"
+            exit 2
+            ;;
+        esac
+    elif value SENTINEL_QUORUM || { primary HOST && primary SET; }; then
+        # These are the variables of Bitnami's image for Sentinels.
+        exec redis-sentinel
     fi
     set -- "$program" "$@"
 fi
