@@ -162,7 +162,7 @@ settings! {
         "rdb-format" rdb_format: RdbFormat = RdbFormat::Auto, Live;
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
         /// stopping the server
-        "skip-unreadable" skip_unreadable: Switch = Switch::No, Restart;
+        "skip-unreadable" skip_unreadable: Switch = Switch::No, Live;
         /// Number of databases that clients can select; in a cluster at most 16
         "databases" databases: u16 = 16, [1, 16384] "", Restart;
     }

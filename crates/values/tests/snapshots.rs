@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use aryavarth_values::rdb::{
-    Entry, EntryId, Field, Item, Object, Snapshot, SnapshotError, Value, is_snapshot,
+    Entry, EntryId, Field, Item, Object, Snapshot, SnapshotError, Unsupported, Value, is_snapshot,
 };
 use proptest::prelude::*;
 
@@ -38,6 +38,7 @@ fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
                 found.insert((database, key), entry);
             }
             Item::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
+            Item::Unsupported(data) => panic!("{data}"),
         }
     }
     found
@@ -174,8 +175,30 @@ fn modules_are_named_and_passed_over() {
     let settings = [&b"\xf7"[..], id, b"\x02\x01", parts].concat();
     // What modules know of a key, a slot of a cluster, a counter of uses.
     let before = [&b"\xf9\x07\xf4\x01\x01\0\xf3\x01name"[..], parts].concat();
-    let found = values(b"REDIS0013", &[&settings[..], &before, &value].concat());
-    assert_eq!(found, [Value::OfModule("vectorset".to_owned())]);
+    let items = [&settings[..], &before, &value].concat();
+    let items = read(&file(b"REDIS0013", &items), LONGEST).unwrap();
+    let [Item::Unsupported(data), Item::Entry(entry), _, Item::Unsupported(metadata)] = &items[..]
+    else {
+        panic!("{items:?}")
+    };
+    assert_eq!(*data, Unsupported::ModuleData("vectorset".to_owned()));
+    assert_eq!(entry.value, Value::Unsupported("vectorset".to_owned()));
+    assert_eq!(*metadata, Unsupported::KeyMetadata(1));
+}
+
+#[test]
+fn search_indexes_are_counted_and_none_are_no_loss() {
+    let indexes = b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01";
+    let two = [&indexes[..], b"\x02\x02\x05\x01a\x05\x01b\0"].concat();
+    let items = read(&file(b"REDIS0012", &two), LONGEST).unwrap();
+    assert_eq!(items[0], Item::Unsupported(Unsupported::SearchIndexes(2)));
+    assert_eq!(values(b"REDIS0012", &[&indexes[..], b"\x02\0\0"].concat()), []);
+}
+
+#[test]
+fn an_import_of_slots_is_named_and_passed_over() {
+    let items = read(&file(b"VALKEY080", b"\xf3\x03job\x02\0\x05\x07\x40\x80"), LONGEST).unwrap();
+    assert!(matches!(items[..], [Item::Unsupported(Unsupported::SlotImport), Item::Entry(_)]));
 }
 
 #[test]
@@ -224,7 +247,7 @@ fn files_of_other_kinds_are_refused() {
         assert!(!is_snapshot(start), "{}", start.escape_ascii());
     }
     assert!(matches!(read(b"{\"cmd\":\"Set\"}", LONGEST), Err(SnapshotError::Foreign)));
-    for (number, header) in [(6, b"REDIS0011"), (28, b"REDIS0011"), (24, b"VALKEY080")] {
+    for (number, header) in [(6, b"REDIS0011"), (29, b"REDIS0014"), (24, b"VALKEY080")] {
         let error = read(&file(header, &[number, 1, b'k']), LONGEST).unwrap_err();
         assert!(matches!(error, SnapshotError::Unknown { offset: 9, .. }), "{error}");
     }

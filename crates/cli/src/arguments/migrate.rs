@@ -19,6 +19,9 @@ pub struct Migrate {
     /// Erase the keys that the new server has
     #[arg(long)]
     pub replace: bool,
+    /// Go on without what cannot be taken over: keys of other types, data of modules such as search indexes, and users
+    #[arg(long)]
+    pub allow_loss: bool,
     /// The name of the master, if the Sentinel knows several
     #[arg(long, value_name = "NAME")]
     pub master_name: Option<String>,

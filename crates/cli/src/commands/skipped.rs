@@ -29,6 +29,9 @@ pub struct Skipped {
     pub libraries: u64,
     /// Whether the source did not show its libraries.
     pub libraries_unknown: bool,
+    /// What a dump file has besides keys and libraries, such as search indexes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_data: Vec<String>,
 }
 
 impl Skipped {
@@ -107,7 +110,7 @@ impl Skipped {
             .into_iter()
             .filter(|(number, ..)| *number > 0)
             .map(|(number, thing, reason)| format!("{}{reason}", counted(number, thing)));
-        let parts: Vec<String> = types.chain(others).collect();
+        let parts: Vec<String> = types.chain(others).chain(self.other_data.clone()).collect();
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
@@ -123,6 +126,9 @@ impl Skipped {
             self.libraries > 0 || self.libraries_unknown && on_skipped == OnSkipped::Fail;
         let message = match self.unfit() {
             0 if are_skipped => "libraries of functions were not copied".to_owned(),
+            0 if !self.other_data.is_empty() => {
+                format!("not copied: {}", self.other_data.join(", "))
+            }
             0 => return Ok(()),
             1 => "1 key cannot be stored here and was skipped".to_owned(),
             unfit => format!("{} cannot be stored here and were skipped", counted(unfit, "key")),

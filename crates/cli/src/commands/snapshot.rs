@@ -146,6 +146,7 @@ impl Loader<'_, '_> {
                 }
                 Item::Entry(entry) if is_wanted && self.matches(&entry.key) => self.store(entry)?,
                 Item::Entry(_) => {}
+                Item::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
             }
             seen += 1;
             if seen.is_multiple_of(PROGRESS_STEP) {
@@ -173,7 +174,7 @@ impl Loader<'_, '_> {
                 skipped.values_too_long += 1;
                 return Ok(());
             }
-            Value::OfModule(name) => {
+            Value::Unsupported(name) => {
                 *skipped.types.entry(name).or_default() += 1;
                 return Ok(());
             }

@@ -145,6 +145,7 @@ pub(crate) fn command_for(item: Item) -> Result<Command, String> {
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)),
         Item::Entry(entry) => restore(entry),
+        Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
     }
 }
 
@@ -152,7 +153,10 @@ fn restore(entry: Entry) -> Result<Command, String> {
     let Entry { key, value, expires_at } = entry;
     let payload = match value {
         rdb::Value::Object(object) => rdb::encode(&object),
-        rdb::Value::OfModule(name) => return Err(format!("a key has the type {name} of a module")),
+        rdb::Value::Unsupported(name) => {
+            let key = key[..key.len().min(60)].escape_ascii();
+            return Err(format!("the key \"{key}\" has the type {name}, which this server lacks"));
+        }
         rdb::Value::TooLong => return Err("a value is too long".to_owned()),
         rdb::Value::Malformed => return Err("a value is corrupt".to_owned()),
     };

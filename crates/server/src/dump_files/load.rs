@@ -31,9 +31,10 @@ const REPORT_INTERVAL: u64 = 5;
 /// Why the data of a Redis cannot be loaded. Each text says what the operator can do.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("cannot load {}: {error}; {WAYS_OUT}", path.display())]
+    #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
     Snapshot { path: PathBuf, error: SnapshotError },
-    #[error("cannot load {}: {error}; {WAYS_OUT}", path.display())]
+    #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
+             file and truncate it at that offset", path.display())]
     Commands { path: PathBuf, error: CommandsError },
     #[error("cannot load {}: not a manifest of append-only files; to start without them, move \
              their directory elsewhere", path.display())]
@@ -51,6 +52,17 @@ const WAYS_OUT: &str = "to load what can be read, start once with the variable A
                         without this file, move it to another directory";
 /// Maximum number of log lines about what was skipped.
 const MOST_REPORTED: u64 = 100;
+
+/// After most errors, nobody knows how many keys the rest of the file has. So it is never skipped.
+fn ways_out(error: &SnapshotError) -> &'static str {
+    match error {
+        SnapshotError::Checksum { .. } => WAYS_OUT,
+        _ => {
+            "the number of keys in the rest is unknown: to start without this file, move it to \
+             another directory; `aryavarth import FILE` then copies the keys before that place"
+        }
+    }
+}
 
 /// Loads all files, makes the keys durable, and serves clients from then on.
 ///
@@ -87,6 +99,15 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
     LoadError::Io { path: path.to_owned(), source }
 }
 
+/// Adds to the reason for a refusal how much else of the snapshot would be lost.
+fn with_others(reason: String, mut snapshot: Snapshot<impl BufRead>) -> String {
+    let items = std::iter::from_fn(|| snapshot.read().ok().flatten());
+    match items.map(command_for).filter(Result::is_err).count() {
+        0 => reason,
+        others => format!("{reason}; further keys or data that cannot be kept: {others}"),
+    }
+}
+
 struct Loader<'s> {
     server: &'s Server,
     applier: Applier<'static>,
@@ -98,7 +119,7 @@ struct Loader<'s> {
     reported: u64,
     /// Whether to go on after an error. Otherwise the first one ends the load.
     skips: bool,
-    /// Number of keys, commands and ends of files that were skipped.
+    /// Number of keys, commands and other data that were skipped.
     skipped: u64,
 }
 
@@ -110,9 +131,8 @@ impl Loader<'_> {
         let length = file.metadata().map_err(failed)?.len();
         let mut file = BufReader::with_capacity(1 << 20, file);
         if is_snapshot(file.fill_buf().map_err(failed)?) {
-            if let Some((rest, offset)) = self.snapshot(file)? {
-                self.commands(rest, offset, is_last)?;
-            }
+            let (rest, offset) = self.snapshot(file)?;
+            self.commands(rest, offset, is_last)?;
         } else {
             self.commands(file, 0, is_last)?;
         }
@@ -121,34 +141,32 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Loads a snapshot. Returns what follows it in the file; `None` if the snapshot has no readable end.
-    fn snapshot<R: BufRead>(&mut self, file: R) -> Result<Option<(R, u64)>, LoadError> {
+    /// Loads a snapshot. Returns what follows it in the file.
+    fn snapshot<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
         let failed = |error| LoadError::Snapshot { path: path.clone(), error };
-        let mut snapshot = match Snapshot::open_base(file, MAX_VALUE_LENGTH) {
-            Ok(snapshot) => snapshot,
-            Err(error) => return self.skip(failed(error)).map(|()| None),
-        };
+        let mut snapshot = Snapshot::open_base(file, MAX_VALUE_LENGTH).map_err(failed)?;
         loop {
             let offset = snapshot.offset();
             match snapshot.read() {
                 Ok(None) => break,
                 Ok(Some(item)) => match command_for(item) {
                     Ok(command) => self.applier.add(&command, offset),
-                    Err(detail) => self.skip(self.refused(offset, detail))?,
+                    Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
+                    Err(detail) => return Err(self.refused(offset, with_others(detail, snapshot))),
                 },
-                Err(error) => {
+                Err(error @ SnapshotError::Checksum { .. }) => {
                     self.skip(failed(error))?;
-                    self.select_first(offset)?;
-                    return Ok(None);
+                    break;
                 }
+                Err(error) => return Err(failed(error)),
             }
             self.send_if_full(offset)?;
         }
         // The next file begins with database 0.
         let offset = snapshot.offset();
         self.select_first(offset)?;
-        Ok(Some((snapshot.into_rest(), offset)))
+        Ok((snapshot.into_rest(), offset))
     }
 
     fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {
@@ -156,15 +174,9 @@ impl Loader<'_> {
         self.send_if_full(offset)
     }
 
-    /// Reports `error` and goes on, if the operator has asked for that. A failed read of the disk may succeed later.
+    /// Reports `error` and goes on, if the operator has asked for that.
     fn skip(&mut self, error: LoadError) -> Result<(), LoadError> {
-        let is_lasting = !matches!(
-            error,
-            LoadError::Io { .. }
-                | LoadError::Snapshot { error: SnapshotError::Io(_), .. }
-                | LoadError::Commands { error: CommandsError::Io(_), .. }
-        );
-        if !self.skips || !is_lasting {
+        if !self.skips {
             return Err(error);
         }
         self.skipped += 1;
@@ -197,8 +209,7 @@ impl Loader<'_> {
                     // An earlier command may have been refused.
                     self.flush(0)?;
                     // It is not known where the next command begins.
-                    self.skip(LoadError::Commands { path: self.path.clone(), error })?;
-                    break;
+                    return Err(LoadError::Commands { path: self.path.clone(), error });
                 }
             }
         }

@@ -91,3 +91,25 @@ fn a_move_that_would_lose_keys_is_refused_before_it_begins() {
     servers.migrate(&[&url, "--replace"], 9, "longer than max-key-length");
     assert!(matches!(servers.ask(NEW, &["INCR", "own"]), Reply::Number(2)));
 }
+
+#[test]
+fn a_loss_is_counted_and_needs_consent() {
+    let servers = Servers::start();
+    let url = servers.url("");
+    servers.ask(OLD, &["MSET", "short", "1", &"k".repeat(2000), "1"]);
+    for user in ["ann", "bob", "eve"] {
+        servers.ask(OLD, &["ACL", "SETUSER", user]);
+    }
+    servers.ask(NEW, &["ACL", "SETUSER", "bob"]);
+    servers.ask(OLD, &["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+    for part in ["1 key (", "2 ACL users (ann, eve)", "--allow-loss", "maxmemory-policy is not"] {
+        servers.migrate(&[&url], 9, part);
+    }
+    servers.migrate(&[&url, "--allow-loss"], 0, "1 key can be taken over");
+    servers.migrate(&["finish"], 0, "lacks 2 ACL users");
+    assert!(matches!(servers.ask(NEW, &["INCR", "short"]), Reply::Number(2)));
+    let Reply::List(setting) = servers.ask(NEW, &["CONFIG", "GET", "skip-unreadable"]) else {
+        panic!("no setting")
+    };
+    assert!(matches!(&setting[1], Reply::Bytes(value) if value == b"no"));
+}

@@ -190,7 +190,7 @@ fn a_corrupt_file_stops_the_server_and_serves_nothing() {
         eventually("the server stops", || service.server().is_ending());
         let error = service.end().unwrap_err().to_string();
         assert!(error.contains("dump.rdb") && error.contains("at offset"), "{error}");
-        assert!(error.contains("ARYAVARTH_SKIP_UNREADABLE=yes"), "{error}");
+        assert!(error.contains("move it to another directory"), "{error}");
         for left in ["segments", "loading-redis-data"] {
             assert!(!directory.path().join(left).exists(), "the directory has {left}");
         }
@@ -221,14 +221,21 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
     eventually("the server stops", || service.server().is_ending());
     let error = service.end().unwrap_err().to_string();
     assert!(error.contains("the key is empty"), "{error}");
+    // The rest of a file is never skipped: nobody knows what it has.
+    let refusal = |directory: &tempfile::TempDir| {
+        let options = [&["skip-unreadable", "yes"][..]];
+        let service = Service::start_with_redis_options(directory.path(), &options);
+        eventually("the server stops", || service.server().is_ending());
+        service.end().unwrap_err().to_string()
+    };
+    assert!(refusal(&log).contains("truncate it at that offset"));
+    file.set_len(file.metadata().unwrap().len() - 55).unwrap();
     assert_eq!(start(&log).0, [true, true, false]);
-    // A truncated dump file.
     let dump = directory(DUMP);
     let path = dump.path().join("dump.rdb");
     let whole = fs::read(&path).unwrap();
     fs::write(&path, &whole[..whole.len() - 20]).unwrap();
-    let (_, service) = start(&dump);
-    assert!(redis::cmd("DBSIZE").query::<u64>(&mut client(&service)).unwrap() > 0);
+    assert!(refusal(&dump).contains("the number of keys in the rest is unknown"));
 }
 
 #[test]

@@ -37,7 +37,9 @@ pub use functions::{add_function_library, decode_functions, encode_functions};
 pub use object::{
     Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,
 };
-pub use snapshot::{Entry, Item, Snapshot, SnapshotError, SnapshotWriter, Value, is_snapshot};
+pub use snapshot::{
+    Entry, Item, Snapshot, SnapshotError, SnapshotWriter, Unsupported, Value, is_snapshot,
+};
 pub use string::TakeMemory;
 pub use write::{Format, encode, encode_for, encode_string, stream_for_redis_6};
 

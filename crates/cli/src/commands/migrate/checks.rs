@@ -4,6 +4,7 @@ use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::Mode;
 use indicatif::HumanBytes;
 
+use super::losses::{self, EXAMPLES};
 use super::servers::{Master, Source, Target, setting};
 use crate::arguments::Migrate;
 use crate::exit::Exit;
@@ -12,14 +13,12 @@ use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Info, Link, Pages, Selection, unexpected};
 
-/// Number of keys that an error names.
-const EXAMPLES: usize = 5;
 /// Number of bytes of a key that an error shows.
 const SHOWN: usize = 60;
 /// The replies to `TYPE` that the new server has.
 const TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
-/// Returns the number of keys of the source.
+/// Returns the number of keys that can be taken over.
 pub(super) fn run(
     source: &mut Source,
     target: &mut Target,
@@ -54,12 +53,22 @@ pub(super) fn run(
             search.check_database(link, database)?;
         }
     }
-    if search.refused == 0 {
-        return Ok(total);
+    let (refused, examples) = (search.refused, search.examples.join("; "));
+    drop(search);
+    losses::warn_of_settings(source, target, style)?;
+    let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
+    let lost = [keys, losses::search_indexes(source)?, losses::users(source, target, style)?];
+    let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    if !lost.is_empty() {
+        let text = format!("cannot be taken over: {lost}");
+        if !arguments.allow_loss {
+            let advice = "create such users on the new server, and remove such keys and indexes; or \
+                          accept the loss with --allow-loss";
+            return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice));
+        }
+        warn(style, Exit::Input, &text);
     }
-    let (keys, examples) = (counted(search.refused, "key"), search.examples.join("; "));
-    let text = format!("{keys} cannot be taken over: {examples}");
-    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, "remove or rename them, and try again"))
+    Ok(total.saturating_sub(refused))
 }
 
 /// Fails if data of the target would be lost.
@@ -112,10 +121,13 @@ struct KeySearch {
 impl KeySearch {
     fn check_database(&mut self, link: &mut Link, database: u64) -> Result<()> {
         let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
-        let may_have_modules = !matches!(modules, Value::Array(list) if list.is_empty());
+        // Redis 8.8 has arrays without a module.
+        let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
+        let may_have_other_types = !matches!(modules, Value::Array(list) if list.is_empty())
+            || !matches!(arrays, Value::Error(error) if error.to_string().contains("nknown"));
         let mut pages = Pages::of(Selection::default());
         while let Some(keys) = pages.next(link)? {
-            let mut types = if may_have_modules { types(link, &keys)? } else { Vec::new() };
+            let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), TYPES[0].to_owned());
             for (key, type_name) in keys.iter().zip(types) {
                 if !TYPES.contains(&type_name.as_str()) {

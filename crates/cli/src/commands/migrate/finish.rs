@@ -70,6 +70,10 @@ pub(super) fn run(
 ) -> Result<()> {
     let mut source = connect_source(arguments, &mut target, context, output)?;
     check_writable(&mut target)?;
+    // They may have been created since the checks.
+    if let Some(users) = super::losses::users(&mut source, &mut target, output.style())? {
+        warn(output.style(), Exit::Input, &format!("the new server lacks {users}"));
+    }
     super::await_catching_up(&mut source, &mut target)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
@@ -87,6 +91,10 @@ pub(super) fn run(
     target.link.ask(&end, Effect::Writes).map_err(|failure| failure.after_part(advice))?;
     target.await_independence()?;
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
+    // `--allow-loss` holds for one move. The move is complete even if a node does not answer.
+    if target.configure(&super::skip_unreadable("no")).is_err() {
+        warn(output.style(), Exit::OutcomeUnknown, "skip-unreadable may still be set on a node");
+    }
     let (old, new) = (source.name(), target.link.name());
     let mut text =
         format!("{new} has all writes, and accepts new ones after a pause of {pause} ms.");

@@ -9,12 +9,13 @@
 
 mod checks;
 mod finish;
+mod losses;
 mod servers;
 
 use std::time::Duration;
 
 use aryavarth::disk::{Disk, OsDisk};
-use aryavarth_resp::cmd;
+use aryavarth_resp::{Command, cmd};
 use serde_json::json;
 
 use self::servers::{Source, Target};
@@ -51,6 +52,9 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     if arguments.check {
         return Ok(());
     }
+    if arguments.allow_loss {
+        target.configure(&skip_unreadable("yes"))?;
+    }
     follow(&source, &mut target)?;
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
@@ -62,6 +66,11 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
         source.name()
     );
     output.result(&json!({"step": "following", "lag_bytes": lag}), &text)
+}
+
+/// Sets whether the target goes on without the data that it cannot keep.
+fn skip_unreadable(value: &str) -> Command {
+    cmd("CONFIG").arg("SET").arg("skip-unreadable").arg(value)
 }
 
 /// Makes the target a replica of the source.

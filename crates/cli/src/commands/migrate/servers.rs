@@ -310,10 +310,15 @@ fn address_in(value: &str) -> Option<NodeAddress> {
     Some(NodeAddress { host: Info::part(value, "host")?.to_owned(), port })
 }
 
-/// The value of a setting; `None` if the server does not show it.
+/// The value of a setting that is a number; `None` if the server does not show it.
 pub(super) fn setting(link: &mut Link, name: &str) -> Result<Option<u64>> {
+    Ok(setting_text(link, name)?.and_then(|value| value.parse().ok()))
+}
+
+/// The value of a setting; `None` if the server does not show it.
+pub(super) fn setting_text(link: &mut Link, name: &str) -> Result<Option<String>> {
     let reply = link.try_ask(&cmd("CONFIG").arg("GET").arg(name), Effect::Reads)?;
     let Value::Array(pair) = reply else { return Ok(None) };
     let Some(Value::Bulk(value)) = pair.get(1) else { return Ok(None) };
-    Ok(str::from_utf8(value).ok().and_then(|value| value.parse().ok()))
+    Ok(Some(String::from_utf8_lossy(value).into_owned()))
 }

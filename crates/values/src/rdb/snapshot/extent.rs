@@ -100,3 +100,23 @@ pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(
     }
     Ok(())
 }
+
+/// Reads an array: the number of elements, the position for inserts if there is one, and each
+/// element after its index and its kind.
+pub(super) fn pass_array<R: BufRead>(input: &mut Input<R>) -> Result<(), SnapshotError> {
+    let count = input.length()?;
+    if input.length()? != 0 {
+        input.length()?;
+    }
+    for _ in 0..count {
+        input.length()?;
+        let offset = input.offset();
+        match input.length()? {
+            0 | 3 => input.pass_string()?,
+            // An integer, or a floating-point number.
+            1 | 2 => input.pass(8)?,
+            _ => return Err(SnapshotError::Corrupt { offset }),
+        }
+    }
+    Ok(())
+}

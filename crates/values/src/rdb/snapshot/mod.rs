@@ -9,11 +9,12 @@
 //!
 //! Only one value at a time is in memory. The format does not contain the length of a value, so
 //! [`extent`] finds its end. Then the parser of `RESTORE` reads these bytes. Values that are too
-//! long, and values of modules, are skipped.
+//! long, arrays, and the data of modules are named and passed over: the caller decides on the loss.
 
 mod extent;
 mod input;
 mod module;
+mod unsupported;
 mod writer;
 
 use std::borrow::Cow;
@@ -25,12 +26,15 @@ use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
 
+pub use unsupported::Unsupported;
 pub use writer::SnapshotWriter;
 
 /// Opcodes. They have the place of a value's type.
 mod opcode {
     /// Redis 8.6: metadata of modules about the next key.
     pub const KEY_METADATA: u8 = 243;
+    /// Valkey 9: slots that a node is receiving.
+    pub const SLOT_IMPORT: u8 = 243;
     /// Redis 7.4: number of keys in a slot of a cluster.
     pub const SLOT: u8 = 244;
     pub const LIBRARY: u8 = 245;
@@ -47,6 +51,8 @@ mod opcode {
 
 /// The type of values of modules.
 const OF_MODULE: u8 = 7;
+/// The type of arrays, since Redis 8.8.
+const ARRAY: u8 = 28;
 /// Length of the header in bytes.
 const HEADER: usize = 9;
 /// The first version with a checksum at the end, that of Redis 2.6.
@@ -80,6 +86,7 @@ pub enum Item {
     /// The code of a library of functions.
     Library(Vec<u8>),
     Entry(Entry),
+    Unsupported(Unsupported),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -93,8 +100,8 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Object(Object),
-    /// A value of a module, with the name of its type, such as `ReJSON-RL`.
-    OfModule(String),
+    /// A value of a type that only Redis has, with its name, such as `array` or `ReJSON-RL`.
+    Unsupported(String),
     TooLong,
     /// The value is malformed or empty, but its end is known.
     Malformed,
@@ -126,6 +133,9 @@ pub struct Snapshot<R> {
     longest: usize,
     role: Role,
     created_at: Option<u64>,
+    /// Number of keys with metadata of modules. They are reported together, as the last item.
+    keys_with_metadata: u64,
+    has_ended: bool,
 }
 
 /// Whether later writes follow in an append-only file.
@@ -149,7 +159,16 @@ impl<R: BufRead> Snapshot<R> {
         let (dialect, version) = dialect(&header).ok_or(SnapshotError::Foreign)?;
         let has_checksum = version >= FIRST_WITH_CHECKSUM;
         let (role, created_at) = (Role::Alone, None);
-        Ok(Snapshot { input, dialect, has_checksum, longest, role, created_at })
+        Ok(Snapshot {
+            input,
+            dialect,
+            has_checksum,
+            longest,
+            role,
+            created_at,
+            keys_with_metadata: 0,
+            has_ended: false,
+        })
     }
 
     /// Like [`open`](Snapshot::open), for the beginning of an append-only file. The caller reads the later
@@ -181,10 +200,18 @@ impl<R: BufRead> Snapshot<R> {
     /// # Errors
     /// [`SnapshotError`]. Nothing can be read after it.
     pub fn read(&mut self) -> Result<Option<Item>, SnapshotError> {
+        if self.has_ended {
+            return self.finish().map(|()| None);
+        }
         let mut expires_at = None;
         loop {
             let offset = self.input.offset();
             match self.input.byte()? {
+                opcode::END if self.keys_with_metadata > 0 => {
+                    self.has_ended = true;
+                    let metadata = Unsupported::KeyMetadata(self.keys_with_metadata);
+                    return Ok(Some(Item::Unsupported(metadata)));
+                }
                 opcode::END => return self.finish().map(|()| None),
                 opcode::DATABASE => return Ok(Some(Item::Database(self.input.length()?))),
                 opcode::LIBRARY => return Ok(Some(Item::Library(self.string()?))),
@@ -202,11 +229,22 @@ impl<R: BufRead> Snapshot<R> {
                 opcode::IDLE => pass(&[N], &mut self.input)?,
                 opcode::FREQUENCY => self.input.pass(1)?,
                 opcode::MODULE => {
-                    pass(&[N, N, N], &mut self.input)?;
-                    module::pass(&mut self.input)?;
+                    let name = module::name(self.input.length()?);
+                    pass(&[N, N], &mut self.input)?;
+                    let outline = module::pass(&mut self.input)?;
+                    if outline.has_content {
+                        let data = Unsupported::of_module(name, outline.first_number);
+                        return Ok(Some(Item::Unsupported(data)));
+                    }
+                }
+                opcode::SLOT_IMPORT if self.dialect == Dialect::Valkey => {
+                    pass(&[Part::Text, Part::Each(&[N, N])], &mut self.input)?;
+                    return Ok(Some(Item::Unsupported(Unsupported::SlotImport)));
                 }
                 opcode::KEY_METADATA if self.dialect == Dialect::Redis => {
-                    for _ in 0..self.input.length()? {
+                    let classes = self.input.length()?;
+                    self.keys_with_metadata += u64::from(classes > 0);
+                    for _ in 0..classes {
                         self.input.pass(4)?;
                         module::pass(&mut self.input)?;
                     }
@@ -224,7 +262,12 @@ impl<R: BufRead> Snapshot<R> {
             let key = self.string()?;
             let id = self.input.length()?;
             module::pass(&mut self.input)?;
-            return Ok((key, Value::OfModule(module::name(id))));
+            return Ok((key, Value::Unsupported(module::name(id))));
+        }
+        if number == ARRAY && self.dialect == Dialect::Redis {
+            let key = self.string()?;
+            extent::pass_array(&mut self.input)?;
+            return Ok((key, Value::Unsupported("array".to_owned())));
         }
         let kind = self.dialect.kind(number);
         let parts = kind.and_then(|kind| Some((kind, extent::parts(kind)?)));

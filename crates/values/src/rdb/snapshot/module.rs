@@ -17,17 +17,29 @@ pub(super) fn name(id: u64) -> String {
     (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
 }
 
+/// What is known of the data of a module without the module.
+#[derive(Default)]
+pub(super) struct Outline {
+    /// The first part, if it is an integer.
+    pub first_number: Option<u64>,
+    /// Whether a part is not the integer 0. Modules without data write only counts of 0.
+    pub has_content: bool,
+}
+
 /// Skips a value: each part follows the number of its kind, and a 0 ends the value.
-pub(super) fn pass<R: BufRead>(input: &mut Input<R>) -> Result<(), SnapshotError> {
+pub(super) fn pass<R: BufRead>(input: &mut Input<R>) -> Result<Outline, SnapshotError> {
+    let mut outline = None;
     loop {
         let offset = input.offset();
-        match input.length()? {
-            0 => return Ok(()),
-            1 | 2 => _ = input.length()?,
-            3 => input.pass(4)?,
-            4 => input.pass(8)?,
-            5 => input.pass_string()?,
+        let number = match input.length()? {
+            0 => return Ok(outline.unwrap_or_default()),
+            1 | 2 => Some(input.length()?),
+            3 => input.pass(4).map(|()| None)?,
+            4 => input.pass(8).map(|()| None)?,
+            5 => input.pass_string().map(|()| None)?,
             _ => return Err(SnapshotError::Corrupt { offset }),
-        }
+        };
+        let outline = outline.get_or_insert(Outline { first_number: number, has_content: false });
+        outline.has_content |= number != Some(0);
     }
 }

@@ -1,0 +1,99 @@
+//! Finds what the old server has besides keys and functions. Replication does not copy it.
+
+use aryavarth_resp::{Command, Value, cmd};
+
+use super::servers::{Source, Target, setting_text};
+use crate::exit::Exit;
+use crate::failure::{Result, warn};
+use crate::output::{Style, counted};
+use crate::remote::{Effect, Link};
+
+/// Number of names that a message lists.
+pub(super) const EXAMPLES: usize = 5;
+/// Settings on which applications rely.
+const SETTINGS: [&str; 3] = ["maxmemory", "maxmemory-policy", "notify-keyspace-events"];
+
+/// Describes the search indexes of the source. `None` if it has none.
+pub(super) fn search_indexes(source: &mut Source) -> Result<Option<String>> {
+    let mut indexes = Vec::new();
+    for master in &mut source.masters {
+        indexes.extend(names(&mut master.link, &cmd("FT._LIST"))?.unwrap_or_default());
+    }
+    Ok(describe(indexes, |count| match count {
+        1 => "1 search index".to_owned(),
+        _ => format!("{count} search indexes"),
+    }))
+}
+
+/// Describes the users of the source that the target lacks. `None` if there are none.
+pub(super) fn users(
+    source: &mut Source,
+    target: &mut Target,
+    style: Style,
+) -> Result<Option<String>> {
+    let list = cmd("ACL").arg("USERS");
+    let known = target.at_each_node(|link| names(link, &list))?;
+    let mut missing = Vec::new();
+    for master in &mut source.masters {
+        let users = names(&mut master.link, &list)?;
+        if users.is_none() || known.contains(&None) {
+            let text = "ACL USERS is refused, so the users were not compared: they are not copied";
+            warn(style, Exit::Refused, text);
+            return Ok(None);
+        }
+        let is_missing = |user: &String| known.iter().flatten().any(|node| !node.contains(user));
+        missing.extend(users.into_iter().flatten().filter(is_missing));
+    }
+    Ok(describe(missing, |count| counted(count, "ACL user")))
+}
+
+/// Warns of settings that differ, and of a password that only the source demands.
+pub(super) fn warn_of_settings(
+    source: &mut Source,
+    target: &mut Target,
+    style: Style,
+) -> Result<()> {
+    let old_server = &mut source.masters[0].link;
+    for name in SETTINGS {
+        let values = setting_text(old_server, name)?.zip(setting_text(&mut target.link, name)?);
+        if let Some((old, new)) = values.filter(|(old, new)| old != new) {
+            let text = format!(
+                "{name} is not copied: \"{old}\" on the old server, \"{new}\" on the new one"
+            );
+            warn(style, Exit::Input, &text);
+        }
+    }
+    if is_open(old_server)? == Some(false) && is_open(&mut target.link)? == Some(true) {
+        let text = "the password is not copied: the new server admits clients without one";
+        warn(style, Exit::Input, text);
+    }
+    Ok(())
+}
+
+/// Whether clients need no login. `None` if the server does not show its users.
+fn is_open(link: &mut Link) -> Result<Option<bool>> {
+    let users = names(link, &cmd("ACL").arg("LIST"))?.unwrap_or_default();
+    let rules = users.iter().find_map(|line| line.strip_prefix("user default "));
+    Ok(rules
+        .map(|rules| ["on", "nopass"].iter().all(|flag| rules.split(' ').any(|it| it == *flag))))
+}
+
+/// The texts in a reply. `None` if the server refuses the command.
+fn names(link: &mut Link, command: &Command) -> Result<Option<Vec<String>>> {
+    let Value::Array(names) = link.try_ask(command, Effect::Reads)? else { return Ok(None) };
+    let text = |name: Value| match name {
+        Value::Bulk(name) => Some(String::from_utf8_lossy(&name).into_owned()),
+        Value::Simple(name) => Some(name),
+        _ => None,
+    };
+    Ok(Some(names.into_iter().filter_map(text).collect()))
+}
+
+/// `2 ACL users (ann, bob)`
+fn describe(mut names: Vec<String>, count: impl Fn(u64) -> String) -> Option<String> {
+    names.sort();
+    names.dedup();
+    let examples = names.iter().take(EXAMPLES).map(|name| name.escape_debug().to_string());
+    let examples = examples.collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| format!("{} ({examples})", count(names.len() as u64)))
+}
