@@ -45,7 +45,9 @@ pub use hot::{Hot, MAX_CLUSTERED_VALUE};
 pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};
-pub use redis::{RedisArguments, RedisCall, RedisOption, RedisOptions, option as redis_option};
+pub use redis::{
+    NO_SENTINEL, RedisArguments, RedisCall, RedisOption, RedisOptions, option as redis_option,
+};
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
 pub use shared::shared_name;

@@ -98,7 +98,7 @@ pub fn documentation() -> String {
 /// The section about the names of Redis.
 fn redis(page: &mut String) {
     page.push_str(
-        "\n## Names of Redis settings\n\n`redis-server` and `CONFIG` know every name that Redis 7.2 \
+        "\n## Names of Redis settings\n\n`redis-server` and `CONFIG` know every name that Redis 8.8 or Valkey 9.1 \
          has. Some names set another setting, and are not allowed in a file in TOML:\n\n\
          | name | setting | values |\n|---|---|---|\n",
     );

@@ -13,7 +13,7 @@ Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
   -s <socket>        Server socket (overrides hostname and port).
   -t <timeout>       Seconds in which the server must accept the connection.
   -a <password>      Password to use when connecting to the server. The variable
-                     REDISCLI_AUTH is safer. This argument takes precedence.
+                     REDISCLI_AUTH or VALKEYCLI_AUTH is safer. This argument takes precedence.
   --user <username>  User name for the login. Needs -a.
   --pass <password>  Alias of -a.
   --askpass          Ask for the password.

@@ -12,8 +12,8 @@ use super::{complain, failure, tls};
 use crate::failure::Result;
 use crate::remote::{Address, Endpoint, Login};
 
-/// The environment variable with the password.
-const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+/// The environment variables with the password. The first one that is set counts.
+const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
 /// Timeout for a connection: the operating system gives up earlier. Replies have no timeout.
 const PATIENCE: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -299,7 +299,8 @@ impl Reader {
         if self.asks_for_password {
             self.password = Some(super::connection::ask_for_password()?);
         } else if self.password.is_none() {
-            self.password = std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec);
+            self.password =
+                PASSWORD_VARIABLES.iter().find_map(std::env::var_os).map(OsString::into_vec);
         }
         let mut options = self.options;
         if let Form::Raw { between_values, after_reply } = &mut options.form {

@@ -1,4 +1,5 @@
 //! Addresses of servers: `HOST:PORT`, or `redis[s]://[user:password@]host[:port][/database]`.
+//! `valkey[s]://` means the same.
 
 use std::fmt;
 
@@ -60,9 +61,13 @@ impl fmt::Debug for Address {
 
 fn from_url(text: &str) -> Result<Address, String> {
     let (wants_tls, rest) = match text.split_once("://") {
-        Some(("redis", rest)) => (false, rest),
-        Some(("rediss", rest)) => (true, rest),
-        _ => return Err("the URL must begin with redis:// or rediss://".to_owned()),
+        Some(("redis" | "valkey", rest)) => (false, rest),
+        Some(("rediss" | "valkeys", rest)) => (true, rest),
+        _ => {
+            return Err(
+                "the URL must begin with redis://, rediss://, valkey:// or valkeys://".to_owned()
+            );
+        }
     };
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     if wants_tls && !fragment.is_empty() {
@@ -159,6 +164,8 @@ mod tests {
             (address.to_string(), format!("{address:?}")),
             ("db:7000".into(), "Address(db:7000)".into())
         );
+        assert_eq!(Address::parse("valkeys://ann:p%40ss@db:7000/3"), Ok(address));
+        assert_eq!(Address::parse("valkey://db/1"), Address::parse("redis://db/1"));
         let address = Address::parse("redis://:secret@[::1]").unwrap();
         assert_eq!((address.user, address.password.as_deref()), (None, Some("secret")));
         assert_eq!((address.host.as_str(), address.port, address.wants_tls), ("::1", 6379, false));

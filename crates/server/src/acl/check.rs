@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use aryavarth_topology::Database;
+
 use super::log::Reason;
 use super::selector::Selector;
 use super::store::AclStore;
@@ -16,6 +18,8 @@ use crate::spec::{Channels, CommandList, Spec};
 /// Ordered by precedence: if several selectors deny a request, the greatest one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
+    /// The selected database, or one that the request names.
+    Database,
     /// The command.
     Command,
     /// A key: the index of the argument.
@@ -33,6 +37,7 @@ impl Denial {
                 lossy(user.name()),
                 spec.full_name
             ),
+            Denial::Database => "NOPERM No permissions to access database".to_owned(),
             Denial::Key(_) => "NOPERM No permissions to access a key".to_owned(),
             Denial::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
         }
@@ -44,6 +49,9 @@ impl Denial {
         match self {
             Denial::Command => {
                 format!("User {name} has no permissions to run the '{object}' command")
+            }
+            Denial::Database => {
+                format!("User {name} has no permissions to access the database of '{object}'")
             }
             Denial::Key(_) => {
                 format!("User {name} has no permissions to access the '{object}' key")
@@ -57,7 +65,7 @@ impl Denial {
     /// What `ACL LOG` names as the object.
     pub fn object<'a, A: Arguments + ?Sized>(self, spec: &Spec, arguments: &'a A) -> &'a [u8] {
         match self {
-            Denial::Command => spec.full_name.as_bytes(),
+            Denial::Database | Denial::Command => spec.full_name.as_bytes(),
             Denial::Key(index) | Denial::Channel(index) => arguments.argument(index),
         }
     }
@@ -65,6 +73,7 @@ impl Denial {
     /// What `ACL LOG` names as the reason.
     pub fn reason(self) -> Reason {
         match self {
+            Denial::Database => Reason::Database,
             Denial::Command => Reason::Command,
             Denial::Key(_) => Reason::Key,
             Denial::Channel(_) => Reason::Channel,
@@ -83,11 +92,16 @@ impl User {
     /// Whether the user may run a request. For a container pass the subcommand; `arguments` begin
     /// with the container's name all the same.
     #[inline]
-    pub fn permits<A: Arguments + ?Sized>(&self, spec: &Spec, arguments: &A) -> Result<(), Denial> {
+    pub fn permits<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
         if self.is_unrestricted() {
             return Ok(());
         }
-        self.examine(spec, arguments)
+        self.examine(spec, arguments, selected)
     }
 
     /// Whether the user may open a key with this command. Unlike [`permits`](User::permits), it does
@@ -106,16 +120,23 @@ impl User {
         &self,
         spec: &Spec,
         arguments: &A,
+        selected: Database,
     ) -> bool {
         self.all_selectors().any(|selector| {
-            selector.allows_reading_all_keys() && selector.permits(spec, arguments).is_ok()
+            selector.allows_reading_all_keys()
+                && selector.permits(spec, arguments, selected).is_ok()
         })
     }
 
-    fn examine<A: Arguments + ?Sized>(&self, spec: &Spec, arguments: &A) -> Result<(), Denial> {
-        let mut heaviest = Denial::Command;
+    fn examine<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
+        let mut heaviest = Denial::Database;
         for selector in self.all_selectors() {
-            match selector.permits(spec, arguments) {
+            match selector.permits(spec, arguments, selected) {
                 Ok(()) => return Ok(()),
                 Err(denial) => heaviest = heaviest.max(denial),
             }
@@ -125,7 +146,15 @@ impl User {
 }
 
 impl Selector {
-    fn permits<A: Arguments + ?Sized>(&self, spec: &Spec, arguments: &A) -> Result<(), Denial> {
+    fn permits<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
+        if !self.databases.permit(spec, arguments, selected) {
+            return Err(Denial::Database);
+        }
         let first = (arguments.count() > 1).then(|| arguments.argument(1));
         if !spec.flags.contains(Flags::NOAUTH) && !self.allows_command(spec, first) {
             return Err(Denial::Command);
@@ -206,13 +235,14 @@ pub fn dry_run<A: Arguments + ?Sized>(
     user: &[u8],
     spec: Option<&Spec>,
     arguments: &A,
+    selected: Database,
 ) -> Result<Option<String>, DryRunError> {
     let user = store.get(user).ok_or_else(|| DryRunError::User(lossy(user)))?;
     let spec = spec.ok_or_else(|| DryRunError::Command(lossy(arguments.argument(0))))?;
     if !spec.accepts(arguments.count()) {
         return Err(DryRunError::Arity(spec.full_name));
     }
-    let denial = user.permits(spec, arguments).err();
+    let denial = user.permits(spec, arguments, selected).err();
     Ok(denial.map(|denial| denial.verbose(&user, spec, arguments)))
 }
 

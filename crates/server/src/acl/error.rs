@@ -18,6 +18,8 @@ pub enum RuleError {
     BadDigest,
     /// A first argument of a subcommand.
     FirstArgument,
+    /// No database can have this number.
+    Database,
 }
 
 impl fmt::Display for RuleError {
@@ -42,6 +44,7 @@ impl fmt::Display for RuleError {
                  hexadecimal characters"
             }
             RuleError::FirstArgument => "Allowing first-arg of a subcommand is not supported",
+            RuleError::Database => "The provided database ID is out of range",
         })
     }
 }

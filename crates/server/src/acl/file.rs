@@ -1,6 +1,6 @@
 //! The users in a file: a line `user NAME rules...` for each.
 //!
-//! A file is applied whole or not at all. `ACL SAVE` replaces the file, so it cannot have comments.
+//! A file is applied whole or not at all. `ACL SAVE` replaces the file, without its comments.
 
 use std::fmt;
 use std::io;
@@ -103,10 +103,10 @@ pub fn parse(text: &[u8], commands: CommandList) -> Result<UserSet, Vec<LineErro
     if errors.is_empty() { Ok(users) } else { Err(errors) }
 }
 
-/// The user of a line; `None` if the line is empty.
+/// The user of a line; `None` if the line is empty or a comment.
 fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Option<User>, String> {
     let line = line.trim_ascii();
-    if line.is_empty() {
+    if line.is_empty() || line.starts_with(b"#") {
         return Ok(None);
     }
     let mut words = line.split(|byte| *byte == b' ').map(<[u8]>::trim_ascii);

@@ -24,6 +24,8 @@ pub enum Reason {
     Key,
     /// A channel is not allowed.
     Channel,
+    /// A database is not allowed.
+    Database,
     /// The name or the password is wrong.
     Auth,
 }
@@ -35,6 +37,7 @@ impl Reason {
             Reason::Command => "command",
             Reason::Key => "key",
             Reason::Channel => "channel",
+            Reason::Database => "database",
             Reason::Auth => "auth",
         }
     }

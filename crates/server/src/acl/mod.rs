@@ -1,4 +1,4 @@
-//! Users and their permissions, in the rule language of Redis 7.2.
+//! Users and their permissions, in the rule language of Redis 7.4 and Valkey 9.1.
 //!
 //! ```text
 //!  AclStore ── users by name ──▶ Arc<User> ── root rules, further selectors, passwords
@@ -14,6 +14,7 @@
 //! - [`store`]: the users, logging in, `SETUSER`, `DELUSER`, `LIST`
 //! - [`user`]: one user, its rules and how they are described
 //! - [`selector`]: a set of rules on commands, keys and channels
+//! - `databases`: the rules of a selector on databases
 //! - [`check`]: whether a request may run
 //! - [`failures`]: slows down password guessing
 //! - [`log`]: denied requests
@@ -22,6 +23,7 @@
 //! - [`password`]: digests, comparison, generation
 
 pub mod check;
+mod databases;
 pub mod error;
 pub mod failures;
 pub mod file;

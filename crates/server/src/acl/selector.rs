@@ -1,6 +1,7 @@
 //! A selector: a set of rules on commands, keys and channels. A user has a root selector and may
 //! have more. A request may run if one selector allows all of it.
 
+use super::databases::Databases;
 use super::error::RuleError;
 use crate::spec::flags::{Categories, KeyFlags};
 use crate::spec::{CommandId, CommandList, Spec, absent};
@@ -75,12 +76,6 @@ impl Access {
     }
 }
 
-/// Whether only Redis has a command. Rules may name such a command, without effect.
-fn is_absent(name: &[u8]) -> bool {
-    let container = name.split(|byte| *byte == b'|').next().unwrap_or_default();
-    absent::absent(container).is_some()
-}
-
 /// Rules on commands, keys and channels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
@@ -97,6 +92,7 @@ pub struct Selector {
     patterns: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Pattern>,
+    pub(super) databases: Databases,
 }
 
 impl Selector {
@@ -112,6 +108,7 @@ impl Selector {
             patterns: Vec::new(),
             all_channels: false,
             channels: Vec::new(),
+            databases: Databases::All,
         }
     }
 
@@ -139,6 +136,8 @@ impl Selector {
             self.set_all_commands(Permission::Allow);
         } else if is("nocommands") || is("-@all") {
             self.set_all_commands(Permission::Deny);
+        } else if let Some(databases) = Databases::of_rule(rule) {
+            self.databases = databases?;
         } else {
             return self.apply_named(rule, commands);
         }
@@ -154,16 +153,16 @@ impl Selector {
                 self.add_key_pattern(pattern, access)
             }
             [b'&', pattern @ ..] => self.add_channel_pattern(pattern),
-            [b'+', b'@', category @ ..] => self.set_category(category, Permission::Allow, commands),
-            [b'-', b'@', category @ ..] => self.set_category(category, Permission::Deny, commands),
-            [b'+', name @ ..] if is_absent(name) => {
+            [b'+', name @ ..] if absent::is_named_by(name) && !has_spaces(name) => {
                 self.note(name, Permission::Allow);
                 Ok(())
             }
-            [b'-', name @ ..] if is_absent(name) => {
+            [b'-', name @ ..] if absent::is_named_by(name) && !has_spaces(name) => {
                 self.note(name, Permission::Deny);
                 Ok(())
             }
+            [b'+', b'@', category @ ..] => self.set_category(category, Permission::Allow, commands),
+            [b'-', b'@', category @ ..] => self.set_category(category, Permission::Deny, commands),
             [b'+', name @ ..] => self.allow_command(name, commands),
             [b'-', name @ ..] => {
                 let spec = commands.find(name).ok_or(RuleError::Unknown)?;
@@ -296,7 +295,7 @@ impl Selector {
 
     /// Whether it allows everything.
     pub fn allows_everything(&self) -> bool {
-        self.all_commands && self.all_keys && self.all_channels
+        self.all_commands && self.all_keys && self.all_channels && self.databases == Databases::All
     }
 
     /// Whether it allows the command; `first` is the argument after the name.
@@ -384,7 +383,8 @@ impl Selector {
         if !self.all_channels {
             parts.push(b"resetchannels".to_vec());
         }
-        parts.extend([self.describe_channels(), self.describe_commands()]);
+        let databases = self.databases.describe().unwrap_or_default();
+        parts.extend([self.describe_channels(), databases, self.describe_commands()]);
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }

@@ -1,5 +1,7 @@
 //! What users may do, and what is said of them: the expected lines are those of Redis.
 
+use aryavarth_topology::Database;
+
 use super::*;
 use crate::command::registry;
 
@@ -24,7 +26,7 @@ fn line(store: &AclStore) -> String {
 fn run(store: &AclStore, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let spec = registry::resolve(words.as_slice()).unwrap();
-    match store.get(b"alice").unwrap().permits(spec, words.as_slice()) {
+    match store.get(b"alice").unwrap().permits(spec, words.as_slice(), Database::FIRST) {
         Ok(()) => "ok".to_owned(),
         Err(denial) => String::from_utf8(denial.object(spec, words.as_slice()).to_vec()).unwrap(),
     }
@@ -205,7 +207,7 @@ fn denials_are_put_as_redis_does() {
     let message = |request: &str| {
         let words: Vec<&str> = request.split(' ').collect();
         let spec = registry::resolve(words.as_slice()).unwrap();
-        let denial = user.permits(spec, words.as_slice()).unwrap_err();
+        let denial = user.permits(spec, words.as_slice(), Database::FIRST).unwrap_err();
         (denial.message(&user, spec), denial.reason().name())
     };
     assert_eq!(
@@ -221,7 +223,7 @@ fn dry_runs() {
     let dry = |user: &str, request: &str| {
         let words: Vec<&str> = request.split(' ').collect();
         let spec = registry::resolve(words.as_slice()).map(|command| &command.spec);
-        let answer = dry_run(&store, user.as_bytes(), spec, words.as_slice());
+        let answer = dry_run(&store, user.as_bytes(), spec, words.as_slice(), Database::FIRST);
         answer.map_err(|error| error.to_string())
     };
     assert_eq!(dry("alice", "get a"), Ok(None));
@@ -260,7 +262,9 @@ fn a_connection_sees_changes_and_deletion() {
     let mut login = store.authenticate(b"alice", b"").unwrap();
     let get = registry::find(b"get").unwrap();
     let may = |login: &mut Login| {
-        login.user(&store).map(|user| user.permits(get, ["get", "k"].as_slice()).is_ok())
+        login
+            .user(&store)
+            .map(|user| user.permits(get, ["get", "k"].as_slice(), Database::FIRST).is_ok())
     };
     assert_eq!(may(&mut login), Some(true));
     set(&store, "-get").unwrap();

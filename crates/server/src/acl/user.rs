@@ -51,6 +51,8 @@ pub struct SelectorDescription {
     pub keys: Vec<u8>,
     /// `&news`
     pub channels: Vec<u8>,
+    /// `db=0,2`. `None` for all databases.
+    pub databases: Option<Vec<u8>>,
 }
 
 impl From<&Selector> for SelectorDescription {
@@ -59,6 +61,7 @@ impl From<&Selector> for SelectorDescription {
             commands: selector.describe_commands(),
             keys: selector.describe_keys(),
             channels: selector.describe_channels(),
+            databases: selector.databases.describe(),
         }
     }
 }

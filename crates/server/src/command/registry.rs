@@ -429,6 +429,8 @@ mod tests {
     #[test]
     fn no_command_is_absent() {
         assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
+        // A rule that denies it would have no effect.
+        assert!(all().all(|it| !crate::spec::absent::is_named_by(it.full_name.as_bytes())));
     }
 
     #[test]

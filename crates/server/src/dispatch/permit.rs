@@ -14,6 +14,7 @@ use crate::run::{denial, transaction};
 use crate::session::{LoginState, ReplyMode, Sender, Session, Transaction};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandId, Spec};
+use crate::value::integer;
 
 impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.
@@ -50,11 +51,19 @@ impl Turn<'_> {
             session.closing = true;
             return Err(CommandError::text("NOPERM The user was deleted; log in again"));
         };
-        user.permits(spec, &args).map_err(|denial| {
+        let selected = session.transaction.as_ref().and_then(|queued| queued.selected);
+        user.permits(spec, &args, selected.unwrap_or(session.database)).map_err(|denial| {
             let is_queued = session.transaction.is_some();
             let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
             denial::record(&self.server.acl, session, (spec, args), denial, context)
-        })
+        })?;
+        if let Some(queued) = &mut session.transaction
+            && spec.full_name == "select"
+        {
+            let number = args.get(1).and_then(integer::parse_i64);
+            queued.selected = number.and_then(|it| self.server.databases.find(it)).or(selected);
+        }
+        Ok(())
     }
 
     /// The time until which a login is delayed, as earlier ones from the same address have failed.

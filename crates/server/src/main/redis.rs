@@ -10,11 +10,14 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
 use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, RedisArguments, RedisCall, Sources, Switch};
+use aryavarth_server::config::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
 use aryavarth_topology::Address;
 
 /// The names of the program.
 const NAMES: [&str; 2] = ["redis-server", "valkey-server"];
+
+/// Names that the image gives the program, so that it can say what to do instead.
+const SENTINEL_NAMES: [&str; 2] = ["redis-sentinel", "valkey-sentinel"];
 
 /// Distance of the port for other nodes from that for clients, as in Redis Cluster.
 const PEERS_ABOVE: u16 = 10_000;
@@ -40,11 +43,18 @@ This is Aryavarth, which stores data durably and in its own format. All settings
 
 /// Whether the program was started by one of the names of Redis.
 pub fn is_called() -> bool {
+    has_name_in(&NAMES) || has_name_in(&SENTINEL_NAMES)
+}
+
+fn has_name_in(names: &[&str]) -> bool {
     let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-    program.file_name().is_some_and(|name| NAMES.iter().any(|known| name == *known))
+    program.file_name().is_some_and(|name| names.iter().any(|known| name == *known))
 }
 
 pub fn main() -> ExitCode {
+    if has_name_in(&SENTINEL_NAMES) {
+        return Failure::new(Exit::Usage, NO_SENTINEL).report(Style::Text);
+    }
     let call = match RedisCall::parse(std::env::args_os().skip(1)) {
         Ok(call) => call,
         Err(text) => return Failure::new(Exit::Usage, text).report(Style::Text),

@@ -15,7 +15,7 @@ pub(crate) fn check(
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<(), Denial> {
-    session.login.user(acl).ok_or(Denial::Command)?.permits(spec, &args)
+    session.login.user(acl).ok_or(Denial::Command)?.permits(spec, &args, session.database)
 }
 
 /// Records a denied request in `ACL LOG`. Returns the error reply.

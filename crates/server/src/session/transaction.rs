@@ -1,5 +1,7 @@
 //! The commands that `MULTI` has queued.
 
+use aryavarth_topology::Database;
+
 use crate::resp::{Args, OwnedRequest};
 use crate::spec::Spec;
 use crate::spec::flags::Flags;
@@ -9,6 +11,8 @@ pub struct Transaction {
     queue: Vec<(&'static Spec, OwnedRequest)>,
     /// Whether a command was refused. Then `EXEC` fails.
     pub has_errors: bool,
+    /// The database of the last queued `SELECT`, for the permissions of later commands.
+    pub selected: Option<Database>,
     /// Memory of the queue, in bytes.
     pub memory: usize,
 }

@@ -1,16 +1,49 @@
-//! Commands of Redis that this server lacks. The error for them names the missing feature.
+//! Commands of Redis and Valkey that this server lacks. The error for them names the missing
+//! feature, and ACL rules may name them.
 
 /// Missing features, and the commands that need them.
 const KINDS: &[(&str, &str)] = &[
-    ("ids of producers, by which streams recognize repeated entries", "xcfgset"),
+    ("ids of producers, by which streams recognize repeated entries", "xcfgset xidmprecord"),
+    (
+        "arrays",
+        "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
+         armset arnext arop arring arscan arseek arset",
+    ),
     (
         "vector sets",
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
          vsim",
     ),
-    ("moving of slots by clients: shards move by themselves", "migrate restore-asking"),
+    ("moving of slots by clients: shards move by themselves", "migrate restore-asking trimslots"),
     ("replication", "failover"),
 ];
+
+/// Further commands and subcommands. Clients get the usual error for them.
+const OTHERS: &str = "\
+    client|capa client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
+    cluster|cancelslotmigrations cluster|delslots cluster|delslotsrange cluster|failover \
+    cluster|flushslot cluster|flushslots cluster|forget cluster|getslotmigrations \
+    cluster|migrateslots cluster|migration cluster|replicate cluster|reset cluster|saveconfig \
+    cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots clusterscan \
+    commandlog delifeq hotkeys increx script|debug script|show xnack";
+
+/// How the commands of the modules begin that Redis 8 and Valkey are shipped with.
+const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. topk. ts.";
+
+/// The categories of arrays and of those modules.
+const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
+
+/// Whether an ACL rule names what only Redis or Valkey have: `vadd`, `script|debug`, `@array`. Such
+/// a rule allows and denies nothing here.
+pub fn is_named_by(rule: &[u8]) -> bool {
+    let rule = rule.to_ascii_lowercase();
+    let command = rule.split(|byte| *byte == b'|').next().unwrap_or_default();
+    let words = |text: &'static str| text.split(' ').map(str::as_bytes);
+    absent(command).is_some()
+        || words(OTHERS).any(|name| name == rule || name == command)
+        || words(MODULES).any(|prefix| command.starts_with(prefix))
+        || words(CATEGORIES).any(|name| name == rule)
+}
 
 /// What this server lacks for a command of Redis. `None` if Redis does not have the command either,
 /// or this server has it.

@@ -13,6 +13,7 @@ mod followed;
 mod old_data;
 #[path = "../support/ports.rs"]
 mod ports;
+mod releases;
 mod replica;
 mod service;
 mod settings;

@@ -9,6 +9,12 @@ use std::path::PathBuf;
 
 use aryavarth_resp::split_inline;
 
+/// The error for a service that starts a Sentinel.
+pub const NO_SENTINEL: &str = "this program is no Sentinel. There are two ways on: run a replicated \
+    server with `sentinel-port`, whose nodes answer as Sentinels and need no further process; or keep \
+    the Sentinels of Redis or Valkey, with their own image, and let them watch these servers. See \
+    docs/sentinel.md";
+
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedisCall {
@@ -54,6 +60,7 @@ impl RedisCall {
                 );
             }
             ["--check-system", ..] => return Err("--check-system is not supported".to_owned()),
+            _ if texts.contains(&"--sentinel") => return Err(NO_SENTINEL.to_owned()),
             _ => {}
         }
         let mut arguments = RedisArguments::default();

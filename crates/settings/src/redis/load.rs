@@ -11,7 +11,7 @@ use super::super::setting::{Bounds, Reach, Secrecy, Setting, unknown};
 use super::super::table::Config;
 use super::super::types::UserLine;
 use super::super::units::parse_size;
-use super::arguments::{RedisArguments, split};
+use super::arguments::{NO_SENTINEL, RedisArguments, split};
 use super::options::{name_in_redis, option};
 
 /// Files that include each other end here.
@@ -24,6 +24,9 @@ const IGNORED: [&str; 4] = [
     "list-max-ziplist-value",
     "lua-replicate-commands",
 ];
+
+/// How the options of the modules of Redis 8 begin.
+const OF_MODULES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
 
 /// Settings with several values on a line.
 pub(super) const SEVERAL: [&str; 3] =
@@ -118,11 +121,13 @@ impl Loader<'_> {
                 Ok(())
             }
             ("loadmodule", _) => Err("modules cannot be loaded: remove this line".into()),
-            ("sentinel", _) => Err(
-                "this server is no sentinel: replicated nodes elect their leader themselves, see docs/sentinel.md"
+            ("sentinel", _) => Err(NO_SENTINEL.into()),
+            // Without effect, such clients would get the permissions of the user `default`.
+            ("tls-auth-clients-user", [field]) if !field.eq_ignore_ascii_case("off") => Err(
+                "a certificate cannot log a client in: give the users passwords, and remove this line"
                     .into(),
             ),
-            (name, _) if name.contains('.') => {
+            (name, _) if name.contains('.') || OF_MODULES.iter().any(|it| name.starts_with(it)) => {
                 Err("this is an option of a module, and modules cannot be loaded: remove this line".into())
             }
             _ => match self.assign(&name, &values, &place) {
@@ -217,6 +222,15 @@ impl Loader<'_> {
                 self.base.push(text);
                 self.base.display().to_string()
             }
+            "maxmemory-policy" => {
+                self.substitute(setting, text, text.to_ascii_lowercase().replace("-lrm", "-lru"))
+            }
+            // The classes of Redis 8: arrays, overwritten keys, changed types, and fields.
+            "notify-keyspace-events" => self.substitute(
+                setting,
+                text,
+                text.replace(['a', 'o', 'c', 'S', 'T', 'I', 'V'], ""),
+            ),
             _ => text.to_owned(),
         };
         let taken = match (setting.amend)(self.config, &text, setting.bounds) {
@@ -231,6 +245,15 @@ impl Loader<'_> {
         taken.map_err(problem)?;
         self.config.origins.note(setting.name, place.clone());
         Ok(())
+    }
+
+    /// Returns the nearest value that this server has, and notes it for the log if it differs.
+    fn substitute(&mut self, setting: &Setting, given: &str, nearest: String) -> String {
+        if !nearest.eq_ignore_ascii_case(given) {
+            let note = format!("{} is \"{nearest}\" instead of \"{given}\"", setting.name);
+            self.config.redis.notes.push(note);
+        }
+        nearest
     }
 
     /// Sets a number that only Redis accepts to the nearest bound.

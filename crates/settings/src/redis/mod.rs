@@ -1,4 +1,4 @@
-//! What `redis-server` reads: the options of Redis 7.2, in its file and on its command line.
+//! What `redis-server` reads: the options of Redis 7 and 8 and of Valkey, in its file and on its command line.
 //!
 //! ```text
 //!  redis.conf, includes ─┐                       ┌─▶ a setting of this server, by its name or an alias
@@ -9,6 +9,7 @@
 //! Invariant: what Redis accepts and what does no harm here is accepted, with the same bounds.
 
 mod arguments;
+mod later_options;
 mod load;
 mod options;
 mod rewrite;
@@ -20,7 +21,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use arguments::{RedisArguments, RedisCall};
+pub use arguments::{NO_SENTINEL, RedisArguments, RedisCall};
 pub use load::load;
 pub use options::{GROUPS, RedisOption, VALKEY_NAMES, name_in_redis, option, options};
 pub use rewrite::rewritten;

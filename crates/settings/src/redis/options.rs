@@ -1,5 +1,6 @@
 //! The options of Redis that have no setting here. Clients and tools set and read them, so they are kept, without effect.
 
+use super::later_options::{OF_REDIS_8, OF_VALKEY};
 use super::rule::Rule;
 use super::rule::Rule::{
     FileName, Master, Near, Save, Scores, Size, Switch, Text, Whole, Word, Words,
@@ -26,15 +27,15 @@ pub struct Group {
     pub options: &'static [RedisOption],
 }
 
-const INT: i64 = i32::MAX as i64;
-const LONG: i64 = i64::MAX;
+pub(super) const INT: i64 = i32::MAX as i64;
+pub(super) const LONG: i64 = i64::MAX;
 
-const fn live(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
+pub(super) const fn live(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
     RedisOption { name, alias: None, rule, default, is_live: true }
 }
 
 /// An option that only the start can set.
-const fn fixed(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
+pub(super) const fn fixed(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
     RedisOption { name, alias: None, rule, default, is_live: false }
 }
 
@@ -48,7 +49,7 @@ const fn both(
 }
 
 const PERMISSION: Rule = Word(&["no", "yes", "local"]);
-const SHUTDOWN: Rule = Words(&["default", "save", "nosave", "now", "force"]);
+const SHUTDOWN: Rule = Words(&["default", "save", "nosave", "now", "force", "safe", "failover"]);
 const FACILITIES: Rule =
     Word(&["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"]);
 
@@ -104,6 +105,11 @@ pub static GROUPS: &[Group] = &[
             live("repl-backlog-ttl", Whole(0, LONG), "3600"),
             both("repl-ping-replica-period", "repl-ping-slave-period", Whole(1, INT), "10"),
         ],
+    },
+    Group {
+        has_effect: true,
+        why: "as in Redis, but the default is yes: `DEBUG` cannot crash this server",
+        options: &[fixed("enable-debug-command", PERMISSION, "yes")],
     },
     Group {
         has_effect: false,
@@ -178,11 +184,15 @@ pub static GROUPS: &[Group] = &[
         options: &[
             live(
                 "propagation-error-behavior",
-                Word(&["ignore", "panic-on-replicas", "panic-on-all-errors"]),
+                Word(&["ignore", "panic-on-replicas", "panic"]),
                 "ignore",
             ),
             live("repl-disable-tcp-nodelay", Switch, "no"),
-            live("repl-diskless-load", Word(&["disabled", "on-empty-db", "swapdb"]), "disabled"),
+            live(
+                "repl-diskless-load",
+                Word(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]),
+                "disabled",
+            ),
             live("repl-diskless-sync", Switch, "yes"),
             live("repl-diskless-sync-delay", Whole(0, INT), "5"),
             live("repl-diskless-sync-max-replicas", Whole(0, INT), "0"),
@@ -315,7 +325,6 @@ pub static GROUPS: &[Group] = &[
         why: "`RESTORE` always checks its payload, and permissions decide who may run a command: see `ACL`",
         options: &[
             live("sanitize-dump-payload", Word(&["no", "yes", "clients"]), "no"),
-            fixed("enable-debug-command", PERMISSION, "yes"),
             fixed("enable-module-command", PERMISSION, "no"),
             fixed("enable-protected-configs", PERMISSION, "no"),
         ],
@@ -331,60 +340,8 @@ pub static GROUPS: &[Group] = &[
             live("watchdog-period", Whole(0, INT), "0"),
         ],
     },
-    Group {
-        has_effect: false,
-        why: "only Valkey has them, and its settings files set some",
-        options: &[
-            live("active-defrag-cycle-us", Whole(0, 100_000), "500"),
-            live("availability-zone", Text, ""),
-            live("cluster-announce-client-ipv4", Text, ""),
-            live("cluster-announce-client-ipv6", Text, ""),
-            live("cluster-announce-client-port", Whole(0, 65_535), "0"),
-            live("cluster-announce-client-tls-port", Whole(0, 65_535), "0"),
-            live("cluster-blacklist-ttl", Whole(0, LONG), "60"),
-            live("cluster-config-save-behavior", Word(&["sync", "best-effort"]), "sync"),
-            fixed("cluster-databases", Whole(1, INT), "1"),
-            live("cluster-manual-failover-timeout", Whole(1, INT), "5000"),
-            live("cluster-slot-migration-log-max-len", Whole(0, LONG), "1000"),
-            live("cluster-slot-stats-enabled", Switch, "no"),
-            live("commandlog-large-reply-max-len", Whole(0, LONG), "128"),
-            live("commandlog-large-request-max-len", Whole(0, LONG), "128"),
-            live("commandlog-reply-larger-than", Whole(-1, LONG), "1048576"),
-            live("commandlog-request-larger-than", Whole(-1, LONG), "1048576"),
-            live("dual-channel-replication-enabled", Switch, "no"),
-            live("extended-redis-compatibility", Switch, "no"),
-            fixed("hash-seed", Text, ""),
-            live("hide-user-data-from-log", Switch, "yes"),
-            live("import-mode", Switch, "no"),
-            live("log-timestamp-format", Word(&["legacy", "iso8601", "milliseconds"]), "legacy"),
-            live("lua-enable-insecure-api", Switch, "no"),
-            live("max-new-connections-per-cycle", Whole(1, 1000), "10"),
-            live("max-new-tls-connections-per-cycle", Whole(1, 1000), "1"),
-            fixed("mptcp", Switch, "no"),
-            live("prefetch-batch-max-size", Whole(0, 128), "16"),
-            live("rdb-version-check", Word(&["strict", "relaxed"]), "strict"),
-            fixed("rdma-bind", Text, ""),
-            fixed("rdma-completion-vector", Whole(-1, INT), "-1"),
-            fixed("rdma-port", Word(&["0"]), "0"),
-            fixed("rdma-rx-size", Size(0, LONG), "1048576"),
-            live("repl-mptcp", Switch, "no"),
-            live("slot-migration-max-failover-repl-bytes", Size(0, LONG), "0"),
-            live("tls-auth-clients-user", Word(&["off"]), "off"),
-            live("tls-auto-reload-interval", Whole(0, INT), "0"),
-            fixed("unixsocketgroup", Text, ""),
-        ],
-    },
-    Group {
-        has_effect: false,
-        why: "only Redis 8 has them",
-        options: &[
-            live("cluster-compatibility-sample-ratio", Whole(0, 100), "0"),
-            live("lookahead", Whole(1, INT), "16"),
-            live("repl-rdb-channel", Switch, "no"),
-            live("replica-full-sync-buffer-limit", Size(0, LONG), "0"),
-            live("vset-force-single-threaded-execution", Switch, "no"),
-        ],
-    },
+    OF_VALKEY,
+    OF_REDIS_8,
 ];
 
 /// All options.

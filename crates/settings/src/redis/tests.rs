@@ -170,7 +170,10 @@ fn what_this_server_lacks_ends_the_start() {
     for (words, text) in [
         (&["--loadmodule", "/a.so"][..], "--loadmodule: loadmodule: modules cannot be loaded"),
         (&["--replicaof", "host", "x"], "Invalid master port"),
-        (&["--sentinel"], "this server is no sentinel"),
+        (&["/missing.conf", "--sentinel"], "two ways on"),
+        (&["--sentinel monitor", "main", "host", "6379", "2"], "two ways on"),
+        (&["--tls-auth-clients-user", "CN"], "a certificate cannot log a client in"),
+        (&["--search-timeout", "5"], "modules cannot be loaded"),
         (&["--test-memory", "5"], "--test-memory is not supported"),
         (&["--redisbloom.error", "1"], "modules cannot be loaded"),
         (&["--prot", "1"], "no setting is called `prot`; did you mean `port`?"),
@@ -279,4 +282,15 @@ fn a_file_in_toml_keeps_options_of_redis() {
     live.rewrite(&Users::Keep).unwrap();
     assert_eq!(read(&path), "hz = \"30\"\nactivedefrag = true\n");
     assert_eq!(shown(&Config::load(&sources).unwrap(), "hz"), "30");
+}
+
+#[test]
+fn values_of_redis_8_become_the_nearest_ones_with_a_note() {
+    let config =
+        started(&["--maxmemory-policy", "allkeys-lrm", "--notify-keyspace-events", "Exoc"]);
+    let notes = [
+        r#"maxmemory-policy is "allkeys-lru" instead of "allkeys-lrm""#,
+        r#"notify-keyspace-events is "Ex" instead of "Exoc""#,
+    ];
+    assert_eq!(config.redis.notes, notes);
 }

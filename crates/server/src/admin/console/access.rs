@@ -1,5 +1,6 @@
 //! Which user a request has. The console admits no user whom the ports for clients would refuse.
 
+use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
 use super::Console;
@@ -47,8 +48,13 @@ impl Access {
 
     /// Whether the user may run this command.
     pub fn permits<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
+        self.permits_in(Database::FIRST, words)
+    }
+
+    /// Whether the user may run this command in a database.
+    pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));
-        known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words).is_ok())
+        known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words, database).is_ok())
     }
 }
 

@@ -56,7 +56,7 @@ pub async fn run(
             connection::exchange(&server, &browser, Some((login, database)), &commands).await?
         }
         (Some(node), [scan]) if scan[0] == b"SCAN" => {
-            if !access.permits(scan) {
+            if !access.permits_in(database, scan) {
                 return Err(Refusal::forbidden("The user has no permission for SCAN."));
             }
             vec![scan_at(&server, NodeId(node), (login, database), scan).await?]

@@ -117,6 +117,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("client|setname", set_name)
         .arity(3)
         .flags("noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Set the current connection name", "2.6.9", "O(1)")
         .arguments(&[arg::string("connection-name")]),
     Command::new("client|getname", get_name).arity(2).flags("noscript loading stale").docs(
@@ -127,6 +128,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("client|setinfo", set_info)
         .arity(4)
         .flags("noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Set information specific to the client or connection", "7.2.0", "O(1)")
         .arguments(&[arg::one_of(
             "attr",

@@ -10,7 +10,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
     .arity(1)
     .readonly()
     .about_all_keys()
-    .tips(&["request_policy:all_shards", "nondeterministic_output"])
+    .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
     .docs("Return a random key from the keyspace", "1.0.0", "O(1)")];
 
 /// `RANDOMKEY`

@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-2)
         .readonly()
         .about_all_keys()
-        .tips(&["nondeterministic_output", "request_policy:special"])
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .docs(
             "Incrementally iterate the keys space",
             "2.8.0",

@@ -173,7 +173,11 @@ impl<'a> Options<'a> {
 fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
     let reason = if cx.server().is_sharded() {
         "in Cluster mode."
-    } else if !cx.session.login.last_seen().permits_reading_all_keys(cx.spec, &args) {
+    } else if !cx.session.login.last_seen().permits_reading_all_keys(
+        cx.spec,
+        &args,
+        cx.session.database,
+    ) {
         "due to insufficient ACL permissions."
     } else {
         return Ok(());

@@ -26,6 +26,7 @@ use crate::spec::arg;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
         .arity(3)
+        .flags("blocking")
         .same_everywhere()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
@@ -39,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .flags("noscript blocking")
         .same_everywhere()
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
             "Wait until all writes of the connection are synced to the disk of this server and \
              of replicas",

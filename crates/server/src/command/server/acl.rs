@@ -54,6 +54,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|setuser", set_user)
         .arity(-3)
         .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
             "Modify or create the rules for a specific ACL user",
             "6.0.0",
@@ -63,6 +64,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|deluser", delete_users)
         .arity(-3)
         .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
             "Remove the specified ACL users and the associated rules",
             "6.0.0",
@@ -96,11 +98,15 @@ const SUBCOMMANDS: &[Command] = &[
             &[arg::integer("count"), arg::token("reset", "RESET")],
         )
         .optional()]),
-    Command::new("acl|save", save).arity(2).flags("admin noscript loading stale").docs(
-        "Save the current ACL rules in the configured ACL file",
-        "6.0.0",
-        "O(N). Where N is the number of configured users.",
-    ),
+    Command::new("acl|save", save)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .docs(
+            "Save the current ACL rules in the configured ACL file",
+            "6.0.0",
+            "O(N). Where N is the number of configured users.",
+        ),
     Command::new("acl|load", load).arity(2).flags("admin noscript loading stale").docs(
         "Reload the ACLs from the configured ACL file",
         "6.0.0",
@@ -160,24 +166,31 @@ fn get_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         return Ok(());
     };
     let description = user.description();
-    reply.map(6);
+    reply.map(3 + pairs_of(&description.root));
     reply.field("flags").set(description.flags.len());
     description.flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.field("passwords").bulks(&description.passwords);
     write_selector(reply, &description.root);
     reply.field("selectors").array(description.selectors.len());
     for selector in &description.selectors {
-        reply.map(3);
+        reply.map(pairs_of(selector));
         write_selector(reply, selector);
     }
     Ok(())
 }
 
-/// Writes three pairs of a map.
+fn pairs_of(selector: &SelectorDescription) -> usize {
+    3 + usize::from(selector.databases.is_some())
+}
+
+/// Writes the pairs of a map.
 fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
     reply.field("commands").bulk(&selector.commands);
     reply.field("keys").bulk(&selector.keys);
     reply.field("channels").bulk(&selector.channels);
+    if let Some(databases) = &selector.databases {
+        reply.field("databases").bulk(databases);
+    }
 }
 
 /// `ACL SETUSER username [rule …]`
@@ -316,7 +329,7 @@ fn load(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
 fn dry_run(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = args.from(3);
     let spec = registry::resolve(&request).map(|command| &command.spec);
-    let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request);
+    let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request, cx.session.database);
     match answer.map_err(CommandError::because)? {
         None => reply.ok(),
         Some(denial) => reply.bulk(denial.as_bytes()),

@@ -109,7 +109,7 @@ fn require(cx: &Context<'_, '_>, local: [&str; 2]) -> CommandResult {
     let (user, name) = (cx.session.login.last_seen(), local.join("|"));
     // By its original name, which `rename-command` does not change.
     match registry::all().find(|command| command.full_name == name) {
-        Some(command) if user.permits(command, &local[..]).is_ok() => Ok(()),
+        Some(command) if user.permits(command, &local[..], cx.session.database).is_ok() => Ok(()),
         _ => Err(CommandError::new(format!(
             "NOPERM This command also needs the permission '{name}'"
         ))),

@@ -46,14 +46,15 @@ const SUBCOMMANDS: &[Command] = &[
             &[arg::string("parameter"), arg::string("value")],
         )
         .multiple()]),
-    Command::new("config|rewrite", rewrite).arity(2).flags("admin noscript loading stale").docs(
-        "Rewrite the configuration file with the in memory configuration",
-        "2.8.0",
-        "O(1)",
-    ),
+    Command::new("config|rewrite", rewrite)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .docs("Rewrite the configuration file with the in memory configuration", "2.8.0", "O(1)"),
     Command::new("config|resetstat", reset_stats)
         .arity(2)
         .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Reset the stats returned by INFO", "2.0.0", "O(1)"),
     cluster_wide::SET,
     cluster_wide::UNSET,

@@ -25,8 +25,20 @@ const INTERNAL: &str = "\
     segfault set-disable-deny-scripts set-skip-checksum-validation stringmatch-len stringmatch-test \
     structsize ziplist";
 
+const DISABLED: CommandError = CommandError::text(
+    "ERR DEBUG command not allowed. The option enable-debug-command forbids it for this client.",
+);
+
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let is_enabled = match cx.server().config.current().redis.named("enable-debug-command") {
+        "no" => false,
+        "local" => cx.session.client.origin.is_local(),
+        _ => true,
+    };
+    if !is_enabled {
+        return Err(DISABLED);
+    }
     let subcommand = args[1].to_ascii_lowercase();
     match (subcommand.as_slice(), args.len()) {
         (b"sleep", 3) => sleep(cx, &args[2], reply),

@@ -59,13 +59,13 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) where N is the number of commands to look up",
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
-    Command::new("command|getkeys", get_keys).arity(-4).about_server().flags("loading stale").docs(
+    Command::new("command|getkeys", get_keys).arity(-3).about_server().flags("loading stale").docs(
         "Extract keys given a full Redis command",
         "2.8.13",
         "O(N) where N is the number of arguments to the command",
     ),
     Command::new("command|getkeysandflags", get_keys_and_flags)
-        .arity(-4)
+        .arity(-3)
         .about_server()
         .flags("loading stale")
         .docs(

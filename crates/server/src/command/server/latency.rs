@@ -37,7 +37,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("latency|reset", reset)
         .arity(-2)
         .flags("admin noscript loading stale")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
         .docs("Reset latency data for one or more events.", "2.8.13", "O(1)")
         .arguments(&[arg::string("event").optional().multiple()]),
     Command::new("latency|doctor", doctor)

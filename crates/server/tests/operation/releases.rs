@@ -1,0 +1,83 @@
+//! Files that Redis 7.0.15, Redis 8.8.0 and Valkey 9.1.0 wrote, in `tests/releases`.
+//!
+//! - `NAME.conf`: `DEBUG CONFIG-REWRITE-FORCE-ALL`, which writes all options, also hidden ones.
+//! - `NAME.acl`: `ACL SAVE`. The user `all` is allowed each command and category by name, and `none`
+//!   is denied each.
+//! - `arrays.rdb`: 1,000 strings, three arrays and a vector set.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::service::{Service, ask, eventually};
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(name)
+}
+
+fn start(directory: &Path, release: &str) -> Service {
+    let [settings, users] = ["conf", "acl"].map(|kind| fixture(&format!("{release}.{kind}")));
+    let options = [["include", settings.to_str().unwrap()], ["aclfile", users.to_str().unwrap()]];
+    Service::start_with_redis_options(directory, &[&options[0], &options[1]])
+}
+
+#[test]
+fn settings_and_users_of_each_release_are_taken() {
+    for release in ["redis-7.0", "redis-8.8", "valkey-9.1"] {
+        let directory = tempfile::tempdir().unwrap();
+        let service = start(directory.path(), release);
+        let mut client = service.connect();
+        ask(&mut client, "AUTH all secret\r\nSET a 1\r\n", "+OK\r\n+OK\r\n");
+        let denied = "-NOPERM User none has no permissions to run the 'get' command\r\n";
+        ask(&mut client, "AUTH none secret\r\nGET a\r\n", &format!("+OK\r\n{denied}"));
+    }
+}
+
+#[test]
+fn a_user_of_valkey_stays_in_its_databases() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = start(directory.path(), "valkey-9.1");
+    let replies = "+OK\r\n-NOPERM No permissions to access database\r\n+OK\r\n+OK\r\n";
+    ask(&mut service.connect(), "AUTH tenant secret\r\nGET a\r\nSELECT 2\r\nSET a 1\r\n", replies);
+}
+
+#[test]
+fn debug_can_be_disabled() {
+    for (value, reply) in [("no", "-ERR DEBUG command not allowed"), ("local", "+OK\r\n")] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = [&["enable-debug-command", value][..]];
+        let service = Service::start_with_redis_options(directory.path(), &options);
+        ask(&mut service.connect(), "DEBUG LOG text\r\n", reply);
+    }
+}
+
+#[test]
+fn a_value_of_an_unknown_type_stops_the_start_or_costs_only_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::copy(fixture("arrays.rdb"), directory.path().join("dump.rdb")).unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    eventually("the server stops", || service.server().is_ending());
+    let error = service.end().unwrap_err().to_string();
+    assert!(error.contains("has the type") && error.contains("SKIP_UNREADABLE"), "{error}");
+    assert!(error.contains("cannot be kept: 3"), "{error}");
+    let service =
+        Service::start_with_redis_options(directory.path(), &[&["skip-unreadable", "yes"]]);
+    eventually("the data is loaded", || !service.server().loading.is_active());
+    ask(&mut service.connect(), "DBSIZE\r\n", ":1000\r\n");
+}
+
+#[test]
+fn a_sentinel_ends_with_the_two_ways_on() {
+    for (name, words) in [
+        ("redis-sentinel", &["sentinel.conf"][..]),
+        ("valkey-sentinel", &[]),
+        ("redis-server", &["sentinel.conf", "--sentinel"]),
+    ] {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
+        let output = program.arg0(name).args(words).output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{said}");
+        assert!(said.contains("`sentinel-port`") && said.contains("watch these servers"), "{said}");
+    }
+}
