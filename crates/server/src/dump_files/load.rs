@@ -53,7 +53,7 @@ const WAYS_OUT: &str = "to load what can be read, start once with the variable A
 /// Maximum number of log lines about what was skipped.
 const MOST_REPORTED: u64 = 100;
 
-/// After most errors, nobody knows how many keys the rest of the file has. So it is never skipped.
+/// After most errors, the keys in the rest of the file cannot be counted. So it is never skipped.
 fn ways_out(error: &SnapshotError) -> &'static str {
     match error {
         SnapshotError::Checksum { .. } => WAYS_OUT,

@@ -221,7 +221,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
     eventually("the server stops", || service.server().is_ending());
     let error = service.end().unwrap_err().to_string();
     assert!(error.contains("the key is empty"), "{error}");
-    // The rest of a file is never skipped: nobody knows what it has.
+    // The rest of a file is never skipped: its keys cannot be counted.
     let refusal = |directory: &tempfile::TempDir| {
         let options = [&["skip-unreadable", "yes"][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
