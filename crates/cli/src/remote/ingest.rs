@@ -8,6 +8,7 @@ use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::{block, is_root};
 use aryavarth_values::{rdb, types};
 
+use super::info::Info;
 use super::kind::ServerKind;
 use super::link::{Aborted, Broken, Effect, Link};
 use super::replies::{refusal, refused};
@@ -134,23 +135,30 @@ impl RemoteIngest {
 pub(super) enum Payloads {
     /// Values as Aryavarth stores them.
     Stored,
-    /// Those of `DUMP`.
+    /// Those of `DUMP` of Redis.
     Dumped,
+    /// Those of Valkey, which has its own form for deadlines of fields.
+    DumpedByValkey,
 }
 
 impl Payloads {
     pub(super) fn of(link: &mut Link) -> Payloads {
-        match ServerKind::ask(link) {
-            Some(ServerKind::Cluster | ServerKind::Standalone) => Payloads::Stored,
-            // A server that hides its name also understands them.
-            Some(ServerKind::Redis) | None => Payloads::Dumped,
+        // A server that hides its name also understands those of Redis.
+        let Ok(info) = Info::ask(link, "server") else { return Payloads::Dumped };
+        match ServerKind::from_info(&info) {
+            ServerKind::Cluster | ServerKind::Standalone => Payloads::Stored,
+            ServerKind::Redis if info.get("valkey_version").is_some() => Payloads::DumpedByValkey,
+            ServerKind::Redis => Payloads::Dumped,
         }
     }
 
     /// The payload for a collection.
     fn seal(self, key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
-        let object = (self == Payloads::Dumped).then(|| types::unpack(tag, value)).flatten();
+        let object = (self != Payloads::Stored).then(|| types::unpack(tag, value)).flatten();
         match object {
+            Some(object) if self == Payloads::DumpedByValkey => {
+                rdb::encode_for(&object, rdb::Format::Valkey9)
+            }
             Some(object) => rdb::encode(&object),
             None if is_root(tag) => block::seal_root(key, value, tag),
             None => block::seal_value(key, value, tag),

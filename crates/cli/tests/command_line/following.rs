@@ -56,7 +56,7 @@ impl Source {
 }
 
 fn exported(place: &Place) -> Vec<String> {
-    let text = place.text(&["export", "-"]) + &place.text(&["--keyspace", "db3", "export", "-"]);
+    let text = place.text(&["export", "-"]);
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines

@@ -17,6 +17,7 @@ mod server_kill;
 mod transfer;
 mod upkeep;
 mod values;
+mod ways_out;
 
 use std::fs;
 use std::path::{Path, PathBuf};

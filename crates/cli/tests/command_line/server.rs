@@ -511,7 +511,7 @@ fn all_types_are_copied_and_exported() {
     // What is not text is left out of other formats.
     let mut export = crate::aryavarth();
     let exported = export.args(at(&source.address(), &["export", "-", "--format", "tsv"])).assert();
-    exported.success().stdout("string\tv\n").stderr(contains("skipped 2 keys of other types"));
+    exported.code(9).stdout("string\tv\n").stderr(contains("cannot keep 2 keys of other types"));
     // Redis gets what its own `DUMP` returns, and a server of ours the value as it is stored.
     remote.text(&["import", "--from", &source.url()]);
     let dumped = Object::List(vec![text("a"), text("b")]);

@@ -142,8 +142,39 @@ fn redis_6_gets_nothing_that_it_would_refuse() {
 }
 
 #[test]
-fn what_expires_or_is_evicted_is_deleted() {
+fn a_replica_that_may_lose_deadlines_of_fields_is_refused() {
     let service = Service::start(&[]);
+    let mut user = client(&service);
+    let () = run(&mut user, "HSET hash a 1 b 2");
+    let mut unknown = Replica::begin(&service);
+    let _: redis::Value = run(&mut user, "HEXPIRE hash 1000 FIELDS 2 a b");
+    let mut rest = Vec::new();
+    unknown.input.read_to_end(&mut rest).unwrap();
+    assert!(!String::from_utf8_lossy(&rest).contains("hash"));
+    let (_, answer) = Replica::connect(&service, &format!("{} {}", unknown.id, unknown.offset + 1));
+    assert!(answer.contains("count: 2") && answer.contains("`replica-format redis-7`"), "{answer}");
+    for (setting, announcement, header) in [
+        ("auto", "capa rdb-channel-repl", b"REDIS0012"),
+        ("auto", "version 9.1.0", b"VALKEY080"),
+        ("redis-7.4", "capa psync2", b"REDIS0012"),
+        ("redis-7", "version 8.1.0", b"REDIS0010"),
+    ] {
+        service.set("replica-format", setting).unwrap();
+        let mut replica =
+            Replica { input: BufReader::new(service.connect()), id: String::new(), offset: 0 };
+        replica.send(&format!("REPLCONF {announcement}"));
+        assert_eq!(replica.line(), "+OK");
+        replica.send("SYNC");
+        while !replica.line().starts_with('$') {}
+        let mut start = [0; 9];
+        replica.input.read_exact(&mut start).unwrap();
+        assert_eq!(&start, header, "{setting}, {announcement}");
+    }
+}
+
+#[test]
+fn what_expires_or_is_evicted_is_deleted() {
+    let service = Service::start(&[("replica-format", "redis-7")]);
     let mut user = client(&service);
     let () = run(&mut user, "HSET small a 1 b 2");
     let () = run(&mut user, &format!("HSET large a 1 b {}", "v".repeat(9000)));

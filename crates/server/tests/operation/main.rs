@@ -15,6 +15,7 @@ mod old_data;
 mod ports;
 mod releases;
 mod replica;
+mod saving;
 mod service;
 mod settings;
 mod sockets;

@@ -15,7 +15,7 @@ use redis::{Commands, Connection};
 use super::service::{Service, eventually};
 
 /// Copies files of Redis into a new directory.
-fn directory(names: &[&str]) -> tempfile::TempDir {
+pub fn directory(names: &[&str]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for name in names {
         let target = directory.path().join(name);
@@ -29,15 +29,15 @@ pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis-7.0").join(name)
 }
 
-const DUMP: &[&str] = &["dump.rdb"];
-const APPEND_ONLY: &[&str] = &[
+pub const DUMP: &[&str] = &["dump.rdb"];
+pub const APPEND_ONLY: &[&str] = &[
     "appendonlydir/appendonly.aof.manifest",
     "appendonlydir/appendonly.aof.2.base.rdb",
     "appendonlydir/appendonly.aof.2.incr.aof",
 ];
 
 /// A client, once the data is loaded.
-fn client(service: &Service) -> Connection {
+pub fn client(service: &Service) -> Connection {
     eventually("the data is loaded", || !service.server().loading.is_active());
     let url = format!("redis://127.0.0.1:{}/", service.port);
     redis::Client::open(url).unwrap().get_connection().unwrap()
@@ -73,7 +73,7 @@ fn contents(client: &mut Connection) -> Vec<String> {
 #[test]
 fn a_dump_file_is_loaded_once_and_stays_as_it_is() {
     let directory = directory(DUMP);
-    let service = Service::start_in(directory.path()).unwrap();
+    let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
     let mut connection = client(&service);
     let loaded = contents(&mut connection);
     assert!(loaded.contains(&"DBSIZE: int(11)".to_owned()), "{loaded:?}");
@@ -92,7 +92,7 @@ fn a_dump_file_is_loaded_once_and_stays_as_it_is() {
 #[test]
 fn a_file_that_is_newer_than_the_store_is_reported() {
     let directory = directory(DUMP);
-    drop(client(&Service::start_in(directory.path()).unwrap()));
+    drop(client(&Service::start_with_redis_options(directory.path(), &[&["save", ""]])));
     let is_reported = |written| {
         fs::File::open(directory.path().join("dump.rdb")).unwrap().set_modified(written).unwrap();
         let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));

@@ -1,0 +1,329 @@
+//! The same data goes through each way out of a store, and back. A new way joins by one row of [`WAYS`].
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use predicates::prelude::PredicateBooleanExt as _;
+use predicates::str::contains;
+
+use crate::Place;
+use crate::server_kill::{Connection, Reply, Server};
+
+/// Takes the data of the first node to the directory of the second, which has no store yet.
+type Way = fn(Node, &Place);
+
+const WAYS: &[(&str, Way)] = &[
+    ("SAVE", |from, to| save(from, to, "auto", b"REDIS0012")),
+    ("SAVE for Valkey", |from, to| save(from, to, "valkey-9", b"VALKEY080")),
+    ("append-only files at shutdown", append_only_files),
+    ("redis-cli --rdb", snapshot_of_client),
+    ("snapshot of a replica", |from, to| follow(from, to, |_| ())),
+    ("stream of a replica", |from, to| follow(from, to, Node::refill)),
+    ("DUMP and RESTORE", dump_and_restore),
+    ("export of a directory, jsonl", |from, to| export_directory(from, to, "jsonl")),
+    ("export of a directory, rdb", |from, to| export_directory(from, to, "rdb")),
+    ("export of a directory, rdb-valkey", |from, to| export_directory(from, to, "rdb-valkey")),
+    ("export of a server, jsonl", |from, to| export_server(from, to, "jsonl")),
+    ("export of a server, rdb", |from, to| export_server(from, to, "rdb")),
+    ("import --from", |from, to| _ = to.text(&["import", "--from", &from.url()])),
+    ("BGSAVE TO", hard_links),
+    ("backup and restore", backup),
+];
+
+const LIBRARY: &str = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
+/// A deadline that has not passed.
+const LATER: u64 = 4_102_444_800_000;
+
+#[derive(Clone, Copy)]
+enum Size {
+    /// One record.
+    Small = 3,
+    /// A record for each element.
+    Large = 30,
+    /// Several pieces of a dump.
+    Huge = 700,
+}
+
+struct Node {
+    server: Server,
+    client: Connection,
+    port: u16,
+    place: Place,
+    sizes: Vec<Size>,
+}
+
+impl Node {
+    fn start(place: Place) -> Node {
+        let (server, client, port) = serve(&place);
+        Node { server, client, port, place, sizes: Vec::new() }
+    }
+
+    fn filled(sizes: &[Size]) -> Node {
+        let mut node = Node { sizes: sizes.to_vec(), ..Node::start(Place::new()) };
+        node.refill();
+        node
+    }
+
+    fn refill(&mut self) {
+        run(&mut self.client, "FLUSHALL");
+        run(&mut self.client, "FUNCTION FLUSH");
+        self.sizes.iter().for_each(|size| fill(&mut self.client, *size));
+    }
+
+    fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.port)
+    }
+
+    fn stop(self) -> Place {
+        assert_eq!(self.server.terminate(), Some(0));
+        self.place
+    }
+}
+
+fn serve(place: &Place) -> (Server, Connection, u16) {
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let server = Server::start_on(place, port, &["--durability", "os"]);
+    let mut client = Connection::open(&server.socket).unwrap();
+    await_info(&mut client, "\nloading:0");
+    (server, client, port)
+}
+
+fn run(client: &mut Connection, line: &str) -> Reply {
+    client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+fn bytes(reply: Reply) -> Vec<u8> {
+    let Reply::Bulk(Some(bytes)) = reply else { panic!("{reply:?}") };
+    bytes
+}
+
+fn items(reply: Reply) -> Vec<Reply> {
+    let Reply::Array(items) = reply else { panic!("{reply:?}") };
+    items
+}
+
+fn await_info(client: &mut Connection, text: &str) {
+    let begun = Instant::now();
+    while !String::from_utf8(bytes(run(client, "INFO"))).unwrap().contains(text) {
+        assert!(begun.elapsed() < Duration::from_secs(60), "INFO never has {text}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, and a function.
+fn fill(client: &mut Connection, size: Size) {
+    let (count, padding) = (size as u64, if matches!(size, Size::Small) { 1 } else { 2000 });
+    let text = |number: u64| format!("{number:0padding$}");
+    let all = |word: &dyn Fn(u64) -> String| (1..=count).map(word).collect::<Vec<_>>().join(" ");
+    client.call(&[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY.as_bytes()]);
+    for database in [3, 0].into_iter().skip(usize::from(matches!(size, Size::Huge))) {
+        let mut lines = vec![
+            format!("SELECT {database}"),
+            format!("SET string{count} {}", text(database)),
+            format!("SETRANGE string{count} {} end", count * count * 5),
+            format!("RPUSH list{count} {}", all(&text)),
+            format!("SADD set{count} {}", all(&text)),
+            format!("ZADD zset{count} {} -inf low", all(&|it| format!("{it}.1 {}", text(it)))),
+            format!("HSET hash{count} {}", all(&|it| format!("{it} {}", text(it)))),
+            format!("HPEXPIREAT hash{count} {LATER} FIELDS 1 1"),
+            format!("HPEXPIREAT hash{count} {} FIELDS 1 {count}", LATER + 7),
+            format!("COPY hash{count} fleeting{count} REPLACE"),
+            format!(
+                "HPEXPIREAT fleeting{count} {LATER} FIELDS {count} {}",
+                all(&|it| it.to_string())
+            ),
+        ];
+        lines.extend((1..=count).map(|it| format!("XADD stream{count} {it}-1 f {}", text(it))));
+        lines.extend([
+            format!("XGROUP CREATE stream{count} group 0"),
+            format!("XREADGROUP GROUP group ann COUNT 2 STREAMS stream{count} >"),
+            format!("XGROUP CREATECONSUMER stream{count} group bob"),
+            format!("XDEL stream{count} {count}-1"),
+        ]);
+        let expiring = ["string", "list", "fleeting", "stream"];
+        lines.extend(expiring.map(|key| format!("PEXPIREAT {key}{count} {}", LATER + 9)));
+        lines.iter().for_each(|line| _ = run(client, line));
+    }
+}
+
+/// The answers to commands that show all data, by the command.
+fn contents(client: &mut Connection) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::from([("FCALL".into(), format!("{:?}", run(client, "FCALL one 0")))]);
+    for database in [3, 0] {
+        run(client, &format!("SELECT {database}"));
+        for key in items(run(client, "KEYS *")) {
+            let key = String::from_utf8(bytes(key)).unwrap();
+            let (kind, count) = key.split_at(key.find(char::is_numeric).unwrap());
+            let reads = match kind {
+                "string" => vec![format!("GET {key}")],
+                "list" => vec![format!("LRANGE {key} 0 -1")],
+                "set" => vec![format!("SORT {key} ALPHA")],
+                "zset" => vec![format!("ZRANGE {key} 0 -1 WITHSCORES")],
+                "stream" => {
+                    ["XRANGE # - +", "XPENDING # group", "XINFO GROUPS #", "XINFO STREAM #"]
+                        .map(|read| read.replace('#', &key))
+                        .to_vec()
+                }
+                _ => {
+                    let names = (1..=count.parse().unwrap()).map(|it: u64| it.to_string());
+                    let names = names.collect::<Vec<_>>().join(" ");
+                    let deadlines = format!("HPEXPIRETIME {key} FIELDS {count} {names}");
+                    vec![format!("HLEN {key}"), format!("HMGET {key} {names}"), deadlines]
+                }
+            };
+            for read in reads.into_iter().chain([format!("PEXPIRETIME {key}")]) {
+                let reply = match run(client, &read) {
+                    // The second and third pair describe the blocks in which the entries are stored.
+                    Reply::Array(mut pairs) if read.starts_with("XINFO STREAM") => {
+                        pairs.drain(2..6);
+                        Reply::Array(pairs)
+                    }
+                    reply => reply,
+                };
+                found.insert(format!("{database}: {read:.40}"), shown(&reply));
+            }
+        }
+    }
+    found
+}
+
+fn shown(reply: &Reply) -> String {
+    match reply {
+        Reply::Line(line) => line.clone(),
+        Reply::Bulk(None) => "nil".to_owned(),
+        Reply::Bulk(Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
+    }
+}
+
+// --- the ways ---
+
+fn save(mut from: Node, to: &Place, format: &str, header: &[u8]) {
+    run(&mut from.client, &format!("CONFIG SET rdb-format {format}"));
+    run(&mut from.client, "SAVE");
+    let file = from.place.read("store/dump.rdb");
+    assert!(file.starts_with(header));
+    to.write("store/dump.rdb", file);
+}
+
+fn append_only_files(mut from: Node, to: &Place) {
+    run(&mut from.client, "CONFIG SET appendonly yes");
+    fs::create_dir(to.store()).unwrap();
+    fs::rename(from.stop().path("store/appendonlydir"), to.path("store/appendonlydir")).unwrap();
+}
+
+fn snapshot_of_client(from: Node, to: &Place) {
+    fs::create_dir(to.store()).unwrap();
+    let mut client = assert_cmd::Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    client.args(["-p", &from.port.to_string(), "--rdb"]).arg(to.path("store/dump.rdb"));
+    client.assert().success();
+}
+
+/// `write` runs once the replica has its snapshot.
+fn follow(mut from: Node, to: &Place, write: fn(&mut Node)) {
+    let (server, mut replica, _) = serve(to);
+    run(&mut replica, &format!("REPLICAOF 127.0.0.1 {}", from.port));
+    await_info(&mut replica, "master_link_status:up");
+    write(&mut from);
+    assert_eq!(shown(&run(&mut from.client, "WAIT 1 50000")), ":1");
+    run(&mut replica, "REPLICAOF NO ONE");
+    assert_eq!(server.terminate(), Some(0));
+}
+
+fn dump_and_restore(mut from: Node, to: &Place) {
+    let (server, mut target, _) = serve(to);
+    target.call(&[b"FUNCTION", b"RESTORE", &bytes(run(&mut from.client, "FUNCTION DUMP"))]);
+    for select in ["SELECT 3", "SELECT 0"] {
+        run(&mut from.client, select);
+        run(&mut target, select);
+        for key in items(run(&mut from.client, "KEYS *")).into_iter().map(bytes) {
+            let deadline = shown(&from.client.call(&[b"PEXPIRETIME", &key])).replace("-1", "0");
+            let payload = bytes(from.client.call(&[b"DUMP", &key]));
+            target.call(&[b"RESTORE", &key, &deadline.as_bytes()[1..], &payload, b"ABSTTL"]);
+        }
+    }
+    assert_eq!(server.terminate(), Some(0));
+}
+
+fn export_directory(from: Node, to: &Place, format: &str) {
+    let file = to.path(&format!("all.{format}"));
+    from.stop().text(&["export", file.to_str().unwrap(), "--format", format]);
+    to.text(&["import", file.to_str().unwrap()]);
+}
+
+fn export_server(from: Node, to: &Place, format: &str) {
+    let (server, _, port) = serve(to);
+    for (port, verb) in [(from.port, "export"), (port, "import")] {
+        let mut command = crate::aryavarth();
+        command.args(["--addr", &format!("127.0.0.1:{port}"), verb]);
+        command.arg(to.path(&format!("all.{format}"))).assert().success().stderr("");
+    }
+    assert_eq!(server.terminate(), Some(0));
+}
+
+fn hard_links(mut from: Node, to: &Place) {
+    from.client.call(&[b"BGSAVE", b"TO", to.path("copy").to_str().unwrap().as_bytes()]);
+    to.text(&["restore", "copy"]);
+}
+
+fn backup(from: Node, to: &Place) {
+    from.stop().run(&["backup", to.path("copy").to_str().unwrap()]).success();
+    to.run(&["restore", "copy"]).success();
+}
+
+// --- the tests ---
+
+fn check_all_ways(sizes: &[Size]) {
+    let mut differences = Vec::new();
+    for (name, way) in WAYS {
+        eprintln!("{name}");
+        let (mut from, to) = (Node::filled(sizes), Place::new());
+        let before = contents(&mut from.client);
+        assert!(before["3: HPEXPIRETIME hash3 FIELDS 3 1 2 3"].starts_with(":4102444800000,:-1,"));
+        way(from, &to);
+        let after = contents(&mut Node::start(to).client);
+        let reads = before.keys().chain(after.keys().filter(|it| !before.contains_key(*it)));
+        let differing = reads.filter(|read| before.get(*read) != after.get(*read));
+        differences.extend(differing.map(|read| format!("{name}: {read}")));
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
+}
+
+#[test]
+fn each_way_out_keeps_everything() {
+    check_all_ways(&[Size::Small, Size::Large]);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn each_way_out_keeps_values_of_several_pieces() {
+    check_all_ways(&[Size::Small, Size::Huge]);
+}
+
+#[test]
+fn a_format_that_cannot_keep_everything_counts_the_loss() {
+    let place = Node::filled(&[Size::Small]).stop();
+    let of_text = "7 keys of other databases (--format jsonl keeps that), 6 keys of other types than \
+                   string (--format jsonl keeps that), 1 function library";
+    for (format, losses) in [
+        ("tsv", [of_text, "the expiry of 1 record"]),
+        ("lines", [of_text, "the key of 1 record"]),
+        ("rdb-7.0", ["10 deadlines of hash fields", "rdb-valkey"]),
+    ] {
+        let named = || contains(losses[0]).and(contains(losses[1]));
+        let failed = place.run(&["export", format, "--format", format]).code(9);
+        failed.stderr(named().and(contains("--allow-loss")));
+        assert!(!place.path(format).exists());
+        place
+            .run(&["export", format, "--format", format, "--allow-loss"])
+            .success()
+            .stderr(named());
+        assert!(place.path(format).exists());
+    }
+    assert!(place.read("rdb-7.0").starts_with(b"REDIS0010"));
+    place.text(&["keyspaces", "create", "people"]);
+    place.text(&["--keyspace", "people", "set", "a", "1"]);
+    place.run(&["export", "all.jsonl"]).code(9).stderr(contains("1 other keyspace"));
+}
