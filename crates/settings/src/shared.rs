@@ -15,7 +15,7 @@ fn obstacle(name: &str) -> Option<&'static str> {
         Some("the cluster stores no passwords: set it on each node")
     } else if target.is_fixed() {
         Some("it is read only at the start: set it on each node")
-    } else if name.ends_with("-file") || name == "admin-hosts" {
+    } else if name.ends_with("-file") || matches!(name, "admin-hosts" | "dbfilename") {
         Some("paths and addresses belong to one node: set it on each node")
     } else if !names_with_effect().any(|known| known == name) {
         Some("it has no effect on this server")
@@ -112,7 +112,8 @@ mod tests {
             ("requirepass", "x", "ACL CLUSTER-SETUSER"),
             ("primaryauth", "x", "no passwords"),
             ("sentinel-password", "x", "no passwords"),
-            ("dbfilename", "a.rdb", "no effect"),
+            ("dbfilename", "a.rdb", "belong to one node"),
+            ("rdbcompression", "no", "no effect"),
             ("maxclients", "0", "between 1 and"),
             ("user", "alice on", "Unknown option"),
         ] {

@@ -4,6 +4,7 @@
 //! ```text
 //!  append-only files ─ start ─▶ a line in the manifest that Redis refuses
 //!                    ─ graceful shutdown ─▶ a new manifest, with the dump file as its base
+//!  changed by a Redis after that ─ next start ─▶ the store is moved aside, and the files are loaded
 //! ```
 //!
 //! A file of Redis may have what the store lacks, such as values that the load has skipped. So it gets a
@@ -18,15 +19,19 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use aryavarth::Sequence;
+use aryavarth::{SEGMENTS, Sequence};
 use aryavarth_topology::Mode;
 
 use super::found::sync_directory;
 use super::save::dump_path;
 use crate::clock;
-use crate::config::Config;
+use crate::config::{Config, Switch};
 
 const ORIGINALS: &str = "redis-originals";
+/// Exists from a shutdown that has left all data in the files for Redis, until the next start.
+const HANDOVER: &str = "handed-over-to-redis";
+const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
+                             next start of Aryavarth loads them. To keep its own store instead, remove this file.\n";
 /// The setting that marks a dump file of this server.
 const MARK: &str = "aryavarth-saved";
 /// Number of bytes at the start of a dump file that contain the mark.
@@ -102,6 +107,41 @@ pub(super) fn keeps_append_only(config: &Config) -> bool {
     (is_set && config.mode() != Mode::Replicated)
         || files.manifest.exists()
         || files.before_redis_7.exists()
+}
+
+/// Notes that the files for Redis have all data of the store.
+pub(super) fn hand_over(config: &Config) -> io::Result<()> {
+    replace(&config.dir.join(HANDOVER), HANDOVER_TEXT)
+}
+
+/// Moves the store aside if a Redis has continued with its data, so that the files of that Redis are loaded.
+///
+/// # Errors
+/// If the directory cannot be changed.
+pub(crate) fn take_back(config: &Config) -> io::Result<()> {
+    let (note, store) = (config.dir.join(HANDOVER), config.dir.join(SEGMENTS));
+    if !note.exists() {
+        return Ok(());
+    }
+    let mut files = AppendOnly::of(config).files().unwrap_or_default();
+    files.push(dump_path(config));
+    if store.exists() && files.iter().any(|file| file.exists() && !is_own(file)) {
+        if config.cluster == Switch::Yes {
+            let text = format!(
+                "a Redis has changed the data since this store was used: start a single server here once, or \
+                 remove {} to keep the store",
+                note.display()
+            );
+            return Err(io::Error::other(text));
+        }
+        let aside = config.dir.join(format!("{SEGMENTS}-before-redis-{}", clock::wall().as_secs()));
+        fs::rename(&store, &aside)?;
+        sync_directory(&aside)?;
+        let store = aside.display();
+        tracing::warn!(%store, "a Redis has continued here: its files are loaded, and the earlier store is kept");
+    }
+    fs::remove_file(&note)?;
+    sync_directory(&note)
 }
 
 /// Makes a Redis refuse the append-only files. Called before the first write of a client.

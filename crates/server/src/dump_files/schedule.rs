@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::Sequence;
+use aryavarth_topology::Mode;
 
 use super::own_files::{self, Header};
 use super::save::{AtShutdown, dump_path, save};
@@ -139,7 +140,11 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     if keeps_append_only {
         own_files::renew_append_only(&config).map_err(CommandError::because)?;
     }
-    Ok(())
+    match config.mode() {
+        // The other nodes may have continued.
+        Mode::Replicated => Ok(()),
+        _ => own_files::hand_over(&config).map_err(CommandError::because),
+    }
 }
 
 #[cfg(test)]

@@ -117,11 +117,11 @@ impl FunctionStore {
         }
     }
 
-    /// The libraries for the snapshot of a replica, as `FUNCTION DUMP` replies. The feed must be on. It gets
-    /// all later changes.
+    /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
     pub(crate) fn for_snapshot(&self, server: &Server) -> Result<Option<Vec<u8>>, CommandError> {
-        if server.cluster.is_none() {
-            return stored(&server.store);
+        let Some(cluster) = &server.cluster else { return stored(&server.store) };
+        if !server.feed.is_on() {
+            return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));
         }
         self.describe(server);
         Ok(self.described.lock().as_ref().and_then(|text| BASE64.decode(text).ok()))

@@ -241,7 +241,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
 #[test]
 fn an_interrupted_load_begins_again() {
     let directory = directory(DUMP);
-    let service = Service::start_in(directory.path()).unwrap();
+    let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
     let () = client(&service).set("half", "loaded").unwrap();
     drop(service);
     // As after a crash during the load.

@@ -104,3 +104,15 @@ fn append_only_files_are_either_current_or_unloadable() {
     service.end().unwrap();
     assert!(has(&path.join(MANIFEST), "OUTDATED"));
 }
+
+#[test]
+fn what_a_redis_has_written_in_between_is_loaded() {
+    let directory = directory(APPEND_ONLY);
+    let service = Service::start_in(directory.path()).unwrap();
+    let () = client(&service).set("here", 1).unwrap();
+    service.end().unwrap();
+    let log = directory.path().join("appendonlydir/appendonly.aof.3.incr.aof");
+    fs::write(log, "*3\r\n$3\r\nSET\r\n$5\r\nthere\r\n$1\r\n2\r\n").unwrap();
+    let service = Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]]);
+    assert_eq!(client(&service).mget::<_, (u8, u8)>(&["here", "there"]).unwrap(), (1, 2));
+}

@@ -17,7 +17,7 @@ pub struct Losses {
     /// Keyspaces that no server shows as a database.
     pub keyspaces: u64,
     pub unknown_types: u64,
-    /// Whether the server has refused to show its functions.
+    /// Whether the server has refused to show its functions, or the copy of a node lacks them.
     pub unread_libraries: bool,
     /// In `rdb-7.0`, or if the first ones were set during the export of a server.
     pub field_deadlines: u64,
@@ -52,7 +52,7 @@ impl Losses {
         let lost =
             lost.map(|(count, of, thing, rest)| format!("{of}{}{rest}", counted(count, thing)));
         let unread =
-            self.unread_libraries.then(|| "functions, which this user may not read".into());
+            self.unread_libraries.then(|| "any functions, which cannot be read here".into());
         let lost = lost.chain(unread).collect::<Vec<_>>().join(", ");
         match on_loss {
             _ if lost.is_empty() => {}

@@ -1,8 +1,8 @@
 //! The databases and functions of a directory or a server.
 
 use aryavarth::{Error, Keyspace, KvStore};
-use aryavarth_topology::Database;
-use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
+use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
+use aryavarth_topology::{Database, Topology};
 
 use super::losses::Losses;
 use super::{Damage, OnDamage};
@@ -11,7 +11,8 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
 use crate::remote::RemoteStore;
-use crate::store::{Detail, Directory, Flow, Query, Record, Span};
+use crate::spelling::from_base64;
+use crate::store::{Detail, Directory, Flow, Query, Record, Span, is_of_cluster};
 
 /// Number of records between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
@@ -78,6 +79,11 @@ impl Source {
     pub fn libraries(&mut self, damage: &mut Damage, lost: &mut Losses) -> Result<Option<Vec<u8>>> {
         match self {
             Source::Directory(directory, _) if directory.is_named => Ok(None),
+            Source::Directory(directory, _) if is_of_cluster(&directory.store) => {
+                let libraries = libraries_of_node(&directory.store);
+                lost.unread_libraries = libraries.is_none();
+                Ok(libraries.flatten())
+            }
             Source::Directory(directory, _) => {
                 directory.store.get(FUNCTIONS).or_else(|it| damage.leave_out_one(it).map(|()| None))
             }
@@ -119,6 +125,16 @@ impl Source {
             }
         }
         Ok(())
+    }
+}
+
+/// A cluster has its libraries in the topology. `None` if the node has no copy of that.
+#[allow(clippy::disallowed_methods, reason = "the file is no part of the store")]
+fn libraries_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
+    let saved = std::fs::read(store.directory().join("cluster.topology")).ok()?;
+    match Topology::decode(&saved).ok()?.settings().get(FUNCTIONS_SETTING) {
+        Some(text) => from_base64(text.clone()).ok().map(Some),
+        None => Some(None),
     }
 }
 
