@@ -333,7 +333,7 @@ fn a_file_keeps_the_connections_of_users_it_names() {
 
 #[test]
 fn a_bad_file_is_refused_with_its_lines() {
-    let text = b"user a on\n\nuser a off\n# no\r\nuser b +nothing\nuser c (+get\n  user d on \r\n";
+    let text = b"user a on\n\nuser a off\nno\r\nuser b +nothing\nuser c (+get\n  user d on \r\n# A comment.\n";
     let errors = file::parse(text, registry::specs()).unwrap_err();
     let text = FileError::Lines("/etc/users.acl".into(), errors).to_string();
     assert_eq!(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::evaluate::Flow;
 use crate::acl::LogContext;
 use crate::command::{Command, registry};
+use crate::config::Switch;
 use crate::data::turn::Turn;
 use crate::error::{CommandError, CommandResult};
 use crate::net::Output;
@@ -128,7 +129,14 @@ impl Turn<'_> {
         if spec.is_none() {
             self.stats.unknown();
         }
+        // A load that skips this command keeps the other writes of its transaction.
+        let is_skipped = session.sender == Sender::Server
+            && self.server.config.current().skip_unreadable == Switch::Yes;
+        let unharmed = session.transaction.take_if(|_| is_skipped);
         self.reject(session, output, spec, error);
+        if unharmed.is_some() {
+            session.transaction = unharmed;
+        }
         Flow::Next
     }
 

@@ -81,3 +81,18 @@ fn a_sentinel_ends_with_the_two_ways_on() {
         assert!(said.contains("`sentinel-port`") && said.contains("watch these servers"), "{said}");
     }
 }
+
+#[test]
+fn a_skipped_command_does_not_discard_its_transaction() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut file = Vec::new();
+    for line in ["MULTI", "SET a 1", "ARSET array 0 x", "SET b 1", "EXEC"] {
+        let words: Vec<&str> = line.split(' ').collect();
+        file.extend(redis::cmd(words[0]).arg(&words[1..]).get_packed_command());
+    }
+    fs::write(directory.path().join("appendonly.aof"), file).unwrap();
+    let options = [&["skip-unreadable", "yes"][..], &["appendonly", "yes"]];
+    let service = Service::start_with_redis_options(directory.path(), &options);
+    eventually("the data is loaded", || !service.server().loading.is_active());
+    ask(&mut service.connect(), "EXISTS a b\r\n", ":2\r\n");
+}

@@ -81,7 +81,7 @@ fn get_answers_as_redis_does() {
     let none: Vec<(String, String)> = Vec::new();
     assert_eq!(live.get(&[b"nosuch", b"user"], prefix), none);
     // As it was asked for, but patterns show the name itself; nothing twice.
-    let found = live.get(&[b"MAXCLIENTS", b"MAXC*", b"slowlog*"], prefix);
+    let found = live.get(&[b"MAXCLIENTS", b"MAXC*", b"slowlog-l*", b"slowlog-m*"], prefix);
     let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["MAXCLIENTS", "slowlog-log-slower-than", "slowlog-max-len"]);
     let all = live.get(&[b"*"], prefix);
