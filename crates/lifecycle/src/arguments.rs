@@ -1,0 +1,65 @@
+//! Expands the lines of scripts to commands. A word with `@` stands for long or many arguments.
+//!
+//! | word | arguments |
+//! |---|---|
+//! | `@bytes:N` | N bytes that are neither text nor compressible |
+//! | `@empty` | the empty string |
+//! | `@members:FROM:N`, `@numbers:FROM:N` | N names from `mFROM` on, or N integers |
+//! | `@pairs:FROM:N:LENGTH` | N names, each with a value of this length |
+//! | `@scored:FROM:N` | N names, each after a score |
+//! | `@dump:COMMAND:N` | what `DUMP` returns after `SADD`, `RPUSH`, `HSET` or `ZADD` of N elements |
+//! | `@library:NAME:N` | a library whose function returns N |
+//! | `@script` | a script that runs its arguments as a command |
+
+use crate::client::{Client, Words, words};
+use crate::failure::{Result, fault};
+
+/// The commands of a line. `model` is the port of the server that creates dumps.
+pub fn expand(line: &str, model: u16) -> Result<Vec<Words>> {
+    let command = |text: &str| {
+        let expanded = text.split_whitespace().map(|word| expand_word(word, model));
+        Ok(expanded.collect::<Result<Vec<Words>>>()?.concat())
+    };
+    line.split(" ; ").map(command).collect()
+}
+
+fn expand_word(word: &str, model: u16) -> Result<Words> {
+    let Some(rest) = word.strip_prefix('@') else { return Ok(vec![word.into()]) };
+    let parts: Vec<&str> = rest.split(':').collect();
+    let number = |at: usize| parts.get(at).and_then(|it| it.parse::<usize>().ok()).unwrap_or(0);
+    let range = number(1)..number(1) + number(2);
+    let name = |at: usize| format!("m{at}").into_bytes();
+    Ok(match parts[..] {
+        ["empty"] => vec![Vec::new()],
+        ["bytes", _] => vec![bytes(number(1), 0)],
+        ["members", _, _] => range.map(name).collect(),
+        ["numbers", _, _] => range.map(|at| at.to_string().into()).collect(),
+        ["pairs", _, _, _] => range.flat_map(|at| [name(at), bytes(number(3), at)]).collect(),
+        ["scored", _, _] => range.flat_map(|at| [(at % 97).to_string().into(), name(at)]).collect(),
+        ["dump", command, count] => vec![dump(command, count, model)?],
+        ["library", name, result] => {
+            let function =
+                format!("redis.register_function('{name}', function() return {result} end)");
+            vec![format!("#!lua name={name}\n{function}").into()]
+        }
+        ["script"] => vec![b"return redis.pcall(unpack(ARGV))".to_vec()],
+        _ => return fault(format!("unknown word in the script: {word}")),
+    })
+}
+
+fn bytes(length: usize, seed: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    fastrand::Rng::with_seed((length + seed) as u64).fill(&mut bytes);
+    bytes
+}
+
+fn dump(command: &str, count: &str, model: u16) -> Result<Vec<u8>> {
+    let elements = match command {
+        "HSET" => format!("@pairs:0:{count}:5"),
+        "ZADD" => format!("@scored:0:{count}"),
+        _ => format!("@members:0:{count}"),
+    };
+    let mut commands = expand(&format!("{command} scratch {elements}"), model)?;
+    commands.extend([words("DUMP scratch"), words("DEL scratch")]);
+    Ok(Client::connect(model)?.require(&commands)?[1].bytes().unwrap_or_default().to_vec())
+}

@@ -1,0 +1,260 @@
+//! All data of a server in a form that can be compared, read with the commands of clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use aryavarth_resp::Value;
+
+use crate::client::{Client, Words, text, words, words_with};
+use crate::failure::{Failure, Result, linger, retry};
+use crate::site::Endpoint;
+
+/// Deadlines within this many milliseconds are awaited before data is compared.
+const SOON: i64 = 3000;
+const DATABASES: std::ops::Range<u8> = 0..16;
+
+/// A database and a key.
+pub type Name = (u8, Vec<u8>);
+
+#[derive(Clone, Default)]
+pub struct Contents {
+    pub keys: BTreeMap<Name, Entry>,
+    pub libraries: Vec<String>,
+}
+
+#[derive(Clone)]
+pub struct Entry {
+    pub kind: String,
+    elements: Vec<String>,
+    /// Milliseconds since 1970, for the key (`None`) and for its fields.
+    pub deadlines: BTreeMap<Option<Vec<u8>>, i64>,
+}
+
+/// How far deadlines may differ: two servers run a command such as `EXPIRE` at different times.
+#[derive(Default)]
+pub struct Tolerance {
+    /// Deadlines that were equal once, and must stay so.
+    pub exact: BTreeSet<i64>,
+    pub others: Duration,
+}
+
+impl Contents {
+    /// Reads the keys that the server lists, and those of `expected`.
+    pub fn read(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
+        retry("readable data", || {
+            let contents = Contents::read_once(endpoint, expected)?;
+            let wait = contents.deadlines().min().map_or(i64::MAX, |first| first - now());
+            if wait < SOON {
+                linger(wait.max(0) as u64);
+                return Err(Failure::Disturbed("a key or a field outlives its deadline".into()));
+            }
+            Ok(contents)
+        })
+    }
+
+    fn read_once(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
+        let mut names: BTreeSet<Name> = expected.keys.keys().cloned().collect();
+        for &port in endpoint.ports_with_own_keys() {
+            let list = |database| [words(&format!("SELECT {database}")), words("KEYS *")];
+            let commands = endpoint.renamed(DATABASES.flat_map(list).collect());
+            let replies = Client::connect(port)?.require(&commands)?;
+            for (database, replies) in DATABASES.zip(replies.chunks(2)) {
+                let keys = replies[1].elements().iter().filter_map(Value::bytes);
+                names.extend(keys.map(|key| (database, key.to_vec())));
+            }
+        }
+        let mut client = endpoint.connect()?;
+        let mut contents = Contents::default();
+        for database in names.iter().map(|name| name.0).collect::<BTreeSet<u8>>() {
+            client.call(&format!("SELECT {database}"))?;
+            let keys: Vec<&[u8]> =
+                names.iter().filter(|name| name.0 == database).map(|name| &name.1[..]).collect();
+            let entries = read_keys(&mut client, &keys)?.into_iter();
+            contents.keys.extend(entries.map(|(key, entry)| ((database, key), entry)));
+        }
+        let libraries = client.call("FUNCTION LIST WITHCODE")?;
+        let describe =
+            |it: &Value| text(it.field("library_name")) + " " + &text(it.field("library_code"));
+        contents.libraries = libraries.elements().iter().map(describe).collect();
+        contents.libraries.sort();
+        Ok(contents)
+    }
+
+    pub fn deadlines(&self) -> impl Iterator<Item = i64> {
+        self.keys.values().flat_map(|entry| entry.deadlines.values().copied())
+    }
+
+    /// A line for each difference between the model, which is `self`, and `found`.
+    pub fn differences(&self, found: &Contents, tolerance: &Tolerance) -> Vec<String> {
+        let names: BTreeSet<&Name> = self.keys.keys().chain(found.keys.keys()).collect();
+        let mut lines = Vec::new();
+        for name in names {
+            let difference = match (self.keys.get(name), found.keys.get(name)) {
+                (Some(wanted), Some(found)) => wanted.difference(found, tolerance),
+                (Some(wanted), None) => Some(format!("the {} is missing", wanted.kind)),
+                (None, _) => Some("the model lacks this key".into()),
+            };
+            let (database, key) = (name.0, name.1.escape_ascii());
+            lines.extend(difference.map(|it| format!("database {database}, key {key}: {it}")));
+        }
+        if self.libraries != found.libraries {
+            lines.push(format!(
+                "functions: wanted {:?}, found {:?}",
+                self.libraries, found.libraries
+            ));
+        }
+        lines
+    }
+}
+
+impl Entry {
+    fn difference(&self, found: &Entry, tolerance: &Tolerance) -> Option<String> {
+        if self.kind != found.kind {
+            return Some(format!("wanted a {}, found a {}", self.kind, found.kind));
+        }
+        let (ours, theirs) = (&found.elements, &self.elements);
+        let count = ours.len().max(theirs.len());
+        if let Some(at) = (0..count).find(|&at| ours.get(at) != theirs.get(at)) {
+            return Some(format!(
+                "element {at}: wanted {:?} of {}, found {:?} of {}",
+                theirs.get(at).map_or("nothing", |it| it),
+                theirs.len(),
+                ours.get(at).map_or("nothing", |it| it),
+                ours.len()
+            ));
+        }
+        self.deadlines.keys().chain(found.deadlines.keys()).find_map(|field| {
+            let (wanted, found) = (self.deadlines.get(field), found.deadlines.get(field));
+            let is_near = wanted.zip(found).is_some_and(|(wanted, found)| {
+                !tolerance.exact.contains(wanted)
+                    && u128::from(wanted.abs_diff(*found)) <= tolerance.others.as_millis()
+            });
+            let owner = field
+                .as_ref()
+                .map_or("the key".into(), |it| format!("field {}", it.escape_ascii()));
+            (wanted != found && !is_near)
+                .then(|| format!("deadline of {owner}: wanted {wanted:?}, found {found:?}"))
+        })
+    }
+}
+
+pub fn now() -> i64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
+fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)>> {
+    // Deadlines come first: a key that expires between the commands is then read again.
+    let headers =
+        keys.iter().flat_map(|key| ["PEXPIRETIME ?", "TYPE ?"].map(|it| words_with(it, key)));
+    let headers = client.require(&headers.collect::<Vec<Words>>())?;
+    let mut entries = Vec::new();
+    let mut reads = Vec::new();
+    for (key, header) in keys.iter().zip(headers.chunks(2)) {
+        let kind = text(&header[1]);
+        let read = match kind.as_str() {
+            "none" => continue,
+            // Servers encode a HyperLogLog differently. With two keys, the count is not stored.
+            "string" if key.windows(7).any(|it| it == b"counter") => "PFCOUNT ? ?",
+            "string" => "GET ?",
+            "list" => "LRANGE ? 0 -1",
+            "set" => "SMEMBERS ?",
+            "hash" => "HGETALL ?",
+            "zset" => "ZRANGE ? 0 -1 WITHSCORES",
+            "stream" => "XINFO STREAM ? FULL COUNT 0",
+            _ => return Err(Failure::Fault(format!("cannot read the type {kind}"))),
+        };
+        reads.push(words_with(read, key));
+        let deadlines = deadline(&header[0]).map(|at| (None, at)).into_iter().collect();
+        entries.push((key.to_vec(), Entry { kind, elements: Vec::new(), deadlines }));
+    }
+    for ((key, entry), value) in entries.iter_mut().zip(client.pipeline(&reads)?) {
+        entry.elements = elements(&entry.kind, &value);
+        let count = match entry.kind.as_str() {
+            "list" => "LLEN ?",
+            "set" => "SCARD ?",
+            "hash" => "HLEN ?",
+            "zset" => "ZCARD ?",
+            _ => continue,
+        };
+        // Redis counts fields that have expired until it removes them.
+        if !key.windows(4).any(|it| it == b"soon") {
+            let count = client.require(&[words_with(count, key)])?;
+            entry.elements.push(format!("length {}", text(&count[0])));
+        }
+        if entry.kind == "hash" {
+            read_field_deadlines(client, key, &value, entry)?;
+        }
+    }
+    Ok(entries)
+}
+
+fn read_field_deadlines(
+    client: &mut Client,
+    key: &[u8],
+    hash: &Value,
+    entry: &mut Entry,
+) -> Result {
+    let fields: Words =
+        hash.elements().iter().step_by(2).filter_map(|it| Some(it.bytes()?.to_vec())).collect();
+    let mut command = words_with(&format!("HPEXPIRETIME ? FIELDS {}", fields.len()), key);
+    command.extend(fields.iter().cloned());
+    // Redis 7.0 lacks the command, and its error has no elements.
+    let reply = client.pipeline(&[command])?.remove(0);
+    if fields.is_empty() || reply.elements().contains(&Value::Integer(-2)) {
+        return Err(Failure::Disturbed("a field is listed, but does not exist".into()));
+    }
+    for (field, reply) in fields.into_iter().zip(reply.elements()) {
+        entry.deadlines.extend(deadline(reply).map(|at| (Some(field), at)));
+    }
+    Ok(())
+}
+
+fn deadline(reply: &Value) -> Option<i64> {
+    if let Value::Integer(at @ 0..) = reply { Some(*at) } else { None }
+}
+
+fn elements(kind: &str, value: &Value) -> Vec<String> {
+    let all = value.elements();
+    let sorted = |mut lines: Vec<String>| {
+        lines.sort();
+        lines
+    };
+    match kind {
+        "list" => all.iter().map(text).collect(),
+        "set" => sorted(all.iter().map(text).collect()),
+        "hash" => sorted(all.chunks(2).map(|it| text(&it[0]) + "=" + &text(&it[1])).collect()),
+        // Releases print the same score with different numbers of digits.
+        "zset" => {
+            let score = |it: &Value| text(it).parse::<f64>().unwrap_or(f64::NAN) + 0.0;
+            all.chunks(2).map(|it| format!("{}={}", text(&it[0]), score(&it[1]))).collect()
+        }
+        "stream" => stream_elements(value),
+        _ => vec![text(value)],
+    }
+}
+
+/// Leaves out what a Redis does not send to its own replicas: times, `entries-read`, and consumers
+/// that have read nothing. Only `XGROUP CREATECONSUMER` creates the consumer `idle`.
+fn stream_elements(stream: &Value) -> Vec<String> {
+    let mut lines: Vec<String> = stream.field("entries").elements().iter().map(text).collect();
+    for name in ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"] {
+        lines.push(format!("{name} {}", text(stream.field(name))));
+    }
+    for group in stream.field("groups").elements() {
+        let (name, last) = (text(group.field("name")), text(group.field("last-delivered-id")));
+        lines.push(format!("group {name} at {last}"));
+        for pending in group.field("pending").elements() {
+            if let [id, consumer, _, count] = pending.elements() {
+                lines.push(format!(
+                    "pending {} {} {} times",
+                    text(id),
+                    text(consumer),
+                    text(count)
+                ));
+            }
+        }
+        let consumers = group.field("consumers").elements().iter();
+        lines.extend(consumers.map(|it| text(it.field("name"))).filter(|name| name == "idle"));
+    }
+    lines
+}

@@ -1,0 +1,192 @@
+//! Which pairs of events and settings the runs have covered, and the drawing of scripts.
+//!
+//! `(a, b)` is covered by a run without a failure in which the event `b` happens after the event
+//! `a`, or with the setting `a`. Two settings are covered by such a run that has both.
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+
+use crate::events::{EVENTS, Event, WRITE};
+use crate::generator::Generator;
+use crate::script::{Script, Step};
+use crate::settings::{Configuration, SETTINGS, is_possible};
+
+type Pair = (String, String);
+
+const KINDS: [&str; 3] = ["event, then event", "setting and event", "setting and setting"];
+
+#[derive(Clone)]
+pub struct Coverage {
+    possible: BTreeSet<Pair>,
+    impossible: BTreeSet<Pair>,
+    missing: BTreeSet<Pair>,
+}
+
+/// What the command line demands of each script.
+pub struct Demands {
+    pub events: Vec<&'static Event>,
+    /// Each `setting=choice`.
+    pub settings: Vec<String>,
+    pub length: usize,
+}
+
+impl Coverage {
+    pub fn new() -> Coverage {
+        let mut items: Vec<(String, Vec<String>)> = Vec::new();
+        for row in SETTINGS {
+            let names = row.choices.iter().map(|choice| format!("{}={}", row.name, choice.0));
+            items.extend(names.map(|name| (name.clone(), vec![name])));
+        }
+        let settings = items.len();
+        let needs = |event: &Event| event.needs.iter().map(|it| it.to_string()).collect();
+        items.extend(EVENTS.iter().map(|event| (event.name.to_owned(), needs(event))));
+        let (mut possible, mut impossible) = (BTreeSet::new(), BTreeSet::new());
+        for (at, first) in items.iter().enumerate() {
+            for second in &items[settings.min(at + 1)..] {
+                let conditions: Vec<&str> =
+                    first.1.iter().chain(&second.1).map(|it| &it[..]).collect();
+                let pair = (first.0.clone(), second.0.clone());
+                if is_possible(&conditions) {
+                    possible.insert(pair);
+                } else if kind(&pair) != 2 {
+                    impossible.insert(pair);
+                }
+            }
+        }
+        Coverage { missing: possible.clone(), possible, impossible }
+    }
+
+    pub fn add(&mut self, script: &Script) {
+        let events: Vec<&Event> = script.steps.iter().map(|step| step.event).collect();
+        for pair in pairs(&script.configuration, &events) {
+            self.missing.remove(&pair);
+        }
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    pub fn summary(&self) -> String {
+        let line = |(at, name)| {
+            let count = |set: &BTreeSet<Pair>| set.iter().filter(|pair| kind(pair) == at).count();
+            let (possible, impossible) = (count(&self.possible), count(&self.impossible));
+            let covered = possible - count(&self.missing);
+            format!(
+                "{name:<20} {covered} of {possible} pairs covered; {impossible} more are impossible\n"
+            )
+        };
+        KINDS.into_iter().enumerate().map(line).collect()
+    }
+
+    /// For each event and setting, the pairs that begin with it.
+    pub fn details(&self) -> String {
+        let covered = &self.possible - &self.missing;
+        let sets =
+            [("covered", &covered), ("missing", &self.missing), ("impossible", &self.impossible)];
+        let mut text = String::new();
+        for first in self.possible.iter().map(|pair| &pair.0).collect::<BTreeSet<_>>() {
+            text += &format!("{first}\n");
+            for (name, set) in sets {
+                let seconds = set.iter().filter(|pair| pair.0 == *first).map(|pair| &pair.1[..]);
+                let seconds = seconds.collect::<Vec<_>>().join(" ");
+                if !seconds.is_empty() {
+                    text += &format!("    {name}: {seconds}\n");
+                }
+            }
+        }
+        text
+    }
+
+    /// Of `candidates` outlines, takes the one with most missing pairs. With one candidate, the
+    /// script depends only on the seed and the demands. `None` if the demands contradict each other.
+    pub fn draw(&self, seed: u64, demands: &Demands, candidates: usize) -> Option<Script> {
+        let mut random = Rng::with_seed(seed);
+        let outlines =
+            (0..candidates).filter_map(|_| self.outline(&mut random, demands, candidates));
+        let (configuration, events) = outlines.max_by_key(|it| self.gain(&it.0, &it.1))?;
+        let mut generator = Generator::new(&mut random, &configuration);
+        let mut steps = vec![Step { event: &WRITE, lines: generator.first_pipeline() }];
+        steps.extend(events.into_iter().map(|event| Step { event, lines: generator.pipeline() }));
+        Some(Script { configuration, steps })
+    }
+
+    fn outline(
+        &self,
+        random: &mut Rng,
+        demands: &Demands,
+        candidates: usize,
+    ) -> Option<(Configuration, Vec<&'static Event>)> {
+        let (configuration, allowed) = (0..1000).find_map(|_| {
+            let mut configuration = Configuration::random(random);
+            demands.settings.iter().try_for_each(|it| configuration.set(it)).ok()?;
+            let mut allowed = demands.events.clone();
+            allowed.retain(|event| event.is_possible_with(&configuration));
+            (!allowed.is_empty()).then_some((configuration, allowed))
+        })?;
+        let settings: Vec<String> = configuration.assignments().collect();
+        let mut events: Vec<&'static Event> = Vec::new();
+        for _ in 0..demands.length {
+            let earlier = settings.iter().map(|it| &it[..]).chain(events.iter().map(|it| it.name));
+            let earlier: BTreeSet<&str> = earlier.collect();
+            let gain = |event: &&Event| {
+                let is_missing =
+                    |first: &&&str| self.missing.contains(&(first.to_string(), event.name.into()));
+                let is_new = events.iter().all(|it| it.name != event.name);
+                // An event also prepares the pairs that begin with it.
+                let start = (event.name.to_owned(), String::new());
+                let opens = self.missing.range(start..).next().is_some_and(|it| it.0 == event.name);
+                if is_new {
+                    2 * earlier.iter().filter(is_missing).count() + usize::from(opens)
+                } else {
+                    1
+                }
+            };
+            let drawn = (0..candidates).map(|_| allowed[random.usize(..allowed.len())]);
+            let best = drawn.max_by_key(gain);
+            events.extend(best);
+        }
+        Some((configuration, events))
+    }
+
+    fn gain(&self, configuration: &Configuration, events: &[&Event]) -> usize {
+        pairs(configuration, events).intersection(&self.missing).count()
+    }
+}
+
+/// The position in `KINDS`.
+fn kind(pair: &Pair) -> usize {
+    usize::from(pair.0.contains('=')) + usize::from(pair.1.contains('='))
+}
+
+fn pairs(configuration: &Configuration, events: &[&Event]) -> BTreeSet<Pair> {
+    let names = events.iter().map(|event| event.name.to_owned());
+    let items: Vec<String> = configuration.assignments().chain(names).collect();
+    let after = |at: usize| items[at + 1..].iter().map(move |second| (at, second));
+    (0..items.len())
+        .flat_map(after)
+        .map(|(at, second)| (items[at].clone(), second.clone()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steered_scripts_cover_all_possible_pairs() {
+        let demands = Demands { events: EVENTS.iter().collect(), settings: Vec::new(), length: 12 };
+        let mut coverage = Coverage::new();
+        assert!(coverage.impossible.contains(&("topology=single".into(), "failover".into())));
+        for seed in 0..200 {
+            let script = coverage.draw(seed, &demands, 12).unwrap();
+            assert!(script.is_possible());
+            coverage.add(&script);
+            if coverage.is_complete() {
+                return;
+            }
+        }
+        panic!("{:?}", coverage.missing);
+    }
+}

@@ -1,0 +1,140 @@
+//! Events in which the data leaves as an export or a backup, and a site continues with it.
+
+use crate::client::{call, info};
+use crate::contents::now;
+use crate::failure::{Failure, Result, eventually, linger, retry};
+use crate::site::Endpoint;
+use crate::world::World;
+
+/// Exports the directory of a single server, or a running cluster.
+fn export(world: &mut World<'_>, arguments: &[&str]) -> Result {
+    let (option, source) = if world.configuration.has("topology=single") {
+        world.site.stop()?;
+        ("--dir", world.site.dir())
+    } else {
+        ("--addr", world.site.address())
+    };
+    world.command_line(&[&[option, &source, "export"], arguments].concat()).map(drop)
+}
+
+/// Continues with a store that the command line creates.
+fn continue_with(world: &mut World<'_>, command: &[&str]) -> Result {
+    let dir = world.path("site");
+    world.command_line(&[&["--dir", &dir], command].concat())?;
+    world.command_line(&["--dir", &dir, "verify"])?;
+    world.move_to(&dir)
+}
+
+pub fn export_jsonl(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let file = world.path("all.jsonl");
+    export(world, &[&file])?;
+    continue_with(world, &["import", &file])
+}
+
+/// A Redis loads the file, too.
+pub fn export_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let file = world.path("all.rdb");
+    let format = if world.configuration.has("model=valkey-9.1") { "rdb-valkey" } else { "rdb" };
+    export(world, &[&file, "--format", format])?;
+    let peer = world.peer_with_file(file.as_ref())?;
+    world.compare("a Redis with the export", &Endpoint::of(&peer))?;
+    continue_with(world, &["import", &file])
+}
+
+pub fn of_directory(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.kill();
+    let backup = world.path("backup");
+    world.command_line(&["--dir", &world.site.dir(), "backup", &backup])?;
+    continue_with(world, &["restore", &backup])
+}
+
+pub fn hard_links(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.kill();
+    let backup = world.path("backup");
+    world.command_line(&["--dir", &world.site.dir(), "backup", "--hard-links", &backup])?;
+    continue_with(world, &["restore", &backup])
+}
+
+pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let (backup, port) = (world.path("backup"), world.site.port());
+    // A periodic save may be running.
+    retry("BGSAVE TO", || call(port, &format!("BGSAVE TO {backup}")).map_err(Failure::transient))?;
+    eventually("the backup", || Ok(info(port, "rdb_bgsave_in_progress")? == "0"))?;
+    continue_with(world, &["restore", &backup])
+}
+
+fn back_up_server(world: &World<'_>) -> Result<String> {
+    let backup = world.path("backup");
+    world.command_line(&["--addr", &world.site.address(), "backup", &backup])?;
+    Ok(backup)
+}
+
+pub fn of_server(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let backup = back_up_server(world)?;
+    continue_with(world, &["restore", &backup])
+}
+
+/// Restores a backup into the running site, whose data has changed since.
+pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let backup = back_up_server(world)?;
+    let mut client = world.site.endpoint().connect()?;
+    for line in ["SET {a}mistake 1", "UNLINK {b}hash0", "SELECT 3", "RPUSH {c}mistake 1"] {
+        client.call(line)?;
+    }
+    world
+        .command_line(&["--addr", &world.site.address(), "restore", &backup, "--replace"])
+        .map(drop)
+}
+
+/// Waits until the continuous backup has all writes so far. Returns the list of backups.
+fn await_backup(world: &World<'_>) -> Result<String> {
+    // The clock of a cluster may be a little ahead.
+    let goal = timestamp(now() + 200);
+    retry("the continuous backup", || {
+        linger(300);
+        let listing = world.command_line(&["backups", &world.site.backups, "--list-only"]);
+        let listing = listing.map_err(Failure::transient)?;
+        let ranges = listing.lines().filter(|line| line.starts_with("restorable"));
+        let mut ends = ranges.filter_map(|line| line.split(" to ").nth(1));
+        let has_arrived = ends.any(|end| *end >= *goal);
+        if has_arrived { Ok(listing) } else { Err(Failure::Disturbed(listing)) }
+    })
+}
+
+fn timestamp(milliseconds: i64) -> String {
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(milliseconds as u64);
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+pub fn restore_continuous(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    await_backup(world)?;
+    world.site.kill();
+    continue_with(world, &["restore", &world.site.backups.clone()])
+}
+
+/// The site starts again with empty disks and the same `backup-to`. The backup must survive that.
+pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let listing = await_backup(world)?;
+    let history = listing.lines().find_map(|line| line.strip_prefix("history")).unwrap_or_default();
+    world.site.kill();
+    for node in &world.site.nodes {
+        std::fs::remove_dir_all(&node.dir)?;
+        std::fs::create_dir(&node.dir)?;
+    }
+    match world.site.found() {
+        Ok(()) => linger(1500),
+        Err(refusal) if refusal.to_string().contains("backup") => {}
+        Err(failure) => return Err(failure),
+    }
+    world.site.kill();
+    continue_with(world, &["restore", &world.site.backups.clone(), "--history", history.trim()])
+}

@@ -1,0 +1,135 @@
+//! Events in which we follow a Redis, or a Redis follows us.
+
+use crate::arguments::expand;
+use crate::client::{Client, call, info};
+use crate::failure::{Result, eventually, fault, linger};
+use crate::process::Server;
+use crate::script::halves;
+use crate::site::Endpoint;
+use crate::world::{World, await_link};
+
+fn begin_following(world: &World<'_>, source: &Server) -> Result {
+    // The source lacks this key, so the snapshot must remove it.
+    call(world.site.port(), "SET replaced 1")?;
+    call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
+    await_online(source)
+}
+
+/// Waits until a replica has the snapshot of `source`. It writes nothing to the source's stream.
+fn await_online(source: &Server) -> Result {
+    eventually("a snapshot to be sent", || Ok(info(source.port, "slave0")?.contains("online")))
+}
+
+/// The connection is cut half way.
+pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    begin_following(world, &peer)?;
+    world.write_to(&source, before)?;
+    call(peer.port, "CLIENT KILL TYPE replica")?;
+    world.write_to(&source, &after)?;
+    world.await_replica(&source, &world.site.endpoint())?;
+    world.compare("our replica", &world.site.endpoint())?;
+    world.site.promote()
+}
+
+/// A replica passes on the stream of its primary, which does not select its database again for us.
+pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    let middle = world.replica_of(peer.port)?;
+    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    world.write_to(&source, before)?;
+    let offset = |port| info(port, "master_repl_offset").map(|it| it.parse().unwrap_or(0u64));
+    let written = offset(peer.port)?;
+    eventually("the replica in the middle", || Ok(offset(middle.port)? >= written))?;
+    begin_following(world, &middle)?;
+    world.write_to(&source, &after)?;
+    world.await_replica(&source, &world.site.endpoint())?;
+    world.site.promote()
+}
+
+/// The source has other data, and dies while it sends them. Ours must stay.
+pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    // The snapshot would take two minutes.
+    let mut peer = world.empty_peer("rdb-key-save-delay 100000")?;
+    let fill = (0..1200).map(|at| expand(&format!("SET foreign{at} @bytes:5000"), peer.port));
+    Client::connect(peer.port)?.require(&fill.collect::<Result<Vec<_>>>()?.concat())?;
+    call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
+    eventually("the snapshot to begin", || Ok(info(peer.port, "rdb_bgsave_in_progress")? == "1"))?;
+    linger(900);
+    // This also ends the process that writes the snapshot.
+    let _ = Client::connect(peer.port)?.attempt("SHUTDOWN NOSAVE NOW");
+    peer.kill();
+    world.compare("our replica without a source", &world.site.endpoint())?;
+    world.site.promote()
+}
+
+/// The server may refuse the command or accept it, but must keep its data.
+pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let (leader, nodes) = (world.site.leader()?, &world.site.nodes);
+    let asked = &nodes[(leader + 1) % nodes.len()];
+    let command = format!("REPLICAOF 127.0.0.1 {}", nodes[leader].port);
+    if Client::connect(asked.port)?.attempt(&command)?.is_ok() {
+        linger(700);
+    }
+    world.site.promote()
+}
+
+/// A single server without `replicaof` in its settings starts as a primary. A cluster goes on.
+pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    begin_following(world, &peer)?;
+    world.write_to(&source, before)?;
+    world.await_replica(&source, &world.site.endpoint())?;
+    world.site.stop()?;
+    world.site.start()?;
+    if world.configuration.has("topology=single") {
+        if info(world.site.port(), "role")? != "master" {
+            return fault("the server follows after a restart, against its settings");
+        }
+        return world.write(&after);
+    }
+    world.write_to(&source, &after)?;
+    world.await_replica(&source, &world.site.endpoint())?;
+    world.site.promote()
+}
+
+/// The way back from a move. The connection is cut half way.
+pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
+    let replica = world.replica_of(world.site.port())?;
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    call(replica.port, "CLIENT KILL TYPE master")?;
+    world.write(&after)?;
+    // The replica learns from us that keys have expired.
+    world.wanted()?;
+    world.await_replica(&world.site.endpoint(), &Endpoint::of(&replica))?;
+    call(replica.port, "REPLICAOF NO ONE")?;
+    require_no_refusal(&replica)?;
+    world.compare("the Redis that followed", &Endpoint::of(&replica))
+}
+
+/// Our site, a Redis, and another server of ours.
+pub fn be_followed_by_chain(world: &mut World<'_>, lines: &[String]) -> Result {
+    let middle = world.replica_of(world.site.port())?;
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let last = world.site_in(&world.path("replica"), &world.single())?;
+    call(last.port(), &format!("REPLICAOF 127.0.0.1 {}", middle.port))?;
+    await_link(last.port())?;
+    world.write(&after)?;
+    world.await_replica(&world.site.endpoint(), &last.endpoint())?;
+    require_no_refusal(&middle)?;
+    world.compare("the end of the chain", &last.endpoint())
+}
+
+/// A Redis only logs that a command of its primary has failed.
+fn require_no_refusal(replica: &Server) -> Result {
+    match replica.log().lines().find(|line| line.contains("CRITICAL")) {
+        Some(line) => fault(format!("the replica has refused a command: {line}")),
+        None => Ok(()),
+    }
+}

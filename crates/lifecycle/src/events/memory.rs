@@ -1,0 +1,91 @@
+//! Events at the limit of `maxmemory`.
+
+use aryavarth_resp::Value;
+
+use crate::arguments::expand;
+use crate::client::{Client, info, text, words, words_with};
+use crate::contents::Contents;
+use crate::failure::{Result, eventually, fault, linger};
+use crate::settings::MEMORY_LIMIT;
+use crate::world::World;
+
+const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
+
+/// Writes twice the limit, but deletes it as it goes: nothing may be evicted or refused.
+pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let mut round: Vec<String> =
+        (0..4).map(|at| format!("HSET churn @pairs:{at}00:100:5000")).collect();
+    round.push("DEL churn".into());
+    (0..8).try_for_each(|_| world.write(&round))
+}
+
+/// The limit is what the model needs for the data, which includes many short elements.
+pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let keys = || (0..12).map(|at| format!("{}fit{at}", TAGS[at % 3]));
+    let fill = keys().map(|key| format!("RPUSH {key} @numbers:0:8000 ; EXPIRE {key} 50000"));
+    world.write(&fill.collect::<Vec<_>>())?;
+    let needed = info(world.model.port, "used_memory")?;
+    world.site.call_each(&format!("CONFIG SET maxmemory {needed}"))?;
+    world.write(&TAGS.map(|tag| format!("SET {tag}marker 0")))?;
+    linger(300);
+    world.compare("our data at the limit", &world.site.endpoint())?;
+    world.site.call_each(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
+    world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
+}
+
+/// Writes more than the limit. Each key is then whole or absent, as its policy allows.
+pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+    const FILLERS: usize = 3000;
+    world.write(lines)?;
+    let (endpoint, policy) = (world.site.endpoint(), world.configuration.choice("maxmemory"));
+    let mut wanted = world.wanted()?;
+    // The first fillers live longest, so their age must not decide.
+    let filler = |at: usize| format!("{}filler{at}", TAGS[at % 3]);
+    let mut client = endpoint.connect()?;
+    let mut refused = 0;
+    for first in (0..FILLERS).step_by(20) {
+        let line = |at| format!("SET {} @bytes:4000 EX {}", filler(at), 9000 - 2 * at);
+        let lines = (first..first + 20).map(line).collect::<Vec<_>>().join(" ; ");
+        for reply in client.pipeline(&expand(&lines, world.model.port)?)? {
+            match reply {
+                Value::Error(error) if error.code() == "OOM" => refused += 1,
+                reply if reply.is_ok() => {}
+                reply => return fault(format!("a filler was refused: {}", text(&reply))),
+            }
+        }
+    }
+    if (policy == "noeviction") != (refused > 0) {
+        return fault(format!("{refused} writes above the limit were refused with {policy}"));
+    }
+    let each = |command: &str| {
+        (0..FILLERS).map(|at| words(&format!("{command} {}", filler(at)))).collect::<Vec<_>>()
+    };
+    let mut lengths = Vec::new();
+    eventually("the data to fall to the limit", || {
+        lengths = client.require(&each("STRLEN"))?.iter().map(text).collect();
+        Ok(lengths.iter().filter(|it| *it != "0").count() * 4000 <= MEMORY_LIMIT * 11 / 10)
+    })?;
+    if let Some(length) = lengths.iter().find(|it| *it != "0" && *it != "4000") {
+        return fault(format!("a value of 4000 bytes has {length}"));
+    }
+    // Redis samples keys, so it may evict a few of these.
+    let kept = lengths[..200].iter().filter(|it| *it != "0").count();
+    if policy == "volatile-ttl" && kept < 150 {
+        return fault(format!("volatile-ttl has kept {kept} of the 200 fillers that live longest"));
+    }
+    client.require(&each("UNLINK"))?;
+    let found = Contents::read(&endpoint, &wanted)?;
+    let mut model = Client::connect(world.model.port)?;
+    for (name, entry) in wanted.keys.clone() {
+        let is_volatile = entry.deadlines.contains_key(&None);
+        let may_go =
+            policy.starts_with("allkeys") || (policy.starts_with("volatile") && is_volatile);
+        if may_go && !found.keys.contains_key(&name) {
+            model.require(&[words(&format!("SELECT {}", name.0)), words_with("DEL ?", &name.1)])?;
+            wanted.keys.remove(&name);
+        }
+    }
+    world.require_same("our data after eviction", &wanted, &found)
+}

@@ -1,0 +1,142 @@
+//! Events in which a new site takes over from a running server.
+
+use aryavarth_resp::Value;
+
+use crate::client::{Client, call, text, words, words_with};
+use crate::contents::Name;
+use crate::failure::{Result, eventually, fault};
+use crate::process::{Server, address, free_port};
+use crate::script::halves;
+use crate::site::{Endpoint, Site};
+use crate::world::World;
+
+fn url(port: u16) -> String {
+    format!("redis://{}", address(port))
+}
+
+/// A new site that follows the server at `port`.
+fn begin(world: &World<'_>, port: u16) -> Result<Site> {
+    let site = world.site_in(&world.path("site"), &world.configuration)?;
+    world.command_line(&["migrate", &url(port), "--to", &site.address()])?;
+    Ok(site)
+}
+
+/// `port` is the one that `begin` got. The first command waits until the site has caught up.
+fn finish(world: &mut World<'_>, site: Site, port: u16) -> Result {
+    world.command_line(&["migrate", &url(port), "--to", &site.address()])?;
+    world.command_line(&["migrate", "finish", "--to", &site.address()])?;
+    world.site = site;
+    Ok(())
+}
+
+pub fn from_redis(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    world.site.kill();
+    let site = begin(world, peer.port)?;
+    world.write_to(&Endpoint::of(&peer), lines)?;
+    finish(world, site, peer.port)?;
+    if Client::connect(peer.port)?.attempt("SET late 1")?.is_ok() {
+        return fault("the old server accepts writes after the switch");
+    }
+    Ok(())
+}
+
+pub fn from_us(world: &mut World<'_>, lines: &[String]) -> Result {
+    let port = world.site.nodes[world.site.leader()?].port;
+    let site = begin(world, port)?;
+    world.write(lines)?;
+    finish(world, site, port)
+}
+
+/// The Sentinel promotes a replica half way.
+pub fn from_sentinel(world: &mut World<'_>, lines: &[String]) -> Result {
+    let first = world.peer()?;
+    let second = world.replica_of(first.port)?;
+    let mut sentinel = world.peer_in(&world.path("sentinel"), "")?;
+    let settings =
+        format!("port {}\nsentinel monitor old 127.0.0.1 {} 1\n", sentinel.port, first.port);
+    std::fs::write(sentinel.dir.with_extension("conf"), settings)?;
+    sentinel.arguments.push("--sentinel".into());
+    sentinel.start()?;
+    world.site.kill();
+    let site = begin(world, sentinel.port)?;
+    let (before, after) = halves(lines);
+    world.write_to(&Endpoint::of(&first), before)?;
+    world.await_replica(&Endpoint::of(&first), &Endpoint::of(&second))?;
+    let mut client = Client::connect(sentinel.port)?;
+    eventually("a failover", || Ok(client.attempt("SENTINEL FAILOVER old")?.is_ok()))?;
+    eventually("the new primary", || {
+        let primary = client.call("SENTINEL MASTER old")?;
+        Ok(text(primary.field("port")) == second.port.to_string())
+    })?;
+    drop(first);
+    world.write_to(&Endpoint::of(&second), &after)?;
+    finish(world, site, sentinel.port)
+}
+
+/// A Redis Cluster of two primaries gets half of the keys before we follow it, and half afterwards.
+pub fn from_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.kill();
+    // A Redis Cluster has only database 0.
+    let (keys, others): (Vec<Name>, _) = world.wanted()?.keys.into_keys().partition(|it| it.0 == 0);
+    let mut model = Client::connect(world.model.port)?;
+    for (database, _) in others {
+        model.require(&[&format!("SELECT {database}"), "FLUSHDB", "SELECT 0"].map(words))?;
+    }
+    let primaries = start_cluster(world)?;
+    let functions = model.call("FUNCTION DUMP")?;
+    for primary in &primaries {
+        let restore = words_with("FUNCTION RESTORE ?", functions.bytes().unwrap_or_default());
+        Client::connect(primary.port)?.require(&[restore])?;
+    }
+    let (before, after) = keys.split_at(keys.len() / 2);
+    copy_keys(&mut model, before, &primaries)?;
+    let site = begin(world, primaries[1].port)?;
+    copy_keys(&mut model, after, &primaries)?;
+    finish(world, site, primaries[1].port)
+}
+
+fn start_cluster(world: &World<'_>) -> Result<Vec<Server>> {
+    let mut primaries: Vec<Server> = Vec::new();
+    for slots in ["0 8000", "8001 16383"] {
+        let bus = free_port();
+        let primary = world.empty_peer(&format!("cluster-enabled yes\ncluster-port {bus}"))?;
+        call(primary.port, &format!("CLUSTER ADDSLOTSRANGE {slots}"))?;
+        for other in &primaries {
+            call(other.port, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", primary.port))?;
+        }
+        primaries.push(primary);
+    }
+    for primary in &primaries {
+        eventually("a Redis Cluster", || {
+            let state = call(primary.port, "CLUSTER INFO")?;
+            Ok(state.text().is_some_and(|it| it.contains("cluster_state:ok")))
+        })?;
+    }
+    Ok(primaries)
+}
+
+fn copy_keys(model: &mut Client, keys: &[Name], primaries: &[Server]) -> Result {
+    let mut clients =
+        primaries.iter().map(|it| Client::connect(it.port)).collect::<Result<Vec<_>>>()?;
+    for (_, key) in keys {
+        let found = model.require(&["PEXPIRETIME ?", "DUMP ?"].map(|it| words_with(it, key)))?;
+        let deadline = if let Value::Integer(at @ 0..) = found[0] { at } else { 0 };
+        let mut restore = words_with(&format!("RESTORE ? {deadline}"), key);
+        restore.extend([found[1].bytes().unwrap_or_default().to_vec(), b"ABSTTL".to_vec()]);
+        let slot = clients[0].require(&[words_with("CLUSTER KEYSLOT ?", key)])?;
+        let owner = usize::from(matches!(slot[0], Value::Integer(8001..)));
+        clients[owner].require(&[restore])?;
+    }
+    Ok(())
+}
+
+/// `import --from` copies the keys with the commands of a client.
+pub fn import(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    world.write_to(&Endpoint::of(&peer), lines)?;
+    let dir = world.path("site");
+    world.command_line(&["--dir", &dir, "import", "--from", &url(peer.port)])?;
+    world.move_to(&dir)
+}

@@ -1,0 +1,104 @@
+//! Events in the life of one site: restarts, failovers, and changes of settings and users.
+
+use aryavarth_resp::Value;
+
+use crate::client::{Client, call, text, words};
+use crate::contents::Contents;
+use crate::failure::Result;
+use crate::script::halves;
+use crate::site::Endpoint;
+use crate::world::World;
+
+pub fn restart(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.stop()?;
+    world.site.start()
+}
+
+/// Each durability keeps acknowledged writes when only the process dies.
+pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.kill();
+    world.site.start()
+}
+
+/// Kills a leader, writes without it, and starts it again.
+pub fn failover(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let mut leader = world.site.nodes.remove(world.site.leader()?);
+    leader.kill();
+    world.site.await_writable()?;
+    world.write(&after)?;
+    leader.start()?;
+    // Clients use the first node, so the next events go through the one that has caught up.
+    world.site.nodes.insert(0, leader);
+    world.site.await_health()
+}
+
+pub fn compact(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.stop()?;
+    world.command_line(&["--dir", &world.site.dir(), "compact"])?;
+    world.command_line(&["--dir", &world.site.dir(), "verify"])?;
+    world.site.start()
+}
+
+/// Changes settings between two pipelines, and makes them permanent.
+pub fn change_settings(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let turn = lines.len();
+    let events = ["KEA", "Ex"][turn % 2];
+    world.site.call_each(&format!("CONFIG SET notify-keyspace-events {events}"))?;
+    world.site.call_each(&format!("CONFIG SET repl-backlog-size {}mb", 1 + turn % 4))?;
+    if world.configuration.has("topology=single") {
+        let durability = ["os", "always", "interval:100ms"][turn % 3];
+        world.site.call_each(&format!("CONFIG SET durability {durability}"))?;
+    }
+    world.write(&after)?;
+    world.site.call_each("CONFIG REWRITE")
+}
+
+/// Later sites start with the ACL file that the model writes here.
+pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let number = lines.len();
+    let rules = ["~a:* +@read", "%R~a:* %W~b:* &news +@all -lpop", "allkeys +set"][number % 3];
+    let create = format!("ACL SETUSER user{} reset on >secret{number} {rules}", number % 4);
+    for line in [&format!("ACL DELUSER user{}", (number + 1) % 4), &create, "ACL SAVE"] {
+        call(world.model.port, line)?;
+        world.site.call_each(line)?;
+    }
+    Ok(())
+}
+
+/// A consumer applies the change stream to a copy of the data.
+pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
+    let copy = world.peer()?;
+    let mut source = world.site.endpoint().connect()?;
+    let mut position = text(source.call("CHANGES $")?.field("position"));
+    world.write(lines)?;
+    let mut commands = Vec::new();
+    loop {
+        let page = source.call(&format!("CHANGES {position}"))?;
+        for change in page.field("changes").elements() {
+            commands.push(words(&format!("SELECT {}", text(change.field("db")))));
+            let command = change.field("command").elements().iter().filter_map(Value::bytes);
+            commands.push(command.map(Vec::from).collect());
+        }
+        position = text(page.field("position"));
+        if text(page.field("more")) == "0" {
+            break;
+        }
+    }
+    Client::connect(copy.port)?.pipeline(&commands)?;
+    let mut wanted = world.wanted()?;
+    let mut found = Contents::read(&Endpoint::of(&copy), &wanted)?;
+    // The stream has no functions. The copy has a clock of its own, so short deadlines differ.
+    for contents in [&mut wanted, &mut found] {
+        contents.libraries.clear();
+        contents.keys.retain(|(_, key), _| !key.windows(4).any(|it| it == b"soon"));
+    }
+    world.require_same("the copy of a consumer", &wanted, &found)
+}

@@ -1,0 +1,86 @@
+//! Events in which we start on the files of a Redis, or a Redis starts on ours.
+
+use std::path::Path;
+
+use crate::client::{call, info};
+use crate::failure::{Result, eventually};
+use crate::process::Server;
+use crate::script::halves;
+use crate::site::Endpoint;
+use crate::world::World;
+
+pub fn start_on_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    world.write_to(&Endpoint::of(&peer), lines)?;
+    call(peer.port, "SAVE")?;
+    // With `appendonly yes`, a Redis would ignore the file.
+    let files = if world.configuration.has("files=save") { "files=save" } else { "files=none" };
+    take_over(world, peer, files)
+}
+
+/// The volume also has an older `dump.rdb`.
+pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
+    let peer = world.peer()?;
+    let preamble = if lines.len().is_multiple_of(2) { "yes" } else { "no" };
+    call(peer.port, &format!("CONFIG SET aof-use-rdb-preamble {preamble} appendonly yes"))?;
+    eventually("the first append-only file", || {
+        Ok(info(peer.port, "aof_rewrite_scheduled")? == "0"
+            && info(peer.port, "aof_rewrite_in_progress")? == "0")
+    })?;
+    let (before, after) = halves(lines);
+    world.write_to(&Endpoint::of(&peer), before)?;
+    call(peer.port, "SAVE")?;
+    world.write_to(&Endpoint::of(&peer), &after)?;
+    take_over(world, peer, "files=appendonly")
+}
+
+/// A single server loads the volume. The site of the run then starts on its store.
+fn take_over(world: &mut World<'_>, mut peer: Server, files: &str) -> Result {
+    peer.stop()?;
+    // This waits for short deadlines: they pass while no server runs.
+    world.wanted()?;
+    let dir = peer.dir.display().to_string();
+    let mut configuration = world.single();
+    for assignment in [files, "backup-to=no"] {
+        configuration.set(assignment).expect("a choice of the table");
+    }
+    let mut single = world.site_in(&dir, &configuration)?;
+    world.compare("the loaded volume", &single.endpoint())?;
+    single.stop()?;
+    world.move_to(&dir)
+}
+
+/// A Redis runs on our volume for a while, and then we do again.
+pub fn lend_volume(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    if world.configuration.has("files=none") {
+        call(world.site.port(), "SAVE")?;
+    }
+    world.site.stop()?;
+    let dir = world.site.dir();
+    let has_aof = world.configuration.has("files=appendonly");
+    let files = if has_aof { "appendonly yes" } else { "save 3600 1" };
+    let mut peer = world.peer_in(&world.path("peer"), &format!("dir {dir}\n{files}"))?;
+    peer.start()?;
+    world.compare("a Redis on our volume", &Endpoint::of(&peer))?;
+    world.write_to(&Endpoint::of(&peer), &after)?;
+    peer.stop()?;
+    world.site.start()
+}
+
+/// A Redis loads a copy of the `dump.rdb` of our running server.
+pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let port = world.site.port();
+    if world.configuration.has("files=save") {
+        eventually("a periodic save", || {
+            Ok(info(port, "rdb_changes_since_last_save")? == "0"
+                && info(port, "rdb_bgsave_in_progress")? == "0")
+        })?;
+    } else {
+        call(port, "SAVE")?;
+    }
+    let peer = world.peer_with_file(&Path::new(&world.site.dir()).join("dump.rdb"))?;
+    world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
+}

@@ -1,0 +1,233 @@
+//! The lifecycle test: real processes get the same random commands as a real Redis, and events such
+//! as restarts, moves and backups in between. After each event, both must have the same data.
+//!
+//! ```text
+//!  settings.rs ─┐                        ┌─▶ our site ─┐
+//!  events.rs ───┼─▶ coverage ─▶ script ──┤             ├─▶ same contents? ─▶ shrink, report
+//!  commands.txt ┘                        └─▶ model ────┘
+//! ```
+
+#![allow(clippy::disallowed_methods, reason = "it drives real processes, with real files and time")]
+#![allow(clippy::print_stdout, reason = "its output is the report")]
+
+mod arguments;
+mod client;
+mod contents;
+mod coverage;
+mod events;
+mod failure;
+mod generator;
+mod process;
+mod run;
+mod script;
+mod settings;
+mod site;
+mod world;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+
+use crate::coverage::{Coverage, Demands};
+use crate::events::{EVENTS, Event};
+use crate::script::Script;
+use crate::settings::Configuration;
+use crate::world::Programs;
+
+/// The choices of the setting `model`, and the variables that name their directories.
+const MODELS: [(&str, &str); 3] =
+    [("redis-8.8", "REDIS_8_8"), ("valkey-9.1", "VALKEY_9_1"), ("redis-7.0", "REDIS_7_0")];
+/// How many outlines of scripts are drawn to steer a run towards missing pairs.
+const CANDIDATES: usize = 12;
+
+/// Compare our servers with a real Redis across restarts, moves, backups and changes of settings
+///
+/// The variables REDIS_8_8, VALKEY_9_1 and REDIS_7_0 name directories with a `redis-server`.
+#[derive(Parser)]
+struct Options {
+    /// Directory of `aryavarth` and `aryavarth-server` [default: that of this program]
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Run these seeds, without B [default: fresh ones]
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
+    seeds: Option<Range<u64>>,
+    /// Begin no run after this time, unless --all-pairs needs it [default: 1, without --seeds]
+    #[arg(long)]
+    minutes: Option<f64>,
+    /// Prefer pairs that are not covered, and fail unless all are covered in the end
+    #[arg(long, conflicts_with_all = ["event", "setting"])]
+    all_pairs: bool,
+    /// Run these scripts instead of seeds
+    #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["seeds", "minutes", "all_pairs"])]
+    replay: Vec<PathBuf>,
+    /// Draw only these events
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = events::find)]
+    event: Vec<&'static Event>,
+    /// Give each run these settings, such as topology=single
+    #[arg(long, value_name = "NAME=CHOICE", value_delimiter = ',')]
+    setting: Vec<String>,
+    /// Number of events in a run
+    #[arg(long, default_value_t = 12)]
+    length: usize,
+    /// Number of runs at the same time
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+    /// End after this many failures
+    #[arg(long, default_value_t = 1)]
+    max_failures: usize,
+    /// Time for shrinking a failure
+    #[arg(long, default_value_t = 120)]
+    shrink_seconds: u64,
+    /// List each pair as covered, missing or impossible
+    #[arg(long)]
+    list_pairs: bool,
+}
+
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let range = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
+    range.filter(|range| !range.is_empty()).ok_or("expected a range such as 0..10".into())
+}
+
+/// What the jobs share.
+struct Progress {
+    coverage: Coverage,
+    seeds: Range<u64>,
+    passed: usize,
+    failed: usize,
+}
+
+struct Test {
+    options: Options,
+    programs: Programs,
+    progress: Mutex<Progress>,
+}
+
+fn main() -> ExitCode {
+    match Test::new(Options::parse()).and_then(|test| test.run()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            println!("FAILED: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+impl Test {
+    fn new(options: Options) -> Result<Test, String> {
+        let own = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("");
+        let mut programs =
+            Programs { ours: options.programs.clone().unwrap_or(own), models: Vec::new() };
+        for (name, variable) in MODELS {
+            let dir = std::env::var_os(variable).map(PathBuf::from);
+            let dir = dir.filter(|dir| dir.join("redis-server").exists());
+            let missing =
+                format!("set {variable} to the directory with the redis-server of {name}");
+            programs.models.push((name, dir.ok_or(missing)?));
+        }
+        if !programs.ours.join("aryavarth-server").exists() {
+            return Err("aryavarth-server not found: build it, or give --programs".into());
+        }
+        options.setting.iter().try_for_each(|it| Configuration::default().set(it))?;
+        let seeds = options.seeds.clone().unwrap_or(fastrand::u64(1 << 20..1 << 40)..u64::MAX);
+        let progress = Progress { coverage: Coverage::new(), seeds, passed: 0, failed: 0 };
+        Ok(Test { options, programs, progress: Mutex::new(progress) })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("no job has panicked")
+    }
+
+    fn run(&self) -> Result<(), String> {
+        let begun = Instant::now();
+        run::check_command_table(&self.programs).map_err(|failure| failure.to_string())?;
+        for file in &self.options.replay {
+            let text =
+                std::fs::read_to_string(file).map_err(|it| format!("{}: {it}", file.display()))?;
+            self.run_script(&file.display().to_string(), &text.parse()?);
+        }
+        if self.options.replay.is_empty() {
+            std::thread::scope(|scope| {
+                let jobs: Vec<_> =
+                    (0..self.options.jobs).map(|_| scope.spawn(|| self.run_seeds(begun))).collect();
+                jobs.into_iter().try_for_each(|job| job.join().expect("no job has panicked"))
+            })?;
+        }
+        let Progress { coverage, passed, failed, .. } = &*self.progress();
+        if self.options.list_pairs {
+            print!("{}", coverage.details());
+        }
+        print!("{}", coverage.summary());
+        println!("{passed} runs passed and {failed} failed, in {} s", begun.elapsed().as_secs());
+        if *failed > 0 {
+            return Err("see the scripts above".into());
+        }
+        if self.options.all_pairs && !coverage.is_complete() {
+            return Err("some pairs are not covered; --list-pairs names them".into());
+        }
+        Ok(())
+    }
+
+    fn run_seeds(&self, begun: Instant) -> Result<(), String> {
+        let options = &self.options;
+        let events =
+            if options.event.is_empty() { EVENTS.iter().collect() } else { options.event.clone() };
+        let demands = Demands { events, settings: options.setting.clone(), length: options.length };
+        let minutes =
+            options.minutes.unwrap_or(if options.seeds.is_some() { f64::MAX } else { 1.0 });
+        loop {
+            let mut progress = self.progress();
+            let steers = options.all_pairs && !progress.coverage.is_complete();
+            let is_late = begun.elapsed().as_secs_f64() / 60.0 > minutes;
+            if progress.failed >= options.max_failures || (is_late && !steers) {
+                return Ok(());
+            }
+            let Some(seed) = progress.seeds.next() else { return Ok(()) };
+            let script =
+                progress.coverage.draw(seed, &demands, if steers { CANDIDATES } else { 1 });
+            drop(progress);
+            let name = format!("seed {seed}{}", if steers { " (steered)" } else { "" });
+            self.run_script(
+                &name,
+                &script.ok_or("these events are impossible with these settings")?,
+            );
+        }
+    }
+
+    fn run_script(&self, name: &str, script: &Script) {
+        let begun = Instant::now();
+        let Some(report) = run::run(&self.programs, script) else {
+            println!("{name}: ok in {} s; {}", begun.elapsed().as_secs(), script.configuration);
+            let mut progress = self.progress();
+            progress.coverage.add(script);
+            progress.passed += 1;
+            return;
+        };
+        self.progress().failed += 1;
+        println!(
+            "{name}: step {} failed; {}\n{}",
+            report.steps, script.configuration, report.failure
+        );
+        let time = Duration::from_secs(self.options.shrink_seconds);
+        let (short, report) = run::shrink(&self.programs, script, report, time);
+        let files = report.files.keep();
+        let comment: String =
+            report.failure.to_string().lines().map(|it| format!("# {it}\n")).collect();
+        let text = format!("# {name}\n{comment}{short}");
+        for (file, text) in [("script.txt", &text), ("original.txt", &script.to_string())] {
+            if let Err(error) = std::fs::write(files.join(file), text) {
+                println!("cannot write {file}: {error}");
+            }
+        }
+        if text.lines().count() <= 60 {
+            print!("{text}");
+        }
+        println!(
+            "{name}: logs are beside the script: --replay {}\n",
+            files.join("script.txt").display()
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! Runs a script, and shrinks one that fails.
+
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use crate::client::{call, text};
+use crate::failure::{Failure, Result, fault};
+use crate::generator::has_row;
+use crate::script::Script;
+use crate::settings::SETTINGS;
+use crate::world::{Programs, World};
+
+/// A script that is disturbed so often has a fault.
+const ATTEMPTS: usize = 3;
+
+pub struct Report {
+    /// The number of steps that have begun.
+    pub steps: usize,
+    pub failure: Failure,
+    /// The directories and logs of all servers.
+    pub files: TempDir,
+}
+
+/// `None` if the script passes.
+pub fn run(programs: &Programs, script: &Script) -> Option<Report> {
+    let mut report = run_once(programs, script)?;
+    for _ in 1..ATTEMPTS {
+        let Failure::Disturbed(reason) = &report.failure else { break };
+        println!("  repeating a disturbed run: {reason}");
+        report = run_once(programs, script)?;
+    }
+    Some(report)
+}
+
+fn run_once(programs: &Programs, script: &Script) -> Option<Report> {
+    let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
+    let mut steps = 0;
+    let failure = play(programs, script, &files, &mut steps).err()?;
+    Some(Report { steps, failure, files })
+}
+
+fn play(programs: &Programs, script: &Script, files: &TempDir, steps: &mut usize) -> Result {
+    let mut world = World::start(programs, &script.configuration, files.path())?;
+    for step in &script.steps {
+        *steps += 1;
+        let outcome = (step.event.action)(&mut world, &step.lines).and_then(|()| world.check());
+        outcome.map_err(|failure| failure.during(step.event.name))?;
+    }
+    Ok(())
+}
+
+/// Fails if the server has a command that writes, and `commands.txt` lacks it.
+pub fn check_command_table(programs: &Programs) -> Result {
+    let files = TempDir::with_prefix("lifecycle-")?;
+    let world = World::start(programs, &Default::default(), files.path())?;
+    let writes = call(world.site.port(), "ACL CAT write")?;
+    let missing: Vec<String> =
+        writes.elements().iter().map(text).filter(|it| !has_row(it)).collect();
+    if !missing.is_empty() {
+        return fault(format!("commands.txt needs a row for: {}", missing.join(" ")));
+    }
+    Ok(())
+}
+
+/// Removes steps, settings and commands as long as the same event fails, until the time is up.
+pub fn shrink(
+    programs: &Programs,
+    script: &Script,
+    report: Report,
+    time: Duration,
+) -> (Script, Report) {
+    let mut script = script.clone();
+    script.steps.truncate(report.steps);
+    let last =
+        |script: &Script, steps: usize| Some(script.steps.get(steps.checked_sub(1)?)?.event.name);
+    let (event, end) = (last(&script, report.steps), Instant::now() + time);
+    let mut smallest_report = report;
+    let script = reduce(script, |candidate| {
+        if Instant::now() > end || !candidate.is_possible() {
+            return false;
+        }
+        let is_same = |it: &Report| {
+            matches!(it.failure, Failure::Fault(_)) && last(candidate, it.steps) == event
+        };
+        run_once(programs, candidate)
+            .filter(is_same)
+            .map(|report| smallest_report = report)
+            .is_some()
+    });
+    (script, smallest_report)
+}
+
+fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script {
+    // Steps first: each one that goes makes all further attempts faster.
+    if let Some(last) = script.steps.pop() {
+        let earlier = remove_parts(script.steps.clone(), |steps| {
+            fails(&Script {
+                steps: [steps, std::slice::from_ref(&last)].concat(),
+                ..script.clone()
+            })
+        });
+        script.steps = [earlier, vec![last]].concat();
+    }
+    for row in 0..SETTINGS.len() {
+        let mut candidate = script.clone();
+        if std::mem::take(&mut candidate.configuration.0[row]) != 0 && fails(&candidate) {
+            script = candidate;
+        }
+    }
+    for at in 0..script.steps.len() {
+        script.steps[at].lines = remove_parts(script.steps[at].lines.clone(), |lines| {
+            let mut candidate = script.clone();
+            candidate.steps[at].lines = lines.to_vec();
+            fails(&candidate)
+        });
+    }
+    script
+}
+
+/// Tries without all items, without each half, each quarter, and so on.
+fn remove_parts<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
+    let mut size = items.len();
+    while size > 0 {
+        let mut at = 0;
+        while at < items.len() {
+            let candidate = [&items[..at], &items[items.len().min(at + size)..]].concat();
+            if fails(&candidate) {
+                items = candidate;
+            } else {
+                at += size;
+            }
+        }
+        size = if size == 1 { 0 } else { size.div_ceil(2).min(items.len()) };
+    }
+    items
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_failure_needs_remains() {
+        let long =
+            "settings durability=os files=save\nwrite\n A\n B\n C\nkill\n D\nrestart\n E\n F";
+        let short = reduce(long.parse().unwrap(), |script| {
+            let text = script.to_string();
+            ["durability=os", "B", "F"].iter().all(|part| text.contains(part))
+        });
+        assert_eq!(short.to_string(), "settings durability=os\nwrite\n    B\nrestart\n    F\n");
+    }
+}

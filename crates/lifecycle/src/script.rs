@@ -1,0 +1,87 @@
+//! A run as text that can be read, edited and replayed.
+//!
+//! ```text
+//! settings topology=replicated durability=os      the choices that are not the default
+//! write                                           an event
+//!     SELECT 3                                    its commands, one pipeline that begins in
+//!     SADD {a}set1 @members:0:300                 database 0; `arguments.rs` explains `@`
+//! failover
+//!     MULTI ; SET {a}soon x PX 300 ; EXEC         commands that are kept together
+//! ```
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::events::{self, Event};
+use crate::settings::Configuration;
+
+#[derive(Clone, Default)]
+pub struct Script {
+    pub configuration: Configuration,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone)]
+pub struct Step {
+    pub event: &'static Event,
+    pub lines: Vec<String>,
+}
+
+impl Script {
+    /// Whether the configuration allows each event.
+    pub fn is_possible(&self) -> bool {
+        self.steps.iter().all(|step| step.event.is_possible_with(&self.configuration))
+    }
+}
+
+impl fmt::Display for Script {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(formatter, "{}", format!("settings {}", self.configuration).trim_end())?;
+        for step in &self.steps {
+            writeln!(formatter, "{}", step.event.name)?;
+            step.lines.iter().try_for_each(|line| writeln!(formatter, "    {line}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for Script {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Script, String> {
+        let mut script = Script::default();
+        for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+            if let Some(assignments) = line.strip_prefix("settings") {
+                assignments.split_whitespace().try_for_each(|it| script.configuration.set(it))?;
+            } else if line.starts_with(' ') {
+                let step = script.steps.last_mut().ok_or("a command before the first event")?;
+                step.lines.push(line.trim().to_owned());
+            } else {
+                script.steps.push(Step { event: events::find(line.trim())?, lines: Vec::new() });
+            }
+        }
+        if !script.is_possible() {
+            return Err("an event is impossible with these settings".into());
+        }
+        Ok(script)
+    }
+}
+
+/// Two pipelines with the effect of `lines`.
+pub fn halves(lines: &[String]) -> (&[String], Vec<String>) {
+    let (first, second) = lines.split_at(lines.len() / 2);
+    let selection = first.iter().rfind(|line| line.starts_with("SELECT"));
+    (first, selection.into_iter().chain(second).cloned().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_read_as_it_was_written() {
+        let text = "settings topology=replicated\nwrite\n    SET a 1\nfailover\n";
+        assert_eq!(text.parse::<Script>().unwrap().to_string(), text);
+        assert!("settings\nfailover".parse::<Script>().is_err());
+    }
+}

@@ -1,0 +1,137 @@
+//! The table of settings. A run has one choice of each setting; the first one is the default.
+
+use std::fmt;
+
+pub struct Setting {
+    pub name: &'static str,
+    /// The name of each choice, and its lines in the `redis.conf` of our servers.
+    pub choices: &'static [(&'static str, &'static str)],
+}
+
+/// `maxmemory` of the choices below. The commands of a run create less data.
+pub const MEMORY_LIMIT: usize = 8 << 20;
+/// What `rename-command` puts before a name.
+pub const RENAMED: &str = "RENAMED-";
+/// The commands that the choice `commands=renamed` renames.
+pub const RENAMED_COMMANDS: [&str; 5] = ["FLUSHALL", "FLUSHDB", "KEYS", "DEL", "HSET"];
+
+pub const SETTINGS: &[Setting] = &[
+    Setting { name: "model", choices: &[("redis-8.8", ""), ("valkey-9.1", ""), ("redis-7.0", "")] },
+    Setting {
+        name: "topology",
+        choices: &[
+            ("single", ""),
+            ("replicated", "replicated yes"),
+            ("sharded", "cluster yes\nrouting forward"),
+        ],
+    },
+    Setting {
+        name: "durability",
+        choices: &[("always", ""), ("interval", "durability interval:1s"), ("os", "durability os")],
+    },
+    Setting {
+        name: "maxmemory",
+        choices: &[
+            ("none", ""),
+            ("noeviction", "maxmemory 8mb\nmaxmemory-policy noeviction"),
+            ("allkeys-lru", "maxmemory 8mb\nmaxmemory-policy allkeys-lru"),
+            ("allkeys-lfu", "maxmemory 8mb\nmaxmemory-policy allkeys-lfu"),
+            ("allkeys-random", "maxmemory 8mb\nmaxmemory-policy allkeys-random"),
+            ("volatile-lru", "maxmemory 8mb\nmaxmemory-policy volatile-lru"),
+            ("volatile-lfu", "maxmemory 8mb\nmaxmemory-policy volatile-lfu"),
+            ("volatile-random", "maxmemory 8mb\nmaxmemory-policy volatile-random"),
+            ("volatile-ttl", "maxmemory 8mb\nmaxmemory-policy volatile-ttl"),
+        ],
+    },
+    Setting { name: "changes-keep", choices: &[("no", ""), ("yes", "changes-keep 1h")] },
+    // Each site adds its own `backup-to`.
+    Setting { name: "backup-to", choices: &[("no", ""), ("yes", "backup-lag 500ms")] },
+    Setting {
+        name: "files",
+        choices: &[("none", ""), ("save", "save 1 1"), ("appendonly", "appendonly yes")],
+    },
+    // Each site adds a `rename-command` for each of `RENAMED_COMMANDS`.
+    Setting { name: "commands", choices: &[("standard", ""), ("renamed", "")] },
+    Setting {
+        name: "clients",
+        choices: &[
+            ("unlimited", ""),
+            ("limited", "proto-max-bulk-len 1mb\nclient-query-buffer-limit 1mb\nmaxclients 64"),
+        ],
+    },
+];
+
+/// The position of a choice for each row of `SETTINGS`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Configuration(pub Vec<usize>);
+
+impl Default for Configuration {
+    fn default() -> Configuration {
+        Configuration(vec![0; SETTINGS.len()])
+    }
+}
+
+impl Configuration {
+    pub fn random(random: &mut fastrand::Rng) -> Configuration {
+        Configuration(SETTINGS.iter().map(|row| random.usize(..row.choices.len())).collect())
+    }
+
+    /// Applies `setting=choice`.
+    pub fn set(&mut self, assignment: &str) -> Result<(), String> {
+        let (row, choice) = find(assignment).ok_or(format!("unknown setting: {assignment}"))?;
+        self.0[row] = choice;
+        Ok(())
+    }
+
+    pub fn choice(&self, setting: &str) -> &'static str {
+        let row = SETTINGS.iter().position(|row| row.name == setting).expect("a row of the table");
+        SETTINGS[row].choices[self.0[row]].0
+    }
+
+    /// Whether `setting=choice` or `setting!=choice` holds.
+    pub fn has(&self, condition: &str) -> bool {
+        let (row, choice) = find(&condition.replace("!=", "=")).expect("a choice of the table");
+        (self.0[row] == choice) != condition.contains("!=")
+    }
+
+    /// Each `setting=choice`.
+    pub fn assignments(&self) -> impl Iterator<Item = String> {
+        let rows = SETTINGS.iter().zip(&self.0);
+        rows.map(|(row, &choice)| format!("{}={}", row.name, row.choices[choice].0))
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let rows = SETTINGS.iter().zip(&self.0);
+        let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
+        if self.has("commands=renamed") {
+            lines.extend(RENAMED_COMMANDS.map(|it| format!("rename-command {it} {RENAMED}{it}")));
+        }
+        lines
+    }
+}
+
+impl fmt::Display for Configuration {
+    /// The choices that are not the default.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let changed = self.assignments().zip(&self.0).filter(|(_, choice)| **choice != 0);
+        formatter.write_str(&changed.map(|(text, _)| text).collect::<Vec<_>>().join(" "))
+    }
+}
+
+fn find(assignment: &str) -> Option<(usize, usize)> {
+    let (name, choice) = assignment.split_once('=')?;
+    let row = SETTINGS.iter().position(|row| row.name == name)?;
+    Some((row, SETTINGS[row].choices.iter().position(|it| it.0 == choice)?))
+}
+
+/// Whether some configuration fulfils all conditions.
+pub fn is_possible(conditions: &[&str]) -> bool {
+    SETTINGS.iter().enumerate().all(|(at, row)| {
+        let is_about_row = |it: &&&str| it.split(['!', '=']).next() == Some(row.name);
+        (0..row.choices.len()).any(|choice| {
+            let mut configuration = Configuration::default();
+            configuration.0[at] = choice;
+            conditions.iter().filter(is_about_row).all(|it| configuration.has(it))
+        })
+    })
+}

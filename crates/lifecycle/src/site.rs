@@ -1,0 +1,204 @@
+//! Our side of a run: one server, or the three nodes of a replicated server or of a cluster.
+
+use std::path::{Path, PathBuf};
+
+use crate::client::{Client, Words, call, info};
+use crate::failure::{Failure, Result, eventually, retry};
+use crate::process::{self, Server, address, free_port};
+use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
+
+/// How clients reach a site, or a Redis.
+#[derive(Clone)]
+pub struct Endpoint {
+    ports: Vec<u16>,
+    is_sharded: bool,
+    has_renamed_commands: bool,
+}
+
+impl Endpoint {
+    /// A single server with the standard names of commands.
+    pub fn of(server: &Server) -> Endpoint {
+        Endpoint { ports: vec![server.port], is_sharded: false, has_renamed_commands: false }
+    }
+
+    pub fn connect(&self) -> Result<Client> {
+        Client::connect(self.ports[0])
+    }
+
+    /// The nodes that commands such as `KEYS` and `FLUSHDB` must go to.
+    pub fn ports_with_own_keys(&self) -> &[u16] {
+        if self.is_sharded { &self.ports } else { &self.ports[..1] }
+    }
+
+    /// The commands under the names that they have here.
+    pub fn renamed(&self, mut commands: Vec<Words>) -> Vec<Words> {
+        for command in commands.iter_mut().filter(|_| self.has_renamed_commands) {
+            // The scripts of a run have one key, and run the command after it.
+            let at = if command[0] == b"EVAL" { 4 } else { 0 };
+            if RENAMED_COMMANDS.iter().any(|name| name.as_bytes() == command[at]) {
+                command[at].splice(..0, RENAMED.bytes());
+            }
+        }
+        commands
+    }
+}
+
+pub struct Site {
+    pub nodes: Vec<Server>,
+    /// The URL in `backup-to`, if the configuration has one.
+    pub backups: String,
+    configuration: Configuration,
+    command_line: PathBuf,
+}
+
+impl Site {
+    /// The first node has the directory `dir`, which may contain a store. No node is started.
+    /// `users` is the content of each node's ACL file.
+    pub fn new(
+        programs: &Path,
+        configuration: &Configuration,
+        dir: &Path,
+        users: &[u8],
+    ) -> Result<Site> {
+        let backups = dir.with_extension("backups");
+        std::fs::create_dir_all(&backups)?;
+        let backups = format!("file://{}", backups.display());
+        let count = if configuration.has("topology=single") { 1 } else { 3 };
+        let peers: Vec<String> = (0..count).map(|_| address(free_port())).collect();
+        let mut nodes = Vec::new();
+        for (at, peer) in peers.iter().enumerate() {
+            let dir =
+                if at == 0 { dir.to_owned() } else { format!("{}-{at}", dir.display()).into() };
+            let mut lines = configuration.lines();
+            lines.push("admin-address \"\"".into());
+            lines.push(format!("aclfile {}", dir.with_extension("acl").display()));
+            std::fs::write(dir.with_extension("acl"), users)?;
+            if configuration.has("backup-to=yes") {
+                lines.push(format!("backup-to {backups}"));
+            }
+            if count > 1 {
+                lines.push(format!("peer-address {peer}\njoin {}", peers.join(",")));
+            }
+            nodes.push(Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?);
+        }
+        let command_line = programs.join("aryavarth");
+        Ok(Site { nodes, backups, configuration: configuration.clone(), command_line })
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint {
+            ports: self.nodes.iter().map(|node| node.port).collect(),
+            is_sharded: self.configuration.has("topology=sharded"),
+            has_renamed_commands: self.configuration.has("commands=renamed"),
+        }
+    }
+
+    pub fn port(&self) -> u16 {
+        self.nodes[0].port
+    }
+
+    pub fn address(&self) -> String {
+        address(self.port())
+    }
+
+    pub fn dir(&self) -> String {
+        self.nodes[0].dir.display().to_string()
+    }
+
+    /// The first start, which founds a cluster.
+    pub fn found(&mut self) -> Result {
+        self.nodes.iter_mut().try_for_each(Server::spawn)?;
+        if self.nodes.len() > 1 {
+            let address = self.address();
+            let mut arguments = vec!["--addr", &address, "cluster", "init"];
+            if self.configuration.has("topology=sharded") {
+                arguments.extend(["--shards", "3"]);
+            }
+            retry("a new cluster", || {
+                self.check_alive()?;
+                process::run(&self.command_line, &arguments).map_err(Failure::transient)
+            })?;
+        }
+        self.await_start()
+    }
+
+    pub fn start(&mut self) -> Result {
+        self.nodes.iter_mut().try_for_each(Server::spawn)?;
+        self.await_start()
+    }
+
+    fn await_start(&mut self) -> Result {
+        self.nodes.iter_mut().try_for_each(Server::await_start)?;
+        self.await_health()
+    }
+
+    /// Waits until each shard has all its replicas, and no leadership is about to move.
+    pub fn await_health(&mut self) -> Result {
+        if self.nodes.len() == 1 {
+            return Ok(());
+        }
+        retry("a healthy cluster", || {
+            self.check_alive()?;
+            let arguments = ["--json", "--addr", &self.address(), "cluster", "status"];
+            let status = process::run(&self.command_line, &arguments);
+            let status = status.map_err(Failure::transient)?;
+            let is_healthy = status.contains("\"moves\":0")
+                && status.matches("\"sight\":\"reachable\"").count() == self.nodes.len();
+            is_healthy.then_some(()).ok_or(Failure::Disturbed(status))
+        })
+    }
+
+    pub fn stop(&mut self) -> Result {
+        // One after another, each node would wait for a successor that is about to stop.
+        std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                self.nodes.iter_mut().map(|node| scope.spawn(|| node.stop())).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().expect("`stop` does not panic"))
+        })
+    }
+
+    pub fn kill(&mut self) {
+        self.nodes.iter_mut().for_each(Server::kill);
+    }
+
+    pub fn check_alive(&mut self) -> Result {
+        self.nodes.iter_mut().try_for_each(Server::check_alive)
+    }
+
+    /// The position of a node that leads a shard.
+    pub fn leader(&self) -> Result<usize> {
+        retry("a leader", || {
+            let leads = |node: &Server| info(node.port, "role").is_ok_and(|role| role == "master");
+            self.nodes.iter().position(leads).ok_or(Failure::Disturbed("no node leads".into()))
+        })
+    }
+
+    /// Sends a command that concerns one node, such as `CONFIG SET`, to each node.
+    pub fn call_each(&self, line: &str) -> Result {
+        (0..self.nodes.len()).try_for_each(|at| self.connect_to_node(at)?.call(line).map(drop))
+    }
+
+    /// A connection that is not passed on to the leader.
+    pub fn connect_to_node(&self, at: usize) -> Result<Client> {
+        let mut client = Client::connect(self.nodes[at].port)?;
+        if self.configuration.has("topology=replicated") {
+            client.call("READONLY")?;
+        }
+        Ok(client)
+    }
+
+    /// Stops following, and waits until each node accepts writes.
+    pub fn promote(&self) -> Result {
+        retry("REPLICAOF NO ONE", || call(self.port(), "REPLICAOF NO ONE"))?;
+        self.await_writable()
+    }
+
+    pub fn await_writable(&self) -> Result {
+        eventually("a server that accepts writes", || {
+            let probes =
+                ["{a}", "{b}", "{c}"].map(|tag| crate::client::words(&format!("UNLINK {tag}")));
+            let replies = Client::connect(self.port())?.pipeline(&probes)?;
+            Ok(replies.iter().all(|reply| *reply == aryavarth_resp::Value::Integer(0)))
+        })
+    }
+}
