@@ -20,6 +20,7 @@ use crate::log::Segments;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
 use crate::store::contents::Contents;
+use crate::store::meter::Reporter;
 
 #[cfg(feature = "server")]
 pub use soon::Removal;
@@ -207,7 +208,12 @@ impl Expirer {
         });
         let Ok((length, Some(expires_at), expired)) = read else { return Visited::Lasting };
         let Some(key) = expired else { return Visited::Expires(expires_at) };
-        if !keyspace.index.remove(self.contents.hash(&key), &key, location) {
+        if !Reporter(&self.contents).remove_expired(
+            keyspace,
+            (self.contents.hash(&key), &key),
+            location,
+            guard,
+        ) {
             return Visited::Lasting;
         }
         segment.add_stale(length);

@@ -123,6 +123,7 @@ mod for_servers {
     pub use crate::store::for_servers::{MARKS, Space};
     pub use crate::store::inspect::{BatchPlace, LogOperation, LogRecord, read_log};
     pub use crate::store::log_walk::{CurrentRecord, LogPosition, Visited, WalkStep};
+    pub use crate::store::meter::{Meter, Weighed, Weight};
     pub use crate::store::ordered::{End as RangeEnd, OrderedView};
     pub use crate::store::quarantine::Quarantined;
     pub use crate::store::scan::{ScanPosition, Scanned};

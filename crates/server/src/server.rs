@@ -13,7 +13,7 @@
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
 //! | `shared` | cluster-wide settings and users |
 //! | `checkpoints` | `SAVE` and `BGSAVE` |
-//! | `data_limit`, `eviction` | `maxmemory`, and the removal of keys because of it |
+//! | `data_limit`, `data_size`, `eviction` | `maxmemory`, what it counts, and the removal of keys because of it |
 //! | `event_log` | lines of the log about slow commands, latency and administrative changes |
 //! | `backup_progress` | how far the backup of each shard has come |
 //! | `consumers` | serves the clients that read the change stream |
@@ -24,6 +24,7 @@ pub(crate) mod build;
 pub mod checkpoints;
 pub(crate) mod consumers;
 pub mod data_limit;
+pub(crate) mod data_size;
 pub(crate) mod drain;
 pub mod event_log;
 pub(crate) mod eviction;

@@ -163,13 +163,21 @@ impl SimServer {
     /// # Panics
     /// If the settings are refused.
     pub fn limit_data(&self, excess: Option<u64>) {
-        let size = self.store().live_bytes();
-        let limit = excess.map_or(0, |excess| size.saturating_sub(excess).max(1)).to_string();
-        let policy = if excess.is_some() { "volatile-random" } else { "noeviction" };
-        let settings = [("maxmemory", &*limit), ("maxmemory-policy", policy)];
-        let settings = settings.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        let set = self.server.config.set(&settings, |changes| self.server.reconfigure(changes));
-        set.expect("the values are valid");
+        let set = |limit: u64, policy: &str| {
+            let limit = limit.to_string();
+            let settings = [("maxmemory", &*limit), ("maxmemory-policy", policy)];
+            let settings = settings.map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+            let set = self.server.config.set(&settings, |changes| self.server.reconfigure(changes));
+            set.expect("the values are valid");
+        };
+        let Some(excess) = excess else { return set(0, "noeviction") };
+        // The data is counted only while there is a limit.
+        set(i64::MAX as u64, "volatile-random");
+        while self.store().is_counting() {
+            self.store().count_some(4096);
+        }
+        let size = self.server.data_limit.used(&self.server).unwrap_or(0);
+        set(size.saturating_sub(excess).max(1), "volatile-random");
     }
 
     /// Why its store accepts no more writes, if so.

@@ -245,7 +245,6 @@ impl Worker {
             if self.number == 0 {
                 self.check_awaited_streams();
                 self.server.stats.sample(now);
-                self.server.data_limit.check(&self.server);
                 self.server.check_keys();
                 self.has_expired_keys = true;
                 self.server.tls.expiries.warn(now);

@@ -108,6 +108,11 @@ impl CollectionId {
         CollectionId { slot_tag: slot_tag(Slot::of(key)), ..self }
     }
 
+    /// The id as one number.
+    pub fn to_bits(self) -> u128 {
+        u128::from(u16::from_be_bytes(self.slot_tag)) << 64 | u128::from(self.number)
+    }
+
     /// The collection of an element.
     pub fn of_element(key: &[u8]) -> Option<CollectionId> {
         let [b'{', first, second, b'}', rest @ ..] = key else { return None };

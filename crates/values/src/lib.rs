@@ -14,6 +14,7 @@
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
 //! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
 //! | `dump` | all keys of a snapshot of the store, in pieces |
+//! | `footprint` | the bytes that a value counts for `maxmemory` |
 //! | `rdb` | the format of `DUMP` and `dump.rdb` |
 //! | `integer`, `float`, `bits`, `bitfield`, `range`, `lcs`, `digest`, `hyperloglog` | operations on strings |
 //! | `score`, `geo`, `glob`, `time_to_live` | scores, points on the earth, patterns, lifetimes |
@@ -29,6 +30,7 @@ pub mod digest;
 pub mod dump;
 pub mod elements;
 pub mod float;
+pub mod footprint;
 pub mod geo;
 pub mod glob;
 pub mod hash;

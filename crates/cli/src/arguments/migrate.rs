@@ -22,6 +22,9 @@ pub struct Migrate {
     /// Go on without what cannot be taken over: keys of other types, data of modules such as search indexes, and users
     #[arg(long)]
     pub allow_loss: bool,
+    /// Go on although the data exceeds the maxmemory of the new server, which then evicts keys or refuses writes
+    #[arg(long, global = true)]
+    pub allow_over_maxmemory: bool,
     /// The name of the master, if the Sentinel knows several
     #[arg(long, value_name = "NAME")]
     pub master_name: Option<String>,

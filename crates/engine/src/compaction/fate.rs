@@ -16,6 +16,7 @@ use crate::record::{Batch, Kind, Record};
 use crate::replicated::tables::Replicas;
 use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
+use crate::store::meter::Reporter;
 
 /// What to do with a record of the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +127,7 @@ pub(super) fn fate(
     }
     Ok(match (live, contents.is_expired(record.expires_at)) {
         (true, true) if hides_nothing => {
-            if keyspace.index.remove(hash, record.key, location) {
+            if Reporter(contents).remove_expired(keyspace, (hash, record.key), location, &guard) {
                 contents.count_value_stale(&guard, location);
             }
             Fate::Drop

@@ -18,6 +18,7 @@ use crate::record::{Batch, Header, Kind, Record, encode, encoded_length};
 use crate::replicated::LockedLogs;
 use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
+use crate::store::meter::Reporter;
 
 /// Bytes of copied records after which a step ends.
 pub(super) const STEP_BYTES: usize = 256 << 10;
@@ -305,12 +306,18 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
     let is_there = |m: &&Move| keyspace.index.contains(&guard, m.hash, key(m), m.old);
     std::hint::black_box(moves.iter().filter(is_there).count());
     let (mut index, mut all_merged) = (keyspace.index.lock(), true);
+    // A copy has the weight of its original, but the first count may have passed only one of them.
+    let is_counting = contents.metering.is_counting();
     for entry in moves {
         let new = output.segment.location(entry.offset);
         match entry.kind {
             Kind::Set | Kind::Deadline
                 if index.relocate(entry.hash, key(entry), entry.old, new) =>
             {
+                if is_counting {
+                    let moved = (&**keyspace, (Some(entry.old), Some(new)));
+                    Reporter(contents).report([moved].into_iter(), &guard);
+                }
                 output.segment.add_expiring(u64::from(entry.expires));
                 contents.segment(entry.original, &guard).add_copied(entry.length);
                 if let Some(length) = entry.newer {

@@ -120,9 +120,24 @@ impl KeyIndex {
 
     /// Removes `key` if its newest record is at `location`. Returns whether it was.
     pub fn remove(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
-        match self {
-            KeyIndex::Hashed(index) => index.writer().remove(hash, location),
-            KeyIndex::Ordered(tree) => tree.remove_record(key, location),
+        self.remove_then(hash, key, location, || ())
+    }
+
+    /// As [`remove`](KeyIndex::remove). Calls `then` after a removal, while the index is locked.
+    pub fn remove_then(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        location: Location,
+        then: impl FnOnce(),
+    ) -> bool {
+        match self.lock() {
+            IndexLock::Hashed(mut index) => index.remove(hash, location).then(then).is_some(),
+            IndexLock::Ordered(mut batch) => {
+                let is_removed = batch.remove_record(key, location).then(then).is_some();
+                batch.commit();
+                is_removed
+            }
         }
     }
 

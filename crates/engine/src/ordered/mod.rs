@@ -188,14 +188,6 @@ impl Tree {
         self.batch().relocate(key, old, new)
     }
 
-    /// Removes `key` if its record is at `location`. Returns whether it was. Reads no record.
-    pub fn remove_record(&self, key: &[u8], location: Location) -> bool {
-        let mut batch = self.batch();
-        let is_removed = batch.remove_record(key, location);
-        batch.commit();
-        is_removed
-    }
-
     /// Number of keys that new writes may add.
     #[inline]
     pub fn room(&self) -> u64 {

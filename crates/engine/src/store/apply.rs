@@ -21,6 +21,7 @@ use crate::ordered::{Batch, Way};
 use crate::reclaim::Guard;
 use crate::record::Kind;
 use crate::store::contents::Contents;
+use crate::store::meter::{Replacement, Reporter};
 use crate::store::superseded::superseded;
 
 /// Number of changes by which the prefetching of leaves is ahead. In a large batch, the leaves that
@@ -71,6 +72,13 @@ impl Contents {
                 _ => Replaced::Superseded,
             });
         }
+        if self.metering.is_on() {
+            let replacements = changes.clone().zip(&all_replaced).filter_map(|((_, it), old)| {
+                let index = indexes.iter().find(|index| index.is_of(&it))?;
+                Some((index.keyspace, old.replacement(&it)))
+            });
+            Reporter(self).report(replacements, guard);
+        }
         let (mut hashed, mut ordered) = (Vec::new(), Vec::new());
         for LockedIndex { index, changes, .. } in indexes {
             match index {
@@ -89,16 +97,24 @@ impl Contents {
             self.count(change, Replaced::Superseded, guard);
             return Ok(());
         };
+        let report = |replaced: Replaced| {
+            if self.metering.is_on() {
+                Reporter(self)
+                    .report([(&**keyspace, replaced.replacement(change))].into_iter(), guard);
+            }
+        };
         match &keyspace.index {
             KeyIndex::Hashed(index) => {
                 let mut index = index.writer();
                 let replaced = self.replaced(keyspace, &index, key, change, guard)?;
+                report(replaced);
                 replaced.entry_change(change).into_iter().for_each(|it| index.change(it));
                 self.count(change, replaced, guard);
             }
             KeyIndex::Ordered(tree) => {
                 let mut batch = tree.batch();
                 let replaced = self.replace_in_order(keyspace, &mut batch, key, change, guard)?;
+                report(replaced);
                 batch.commit();
                 self.count(change, replaced, guard);
             }
@@ -280,14 +296,18 @@ enum Replaced {
 }
 
 impl Replaced {
-    fn entry_change(self, change: &Change) -> Option<EntryChange> {
-        let Replaced::Record(old) = self else { return None };
+    fn replacement(self, change: &Change) -> Replacement {
+        let Replaced::Record(old) = self else { return (None, None) };
         let new = match change.kind {
             Kind::Set | Kind::Deadline => Some(change.location),
             Kind::Remove => None,
             Kind::Entry | Kind::State => unreachable!("these are of no key"),
         };
-        let old = old.map(|(old, _)| old);
+        (old.map(|(old, _)| old), new)
+    }
+
+    fn entry_change(self, change: &Change) -> Option<EntryChange> {
+        let (old, new) = self.replacement(change);
         let changes_something = old.is_some() || new.is_some();
         changes_something.then_some(EntryChange { hash: change.hash, old, new })
     }

@@ -16,6 +16,7 @@ use crate::options::StoreAccess;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::Entry;
+use crate::store::meter::Metering;
 use crate::store::previous::Wanted;
 use crate::store::reader::EntryRef;
 
@@ -28,6 +29,8 @@ pub struct Contents {
     pub keyspaces: Keyspaces,
     /// Whether a corrupt record was found whose key cannot be read.
     pub hides_keys: AtomicBool,
+    /// In a box, as writers take its lock.
+    pub metering: Box<Metering>,
     access: StoreAccess,
     closed: AtomicBool,
 }
@@ -35,7 +38,7 @@ pub struct Contents {
 impl Contents {
     pub fn new(segments: Arc<Segments>, keyspaces: Keyspaces, access: StoreAccess) -> Contents {
         let (hides_keys, closed) = (AtomicBool::new(false), AtomicBool::new(false));
-        Contents { segments, keyspaces, hides_keys, access, closed }
+        Contents { segments, keyspaces, hides_keys, metering: Box::default(), access, closed }
     }
 
     /// Fails if the store is closed.

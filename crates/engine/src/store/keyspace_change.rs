@@ -168,6 +168,7 @@ impl KeyspaceChange<'_> {
         })?;
         keyspace.set_removed_ranges(ranges);
         batch.commit();
+        self.contents.metering.recount(number);
         self.appender.in_flight.remove_all(number, |key| span.contains(key));
         self.abandoned.add(before.cursor(ranks.start).take(removed as usize), &guard);
         drop((self, guard));
@@ -180,6 +181,7 @@ impl KeyspaceChange<'_> {
         self.appender.in_flight.clear(keyspace.number);
         let guard = pin();
         let removed = keyspace.clear(last, &guard);
+        self.contents.metering.clear(keyspace.number);
         self.abandoned.add(removed, &guard);
     }
 }

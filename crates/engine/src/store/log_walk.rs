@@ -15,7 +15,7 @@ use crate::ids::{KeyspaceNumber, SegmentId, Sequence, UnixMillis, ValueTag};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim::pin;
-use crate::record::{Header, Kind, ValuePlace};
+use crate::record::Header;
 use crate::store::KvStore;
 
 /// Bytes of a record that are read before the length of its key is known.
@@ -39,8 +39,6 @@ pub struct CurrentRecord<'a> {
     pub tag: ValueTag,
     /// The version of the value.
     pub version: Sequence,
-    /// Length of the record, and of the one with its value if that is another.
-    pub bytes: u64,
     /// When the record expires.
     pub expires_at: Option<UnixMillis>,
     /// The key's mark.
@@ -113,15 +111,10 @@ impl LogPosition {
                 };
                 let KeyIndex::Hashed(index) = &keyspace.index else { continue };
                 let key = header.key_range();
-                let has_value_elsewhere = header.kind() == Kind::Deadline;
-                let needed = key.end + if has_value_elsewhere { ValuePlace::LENGTH } else { 0 };
-                if needed > bytes.len() {
-                    let Ok(longer) = file.read(offset, needed) else { break };
+                if key.end > bytes.len() {
+                    let Ok(longer) = file.read(offset, key.end) else { break };
                     bytes = longer;
                 }
-                let elsewhere = &bytes[key.end..needed];
-                let length_elsewhere =
-                    if has_value_elsewhere { ValuePlace::decode(elsewhere).length } else { 0 };
                 let key = &bytes[key];
                 let location = segment.location(offset);
                 // Proves that the key is intact, too: its hash is that of the index.
@@ -133,7 +126,6 @@ impl LogPosition {
                     key,
                     tag: header.tag(),
                     version: header.sequence(),
-                    bytes: header.record_length().saturating_add(length_elsewhere),
                     expires_at: header.sequence_and_expiry(&bytes).1,
                     mark,
                 };

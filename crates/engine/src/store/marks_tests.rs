@@ -1,7 +1,6 @@
 //! Marks of keys, and walks along the log that return them.
 
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use crate::store::log_walk::{LogPosition, Visited, WalkStep};
 use crate::{KvStore, UnixMillis, WriteBatch};
@@ -39,22 +38,6 @@ fn a_walk_visits_current_records_in_the_order_of_their_writes() {
         assert!(seen.iter().map(|(key, mark)| (&**key, *mark)).eq(expected), "{seen:?}");
     }
     assert_eq!(walk(&store, Visited::Expiring, 9), [("e".to_owned(), 0)]);
-}
-
-#[test]
-fn the_length_of_a_record_includes_that_of_its_value() {
-    let store = KvStore::in_memory().unwrap();
-    let value = "x".repeat(100_000);
-    store.set("a", &value).unwrap();
-    assert!(store.expire_in("a", Duration::from_secs(60)).unwrap());
-    store.set("b", &value).unwrap();
-    let mut lengths = Vec::new();
-    let end = LogPosition::default().walk(&store, Visited::All, 9, |record| {
-        lengths.push(record.bytes);
-        ControlFlow::Continue(())
-    });
-    assert_eq!(end.unwrap(), WalkStep::End);
-    assert!(lengths.len() == 2 && lengths.iter().all(|length| *length > 100_000), "{lengths:?}");
 }
 
 #[test]

@@ -31,6 +31,7 @@ pub mod maintenance_lock;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod marks_tests;
+pub mod meter;
 pub mod newest;
 pub mod ordered;
 pub mod pinned;

@@ -22,12 +22,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Keyspace, KvStore};
+use aryavarth_topology::CHANGES;
 pub(crate) use aryavarth_topology::Position;
-use aryavarth_topology::{CHANGES, ShardId};
 use parking_lot::{Condvar, Mutex};
 
 pub(crate) use self::read::{Page, Query, ReadError, Start};
-use self::record::Record;
 use crate::databases::Databases;
 use crate::resp::Args;
 
@@ -80,20 +79,6 @@ impl ChangeStream {
     /// Whether this server records its changes.
     pub fn is_on(&self) -> bool {
         !self.keep.is_zero()
-    }
-
-    /// Bytes of the records of these shards. Records that cannot be read count as none.
-    pub fn bytes(&self, shards: impl Iterator<Item = ShardId>) -> u64 {
-        if self.keyspace.is_empty() {
-            return 0;
-        }
-        let of_shard = |shard| {
-            let first =
-                self.keyspace.first_in(record::keys_after(shard, Position::ZERO)).ok()??;
-            let last = self.keyspace.last_in(record::keys_after(shard, Position::ZERO)).ok()??;
-            Record::decode(&last)?.end_offset().checked_sub(Record::decode(&first)?.offset)
-        };
-        shards.filter_map(of_shard).sum()
     }
 }
 

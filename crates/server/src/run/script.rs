@@ -108,7 +108,7 @@ impl Program {
             return Err(MAY_WRITE);
         }
         let ignores_limit = flags.contains(Flags::ALLOW_OOM) || flags.contains(Flags::NO_WRITES);
-        if !ignores_limit && cx.server().data_limit.is_exceeded() {
+        if !ignores_limit && cx.server().data_limit.refuses_scripts_of(cx.session.sender) {
             return Err(OUT_OF_MEMORY);
         }
         Ok(())

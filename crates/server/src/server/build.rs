@@ -82,6 +82,7 @@ pub(crate) fn build(
     notifier.set_events(config.notify_keyspace_events);
     let eviction = Eviction::default();
     eviction.follow(config.maxmemory, config.maxmemory_policy, &store);
+    let data_limit = DataLimit::new(config.maxmemory, config.maxmemory_policy, &store);
     let replicated =
         cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
     let (run_id, observed) = (random_id()?, write_queues.observed());
@@ -105,7 +106,7 @@ pub(crate) fn build(
         slow_log: SlowLog::default(),
         event_log: EventLog::default(),
         memory: ClientMemory::new(process::usable_memory()),
-        data_limit: DataLimit::default(),
+        data_limit,
         eviction,
         notifier,
         relay: Relay::default(),

@@ -1,25 +1,34 @@
-//! `maxmemory`: what happens to commands that store something while the current keys and values of this
-//! server are larger.
+//! `maxmemory`: what happens to commands that store something while the [size](super::data_size) of
+//! the data is above it. The thread of the eviction compares the two every 10 ms.
 //!
 //! ```text
-//!  noeviction        every 100 ms: size > maxmemory? ──────────────────▶ Refused: -OOM
-//!  other policies    eviction: size > maxmemory by more than a margin ─▶ Waiting: for the eviction
-//!                              nothing can be evicted ─────────────────▶ Refused: -OOM
+//!  noeviction        size > maxmemory ───────────────────────▶ Refused: -OOM
+//!  other policies    size > maxmemory by more than a margin ─▶ Waiting: for the eviction
+//!                    nothing can be evicted ─────────────────▶ Refused: -OOM
 //! ```
 //!
 //! So the data can exceed the limit by what clients write between two checks, and by the writes in
-//! flight.
+//! flight. The limit has no effect while the server loads data or follows a source.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth::Sequence;
+use aryavarth::{KvStore, Meter, Sequence};
+use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 use parking_lot::Mutex;
 
-use super::Server;
+use super::data_size::DataSize;
+use super::{Server, topology_settings};
 use crate::clock;
 use crate::config::{Bytes, EvictionPolicy};
-use crate::write_path::QueueId;
+use crate::session::Sender;
+
+/// Commands that store something wait while the data exceeds the limit by more than one part in this
+/// many.
+const MARGIN: u64 = 32;
+/// Maximum time for which they wait for the first count of the data, if it may exceed the limit.
+const FIRST_COUNT: Duration = Duration::from_secs(1);
 
 /// What happens to commands that store something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,8 +43,11 @@ pub enum Storing {
 }
 
 /// Whether the data exceeds the limit.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DataLimit {
+    pub(crate) size: Arc<DataSize>,
+    /// Locked during a comparison, so that none with older settings overwrites its result.
+    limit: Mutex<Limit>,
     storing: AtomicU8,
     /// The search that found nothing to evict.
     searched: Mutex<Option<Search>>,
@@ -43,6 +55,15 @@ pub struct DataLimit {
     exceeded_since: AtomicU64,
     /// Microseconds for which it did before.
     exceeded_before: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    /// 0 for none.
+    bytes: u64,
+    policy: EvictionPolicy,
+    /// Since when there is a limit, by the monotonic clock.
+    since: Duration,
 }
 
 /// A search of all keys that found nothing to evict.
@@ -55,6 +76,36 @@ pub struct Search {
 }
 
 impl DataLimit {
+    pub(super) fn new(limit: Bytes, policy: EvictionPolicy, store: &KvStore) -> DataLimit {
+        let data_limit = DataLimit {
+            size: Arc::default(),
+            limit: Mutex::new(Limit { bytes: 0, policy, since: Duration::ZERO }),
+            storing: AtomicU8::default(),
+            searched: Mutex::default(),
+            exceeded_since: AtomicU64::default(),
+            exceeded_before: AtomicU64::default(),
+        };
+        data_limit.set(limit, policy, store);
+        data_limit
+    }
+
+    /// Begins to count the data with the first limit, and ends with none.
+    fn set(&self, bytes: Bytes, policy: EvictionPolicy, store: &KvStore) {
+        let mut limit = self.limit.lock();
+        if (limit.bytes > 0) != (bytes.0 > 0) {
+            store.set_meter((bytes.0 > 0).then(|| Arc::clone(&self.size) as Arc<dyn Meter>));
+            limit.since = clock::monotonic();
+        }
+        (limit.bytes, limit.policy) = (bytes.0, policy);
+        *self.searched.lock() = None;
+    }
+
+    /// The size that is compared with the limit. `None` without a limit: nothing is counted then.
+    pub fn used(&self, server: &Server) -> Option<u64> {
+        let is_counted = self.limit.lock().bytes > 0;
+        is_counted.then(|| self.size.total(&server.databases))
+    }
+
     #[inline]
     pub fn storing(&self) -> Storing {
         match self.storing.load(Ordering::Relaxed) {
@@ -69,14 +120,23 @@ impl DataLimit {
         self.storing() == Storing::Refused
     }
 
-    pub(super) fn set_storing(&self, storing: Storing) {
+    /// Whether the scripts of a sender may store nothing.
+    pub(crate) fn refuses_scripts_of(&self, sender: Sender) -> bool {
+        self.is_exceeded() && !sender.is_trusted()
+    }
+
+    fn set_storing(&self, storing: Storing) {
         self.storing.store(storing as u8, Ordering::Relaxed);
     }
 
-    /// Refuses commands that store something, as this search found nothing to evict.
+    /// The next comparison refuses commands that store something, as this search found nothing to evict.
     pub(super) fn refuse_after(&self, search: Search) {
         *self.searched.lock() = Some(search);
-        self.set_storing(Storing::Refused);
+    }
+
+    /// Ends the refusal, as keys were evicted.
+    pub(super) fn forget_search(&self) {
+        *self.searched.lock() = None;
     }
 
     pub(super) fn last_search(&self) -> Option<Search> {
@@ -84,7 +144,7 @@ impl DataLimit {
     }
 
     /// Notes whether the data exceeds the limit, for the statistics.
-    pub(super) fn note_excess(&self, is_exceeded: bool, now: Duration) {
+    fn note_excess(&self, is_exceeded: bool, now: Duration) {
         let now = now.as_micros() as u64 + 1;
         if !is_exceeded {
             let since = self.exceeded_since.swap(0, Ordering::Relaxed);
@@ -105,25 +165,38 @@ impl DataLimit {
         (Duration::from_micros(current), Duration::from_micros(total))
     }
 
-    /// Compares the size of the data with `maxmemory`. Does nothing if keys are evicted: the eviction
-    /// compares it more often.
-    pub(crate) fn check(&self, server: &Server) {
-        let config = server.config.current();
-        if config.maxmemory.0 == 0 || config.maxmemory_policy == EvictionPolicy::NoEviction {
-            self.apply(server, config.maxmemory, config.maxmemory_policy);
-        }
+    /// Applies other settings.
+    pub(crate) fn apply(&self, server: &Server, limit: Bytes, policy: EvictionPolicy) {
+        self.set(limit, policy, &server.store);
+        self.compare(server);
     }
 
-    /// Compares the size of the data with a limit, 0 for none. If keys can be evicted, commands wait for
-    /// that.
-    pub(crate) fn apply(&self, server: &Server, limit: Bytes, policy: EvictionPolicy) {
-        let is_exceeded = limit.0 > 0 && data_bytes(server) > limit.0;
-        self.note_excess(is_exceeded, clock::monotonic());
-        self.set_storing(match policy {
-            _ if !is_exceeded => Storing::Allowed,
-            EvictionPolicy::NoEviction => Storing::Refused,
-            _ => Storing::Waiting,
+    /// Compares the size of the data with the limit, and decides what happens to commands. Returns the
+    /// number of bytes to evict, and the policy.
+    pub(super) fn compare(&self, server: &Server) -> (u64, EvictionPolicy) {
+        let limit = self.limit.lock();
+        let (now, is_counting) = (clock::monotonic(), server.store.is_counting());
+        let is_in_force = limit.bytes > 0 && !is_suspended(server);
+        let size = if is_in_force { self.size.total(&server.databases) } else { 0 };
+        let excess = size.saturating_sub(limit.bytes);
+        self.note_excess(excess > 0, now);
+        let evicts = limit.policy != EvictionPolicy::NoEviction;
+        let is_in_doubt = || {
+            let is_early = is_in_force && is_counting && now < limit.since + FIRST_COUNT;
+            is_early && server.store.live_bytes() > limit.bytes
+        };
+        if excess == 0 {
+            self.forget_search();
+        }
+        self.set_storing(if excess > 0 && (!evicts || self.last_search().is_some()) {
+            Storing::Refused
+        } else if excess > limit.bytes / MARGIN || is_in_doubt() {
+            Storing::Waiting
+        } else {
+            Storing::Allowed
         });
+        // The sizes of large collections are too low while the store counts.
+        (if evicts && !is_counting { excess } else { 0 }, limit.policy)
     }
 
     /// Whether a command that arrived at this moment of the monotonic clock is refused because nothing can
@@ -138,9 +211,14 @@ impl DataLimit {
     }
 }
 
-/// The size of the current keys and values. The change stream does not count: evictions would add to it.
-pub(super) fn data_bytes(server: &Server) -> u64 {
-    let shards = server.write_queues.queue_ids().map(QueueId::shard);
-    let changes = server.changes.as_ref().map_or(0, |stream| stream.bytes(shards));
-    server.store.live_bytes().saturating_sub(changes)
+/// Whether the server loads data or follows a source. It must then keep all keys: a later command of
+/// the source would rebuild only a part of an evicted one.
+pub(super) fn is_suspended(server: &Server) -> bool {
+    // A node that has just started learns from the topology that its cluster follows a source.
+    let is_followed = |cluster| {
+        topology_settings::get(cluster, REPLICA_OF_SETTING).is_some_and(|mark| !mark.is_empty())
+    };
+    server.loading.is_active()
+        || server.replica.refuses_writes()
+        || server.cluster.as_ref().is_some_and(is_followed)
 }

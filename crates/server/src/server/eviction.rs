@@ -6,9 +6,9 @@
 //!                      uses: each command that uses a key
 //! ```
 //!
-//! A thread does that. It removes keys like any writer: the removals are in the log, so that evicted keys
-//! do not return after a crash, and in a cluster they are gone on all nodes. There, the leader of a shard
-//! evicts its keys.
+//! A thread does that, and also counts the data when the server starts or gets a limit. It removes keys
+//! like any writer: the removals are in the log, so that evicted keys do not return after a crash, and
+//! in a cluster they are gone on all nodes. There, the leader of a shard evicts its keys.
 //!
 //! The elements of an evicted large collection are removed at once, before any other key is evicted.
 //!
@@ -16,6 +16,7 @@
 //! [`data_limit`](super::data_limit).
 
 mod choose;
+mod rank;
 mod remove;
 mod timeline;
 mod uses;
@@ -28,9 +29,11 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use self::choose::{Step, Walk};
+use self::rank::Ranking;
 use self::remove::{Removed, remove_some};
 pub use self::uses::{Kept, Uses, frequency};
-use super::data_limit::{Search, Storing, data_bytes};
+use super::data_limit::{Search, Storing};
+use super::scope::Scope;
 use super::{Server, removed_collections};
 use crate::clock;
 use crate::config::{Bytes, EvictionPolicy};
@@ -39,9 +42,8 @@ use crate::write_path::BatchId;
 
 /// How often the size of the data is compared with the limit.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// Commands that store something wait while the data exceeds the limit by more than one part in this
-/// many.
-const MARGIN: u64 = 32;
+/// Number of records that a step of the first count reads.
+const COUNTED_AT_ONCE: usize = 4096;
 /// Maximum number of batches in flight. Each takes a sync of the disk, or a round trip to other nodes.
 const BATCHES: usize = 16;
 /// Number of rounds through the log without a removal after which nothing can be evicted. Victims may
@@ -62,7 +64,7 @@ pub struct Eviction {
     signal: Arc<Signal>,
 }
 
-/// Wakes the thread when keys may have to be evicted from now on, or when the server ends.
+/// Wakes the thread when the server gets a limit, or when the server ends.
 #[derive(Default)]
 struct Signal {
     is_needed: Mutex<bool>,
@@ -72,10 +74,10 @@ struct Signal {
 impl Eviction {
     /// Applies the settings.
     pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
-        let is_needed = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
-        self.uses.keep(if is_needed { Kept::of(policy) } else { Kept::Nothing }, store);
-        store.save_space(is_needed);
-        self.set_needed(is_needed);
+        let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
+        self.uses.keep(if evicts { Kept::of(policy) } else { Kept::Nothing }, store);
+        store.save_space(evicts);
+        self.set_needed(limit.0 > 0);
     }
 
     fn set_needed(&self, is_needed: bool) {
@@ -153,6 +155,8 @@ struct Evictor {
     removed: u64,
     /// Rounds through the log since the last removal.
     barren_rounds: u32,
+    /// Whether the current step has searched.
+    has_searched: bool,
     /// The state before the current round through the log.
     round: Option<Search>,
     /// Since when commands wait, by the monotonic clock.
@@ -164,19 +168,21 @@ impl Evictor {
     /// completed, and then call [`completed`](Evictor::completed). `None` if there is nothing to do at the
     /// moment.
     fn step(&mut self, server: &Server) -> Option<Vec<BatchId>> {
-        let config = server.config.current();
-        let (limit, policy) = (config.maxmemory.0, config.maxmemory_policy);
-        if limit == 0 || policy == EvictionPolicy::NoEviction {
+        if server.is_ending() {
             return None;
         }
-        if self.policy.replace(policy) != Some(policy) {
-            (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);
-        }
         server.eviction.uses.age(&server.store);
+        if server.store.is_counting() {
+            server.store.count_some(COUNTED_AT_ONCE);
+            server.data_limit.compare(server);
+            return Some(Vec::new());
+        }
+        self.walk.drop_outdated_victims();
+        self.has_searched = false;
+        let excess = self.excess(server);
         let mut batches = self.remove_elements(server);
-        if batches.is_empty() {
-            let excess = self.excess(server, limit);
-            batches = self.remove(server, policy, excess);
+        if batches.is_empty() && excess > 0 {
+            batches = self.remove(server);
         }
         (!batches.is_empty()).then_some(batches)
     }
@@ -197,41 +203,45 @@ impl Evictor {
         batches
     }
 
-    /// Number of bytes to evict now. Lets commands that store something wait, if necessary.
-    fn excess(&mut self, server: &Server, limit: u64) -> u64 {
-        let excess = data_bytes(server).saturating_sub(limit);
-        server.data_limit.note_excess(excess > 0, clock::monotonic());
-        if excess > 0 && server.data_limit.storing() == Storing::Refused {
-            // Nothing could be evicted. Only a write can change that.
-            let last = server.data_limit.last_search().map(|search| search.version);
-            let is_same = last == Some(server.store.last_version());
-            return if self.round.is_none() && is_same { 0 } else { excess };
+    /// Number of bytes that this node must evict now. Lets commands that store something wait, if
+    /// necessary.
+    fn excess(&mut self, server: &Server) -> u64 {
+        let (excess, policy) = server.data_limit.compare(server);
+        if self.policy.replace(policy) != Some(policy) {
+            (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);
         }
-        if excess == 0 {
+        let storing = server.data_limit.storing();
+        self.waiting_since = (storing == Storing::Waiting)
+            .then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
+        // If nothing could be evicted, only a write can change that.
+        let last = server.data_limit.last_search().map(|search| search.version);
+        if excess == 0 || (self.round.is_none() && last == Some(server.store.last_version())) {
             self.round = None;
+            return 0;
         }
-        let is_far_above = excess > limit / MARGIN;
-        let storing = if is_far_above { Storing::Waiting } else { Storing::Allowed };
-        server.data_limit.set_storing(storing);
-        self.waiting_since =
-            is_far_above.then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
-        excess
+        // The leaders of the other shards see the same excess, and evict their part of it.
+        let (led, held) = (Scope::led(server).shard_count(), Scope::held(server).shard_count());
+        (excess.saturating_mul(led) / held.max(1)).max(1)
     }
 
-    /// Removes keys with so many bytes, or as many as it can at once.
-    fn remove(&mut self, server: &Server, policy: EvictionPolicy, mut excess: u64) -> Vec<BatchId> {
-        let mut proposed = Vec::new();
-        while excess > 0 && proposed.len() < BATCHES && !server.is_ending() {
-            let Ok(removed) = remove_some(server, &mut self.walk, policy, excess) else { break };
+    /// Removes keys until the data is within the limit, or as many as it can at once.
+    fn remove(&mut self, server: &Server) -> Vec<BatchId> {
+        let (mut proposed, mut proposed_bytes) = (Vec::new(), 0);
+        while proposed.len() < BATCHES && !server.is_ending() {
+            // Asked each time: clients write and delete during a search.
+            let excess = self.excess(server).saturating_sub(proposed_bytes);
+            let Some(policy) = self.policy.filter(|_| excess > 0) else { break };
+            let ranking = Ranking::new(server, policy);
+            let Ok(removed) = remove_some(server, &mut self.walk, &ranking, excess) else { break };
             let Removed { batches, keys, bytes, collections } = removed;
             // Victims may be outdated. A search before all are tried would count as a barren round.
-            if keys == 0 && !self.walk.has_victims() && !self.search(server, policy) {
+            if keys == 0 && !self.walk.has_victims() && !self.search(server, &ranking) {
                 break;
             }
             proposed.extend(batches);
             self.removed += keys;
             self.collections.extend(collections);
-            excess = excess.saturating_sub(bytes);
+            proposed_bytes += bytes;
         }
         proposed
     }
@@ -242,9 +252,7 @@ impl Evictor {
         if is_committed && removed > 0 {
             server.eviction.evicted.fetch_add(removed, Ordering::Relaxed);
             self.barren_rounds = 0;
-            if server.data_limit.storing() == Storing::Refused {
-                server.data_limit.set_storing(Storing::Waiting);
-            }
+            server.data_limit.forget_search();
         }
     }
 
@@ -255,28 +263,35 @@ impl Evictor {
     }
 
     /// Searches for victims. Returns false if nothing can be evicted at the moment.
-    fn search(&mut self, server: &Server, policy: EvictionPolicy) -> bool {
+    fn search(&mut self, server: &Server, ranking: &Ranking) -> bool {
+        // A new round would choose the keys that are on their way out, or that were just in use.
+        let is_too_soon =
+            self.removed > 0 || (self.has_searched && self.barren_rounds > QUICK_ROUNDS);
+        if is_too_soon && self.walk.is_between_rounds() {
+            return false;
+        }
+        self.has_searched = true;
         let round = *self.round.get_or_insert_with(|| Search {
             began: clock::monotonic(),
             version: server.store.last_version(),
         });
-        match self.walk.step(server, policy) {
+        match self.walk.step(server, ranking, self.barren_rounds) {
             Ok(Step::Within) => true,
             Ok(Step::AtEnd { met }) => {
                 self.round = None;
                 if self.removed > 0 {
-                    // What is left may be on its way out.
-                    return false;
+                    return true;
                 }
                 self.barren_rounds += 1;
-                let is_over = !met.own || self.barren_rounds >= BARREN_ROUNDS;
-                if is_over {
+                if !met.own || self.barren_rounds >= BARREN_ROUNDS {
                     self.barren_rounds = 0;
                     if !met.foreign || self.has_waited_in_vain(server) {
                         server.data_limit.refuse_after(round);
+                        server.data_limit.compare(server);
                     }
+                    return false;
                 }
-                !is_over && self.barren_rounds <= QUICK_ROUNDS
+                true
             }
             Err(_closed) => false,
         }

@@ -77,6 +77,14 @@ impl Scope {
         Scope::Shards(Shards::of(map, |shard| choose(&cluster.shards, shard)))
     }
 
+    /// Number of shards. A single server has one.
+    pub(crate) fn shard_count(&self) -> u64 {
+        match self {
+            Scope::All => 1,
+            Scope::Shards(shards) => shards.chosen.iter().filter(|it| **it).count() as u64,
+        }
+    }
+
     /// Whether a key is included.
     #[inline]
     pub(crate) fn has(&self, key: &[u8]) -> bool {

@@ -113,3 +113,18 @@ fn a_loss_is_counted_and_needs_consent() {
     };
     assert!(matches!(&setting[1], Reply::Bytes(value) if value == b"no"));
 }
+
+#[test]
+fn a_move_into_too_small_a_limit_fails_and_keeps_all_keys() {
+    let servers = Servers::start();
+    for key in ["a", "b", "c"] {
+        servers.ask(OLD, &["SET", key, &"x".repeat(10_000)]);
+    }
+    servers.ask(NEW, &["CONFIG", "SET", "maxmemory", "25000", "maxmemory-policy", "allkeys-lru"]);
+    let figures = "29.35 KiB of data, and a maxmemory of 24.41 KiB: it would evict keys";
+    servers.migrate(&[&servers.url("")], 14, figures);
+    servers.migrate(&["finish"], 14, "--allow-over-maxmemory");
+    assert!(matches!(servers.ask(NEW, &["DBSIZE"]), Reply::Number(3)));
+    assert!(matches!(servers.ask(OLD, &["INCR", "count"]), Reply::Number(1)));
+    servers.migrate(&["finish", "--allow-over-maxmemory"], 0, "has all writes");
+}

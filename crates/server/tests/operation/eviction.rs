@@ -14,6 +14,13 @@ const KEYS: usize = 2 * LIMIT as usize / LENGTH;
 const CLIENTS: usize = 2;
 const PIPELINE: usize = 16;
 
+/// The size that the limit counts.
+pub fn used(service: &Service) -> u64 {
+    let server = service.server();
+    eventually("the data is counted", || !server.store.is_counting());
+    server.data_limit.used(server).unwrap()
+}
+
 /// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
 fn fill(service: &Service, name: &str, keys: usize) -> u64 {
     let (mut client, value, mut peak) = (service.connect(), "x".repeat(LENGTH), 0);
@@ -27,7 +34,7 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         };
         let requests: String = (first..first + PIPELINE).map(set).collect();
         ask(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
-        peak = peak.max(service.server().store.live_bytes());
+        peak = peak.max(used(service));
     }
     peak
 }
@@ -86,7 +93,7 @@ fn no_more_is_evicted_than_necessary() {
     let hashes = "for j = 1, 100 do redis.call('HSET', i, j, string.rep('x', 1000)) end";
     let deadlines = "redis.call('EXPIRE', i, 1000)";
     for scripts in [&[values, deadlines][..], &[hashes]] {
-        let service = Service::start(&[("maxmemory-policy", "allkeys-lru")]);
+        let service = Service::start(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")]);
         let mut client = service.connect();
         for script in scripts {
             let script = format!("for i = 1, 20 do {script} end return 1");
@@ -97,11 +104,11 @@ fn no_more_is_evicted_than_necessary() {
                 ":1\r\n",
             );
         }
-        let (server, size) = (service.server(), service.server().store.live_bytes());
+        let (server, size) = (service.server(), used(&service));
         assert!(size > 2_000_000);
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
-        eventually("the data is within the limit", || server.store.live_bytes() <= limit);
+        eventually("the data is within the limit", || used(&service) <= limit);
         let evicted = || server.eviction.evicted.load(Ordering::Relaxed);
         eventually("a key is evicted", || evicted() > 0);
         assert!(evicted() <= 2, "{} keys", evicted());
@@ -111,21 +118,22 @@ fn no_more_is_evicted_than_necessary() {
 /// Otherwise each compaction would evict as much as it copies.
 #[test]
 fn copies_of_compaction_do_not_count_towards_the_limit() {
-    let service = Service::start(&[]);
+    let service = Service::start(&[("maxmemory", "1gb")]);
     let store = &service.server().store;
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
     ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
-    let (size, mut peak) = (store.live_bytes(), 0);
+    let (size, mut peak) = (used(&service), 0);
     std::thread::scope(|scope| {
         let compaction = scope.spawn(|| store.compact().unwrap());
         while !compaction.is_finished() {
-            peak = peak.max(store.live_bytes());
+            peak = peak.max(used(&service));
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         assert!(compaction.join().unwrap().segments > 0);
     });
-    assert!(peak < size * 3 / 2, "{peak} bytes instead of {size}");
+    assert!(peak <= size, "{peak} bytes instead of {size}");
+    assert_eq!(used(&service), size);
 }
 
 #[test]
@@ -141,7 +149,7 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
     service.set("maxmemory-policy", "allkeys-lru").unwrap();
     service.set("maxmemory", "1mb").unwrap();
     fill(&service, "key", 320);
-    eventually("keys are evicted", || service.server().store.live_bytes() <= 1 << 20);
+    eventually("keys are evicted", || used(&service) <= 1 << 20);
     service.set("maxmemory", "0").unwrap();
     let before = keys(&service);
     assert!((64..160).contains(&before.len()), "{} keys", before.len());
@@ -151,16 +159,16 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
 
 #[test]
 fn outdated_victims_do_not_make_a_cache_refuse_writes() {
-    let service = Service::start(&[("maxmemory-policy", "allkeys-lru")]);
+    let service = Service::start(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")]);
     let server = service.server();
     // The first round chooses all keys, and evicts one. The second one finds the others written again.
     for _ in 0..2 {
         fill(&service, "key", 320);
-        let limit = server.store.live_bytes() - 1;
+        let limit = used(&service) - 1;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("a key is evicted", || {
             assert!(!server.data_limit.is_exceeded(), "writes are refused");
-            server.store.live_bytes() <= limit
+            used(&service) <= limit
         });
         service.set("maxmemory", "1gb").unwrap();
     }

@@ -10,6 +10,7 @@ mod console;
 mod delay;
 mod eviction;
 mod followed;
+mod maxmemory;
 mod old_data;
 #[path = "../support/ports.rs"]
 mod ports;

@@ -13,8 +13,9 @@ use aryavarth_resp::{Value, cmd};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::data_limit;
 use super::servers::{Master, Source, Target, setting};
-use crate::arguments::Finish;
+use crate::arguments::{Finish, Migrate};
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
@@ -63,6 +64,7 @@ impl Requirement {
 }
 
 pub(super) fn run(
+    migrate: &Migrate,
     arguments: &Finish,
     mut target: Target,
     context: &Context,
@@ -75,6 +77,7 @@ pub(super) fn run(
         warn(output.style(), Exit::Input, &format!("the new server lacks {users}"));
     }
     super::await_catching_up(&mut source, &mut target)?;
+    data_limit::check(&mut target, migrate)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
     }
@@ -82,8 +85,9 @@ pub(super) fn run(
     let begun = clock.monotonic();
     if arguments.writers_stopped {
         await_last_writes(&mut source, &mut target, &AtomicBool::new(false))?;
+        data_limit::check(&mut target, migrate)?;
     } else {
-        stop_writes(&mut source, &mut target, output)?;
+        stop_writes(&mut source, &mut target, migrate, output)?;
     }
     // Unlike `NO ONE`, this is refused if a new snapshot has just begun.
     let end = cmd("REPLICAOF").arg("KEEP").arg("DATA");
@@ -153,7 +157,12 @@ fn check_quiet(source: &mut Source) -> Result<()> {
 }
 
 /// Makes the source refuse writes, and waits for the last ones. Undoes that if it fails.
-fn stop_writes(source: &mut Source, target: &mut Target, output: &Output) -> Result<()> {
+fn stop_writes(
+    source: &mut Source,
+    target: &mut Target,
+    migrate: &Migrate,
+    output: &Output,
+) -> Result<()> {
     let mut before = Vec::new();
     for Master { link, .. } in &mut source.masters {
         let required = Requirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
@@ -169,6 +178,8 @@ fn stop_writes(source: &mut Source, target: &mut Target, output: &Output) -> Res
     let stopped =
         source.masters.iter_mut().try_for_each(|it| Requirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
+    // The last writes may have taken the data over the limit.
+    let outcome = outcome.and_then(|()| data_limit::check(target, migrate));
     for (Master { link, .. }, before) in source.masters.iter().zip(before) {
         // The first connection may be broken, or have a reply on its way.
         if outcome.is_err() && link.again().and_then(|mut it| before.apply(&mut it)).is_err() {

@@ -8,6 +8,7 @@
 //! The new server does the copying, so both commands can be interrupted and repeated.
 
 mod checks;
+mod data_limit;
 mod finish;
 mod losses;
 mod servers;
@@ -37,7 +38,7 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     };
     let mut target = Target::connect(endpoint)?;
     if let Some(MigrateCommand::Finish(finish)) = &arguments.command {
-        return finish::run(finish, target, context, output);
+        return finish::run(arguments, finish, target, context, output);
     }
     let url = arguments.source.as_deref().unwrap_or_default();
     let mut source = Source::connect(url, arguments.master_name.as_deref(), context, output)?;
@@ -58,6 +59,7 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     follow(&source, &mut target)?;
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
+    data_limit::check(&mut target, arguments)?;
     let finish = endpoint.command_line().words("migrate finish");
     let text = format!(
         "{} has caught up with {}, and follows it. Clients can read from both.\n\

@@ -230,6 +230,21 @@ impl Target {
         self.nodes.iter().map(at_node).collect()
     }
 
+    /// A new connection to each node that answers. In a replicated server, it concerns only that node.
+    pub fn reachable_nodes(&self) -> Result<Vec<Link>> {
+        if self.mode.is_none() {
+            return Ok(vec![self.link.again()?]);
+        }
+        let links = self.nodes.iter().filter_map(|node| self.link.beside(node).ok());
+        let pin = |mut link: Link| {
+            if self.mode == Some(Mode::Replicated) {
+                link.ask(&cmd("READONLY"), Effect::Reads)?;
+            }
+            Ok(link)
+        };
+        links.map(pin).collect()
+    }
+
     /// Sends a command to each node.
     pub fn configure(&mut self, command: &Command) -> Result<()> {
         self.at_each_node(|link| link.ask(command, Effect::Writes)).map(drop)

@@ -1,7 +1,6 @@
 //! `MEMORY`: the memory of a key, and of the server.
 //!
-//! Values are on disk, so the memory of a key is the size of its record in the log and its share of
-//! the index. A large collection has a record for each element.
+//! Values are on disk, so the memory of a key is the size that `maxmemory` counts for it.
 
 use crate::command::definition::Command;
 use crate::data::all_keys;
@@ -86,7 +85,9 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
     let clients = server.memory.total() as u64;
     // The operating system frees mapped memory when it needs some.
     let resident = process::resident_memory().saturating_sub(process::mapped_files());
-    let used = store.index_bytes + clients;
+    let counted = server.data_limit.used(server);
+    let used = counted.unwrap_or(store.index_bytes + clients);
+    let dataset = counted.unwrap_or(store.live_bytes);
     let counts = [
         ("peak.allocated", process::peak_memory()),
         ("total.allocated", used),
@@ -98,10 +99,10 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
         ("aof.buffer", 0),
         ("lua.caches", 0),
         ("functions.caches", 0),
-        ("overhead.total", used),
+        ("overhead.total", used - counted.unwrap_or(0)),
         ("keys.count", keys),
-        ("keys.bytes-per-key", store.live_bytes.checked_div(keys).unwrap_or(0)),
-        ("dataset.bytes", store.live_bytes),
+        ("keys.bytes-per-key", dataset.checked_div(keys).unwrap_or(0)),
+        ("dataset.bytes", dataset),
         ("allocator.allocated", used),
         ("allocator.active", resident),
         ("allocator.resident", resident),

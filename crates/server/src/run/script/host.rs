@@ -161,7 +161,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             }
             let grows = spec.flags.contains(Flags::DENYOOM);
             let is_limited = !self.rights.ignores_data_limit;
-            if grows && is_limited && self.cx.server().data_limit.is_exceeded() {
+            let is_refused = self.cx.server().data_limit.refuses_scripts_of(self.cx.session.sender);
+            if grows && is_limited && is_refused {
                 return Err(OUT_OF_MEMORY);
             }
             let state = self.cx.queue();

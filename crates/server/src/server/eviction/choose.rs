@@ -1,63 +1,47 @@
-//! Chooses the keys to evict, on a walk along the log from the oldest record on.
+//! Chooses the keys to evict, in rounds through the log. A key is chosen only by a comparison with
+//! the keys of all databases, never with its neighbors in the log.
 //!
 //! ```text
-//!  log     a b c d e f g h …            rank: the lower, the sooner a key is evicted
-//!  rank    0 9 0 0 7 0 9 0              lru   not used since the last walk, then by the time of the last use
-//!          ▼   ▼ ▼   ▼   ▼              lfu   counter of uses
-//!          victims                      ttl   remaining time      random   any
+//!  a round ─┬─ keeps the keys with the lowest ranks ─▶ at its end: victims, lowest rank first
+//!           └─ samples all ranks ─▶ a bound ─▶ in the next round, keys below it are victims at once
 //! ```
 //!
-//! A walk reads the log in order, and leaves segments from which compaction has little to copy. With lru,
-//! a key that was used gets another round.
-//!
-//! ```text
-//!  begin of a round ─▶ │ written before the round │ written in it: the first ones │ the others │
-//!                      └────────────── may be evicted in this round ──────────────┘ next round
-//! ```
-//!
-//! Most new keys are never used again, so evicting some of them early leaves more room for others. But a
-//! walk that followed the writers would never return to the oldest keys, and these would stay for ever.
-//! `docs/decisions/0054-eviction.md` compares the hit ratios.
-//!
-//! If most keys were used, an unlimited search for others could take seconds. So the ranks of the last
-//! keys are counted, and a minimum share of the keys is always evicted: those with the lowest ranks.
+//! A round yields an eighth of the keys. There is a bound only if these are too many to keep.
 
-use std::collections::VecDeque;
+use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use aryavarth::{KeyspaceNumber, LogPosition, Sequence, UnixMillis, ValueTag, Visited, WalkStep};
+use aryavarth::{CurrentRecord, KeyspaceNumber, LogPosition, Sequence, Visited, WalkStep};
 use aryavarth_topology::is_root;
 use aryavarth_topology::reserved::is_reserved;
 
-use super::uses::IS_USED;
-use crate::config::EvictionPolicy;
+use super::rank::{Rank, Ranking};
+use crate::clock;
 use crate::server::Server;
 use crate::server::scope::Scope;
+use crate::value::elements::CollectionId;
 use crate::value::types::{self, ValueType};
 
 /// Maximum number of records that a step reads.
 const RECORDS: usize = 4096;
-/// Maximum number of keys that a step compares.
-const KEYS: usize = 512;
-/// Number of ranks.
-const RANKS: usize = 96;
-/// At least one in this many keys is evicted.
-const LEAST_SHARE: u32 = 4;
-/// The same for lru, where usually enough keys were not used.
-const LEAST_SHARE_OF_LRU: u32 = 16;
-/// Number of keys after which their ranks count half.
-const COUNTED: u32 = 1 << 14;
+/// Maximum number of keys that a round keeps, and of ranks that it samples.
+const KEPT: usize = 4096;
+/// A round yields one in this many keys.
+const SHARE: usize = 8;
+/// Victims are outdated after this multiple of the time that their round took: newer keys may have
+/// lower ranks.
+const LIFETIME: u32 = 4;
 
-/// A key that may be evicted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A key that may be evicted. Ordered by its rank.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Victim {
+    rank: Rank,
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     pub version: Sequence,
-    /// Length of its record.
-    pub bytes: u64,
-    /// Whether it is a large collection, whose elements have records of their own.
-    pub is_root: bool,
+    /// Its [usage](Ranking::usage) when it was chosen.
+    pub usage: u64,
 }
 
 /// Where a step has ended.
@@ -70,7 +54,7 @@ pub enum Step {
     },
 }
 
-/// Which keys that the policy covers the walk has met since it began at the oldest record.
+/// Which keys that the policy covers a round has met.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Met {
     /// Keys that this node can evict.
@@ -82,36 +66,51 @@ pub struct Met {
 /// The walk along the log.
 #[derive(Default)]
 pub struct Walk {
-    position: LogPosition,
     victims: VecDeque<Victim>,
-    ranks: Ranks,
+    /// When the victims are outdated, by the monotonic clock.
+    outdated_at: Duration,
+    /// The time that the steps of the last round took.
+    round_time: Duration,
+    /// Keys with a lower rank are victims at once.
+    bound: Option<Rank>,
+    round: Round,
+}
+
+/// What a round has found among the keys that are not below the bound.
+#[derive(Default)]
+struct Round {
+    position: LogPosition,
     met: Met,
-    /// Keys with a later version wait for the next round.
-    last_version: Sequence,
-    /// Number of keys met in this round, and in the one before it.
-    keys: [u64; 2],
+    keys: usize,
+    lowest: BinaryHeap<Victim>,
+    /// Each key is in it with the same probability.
+    sample: Vec<Rank>,
+    time: Duration,
 }
 
-struct Candidate {
-    victim: Victim,
-    rank: usize,
-    expires_at: Option<UnixMillis>,
-    tag: ValueTag,
-    mark: u8,
-}
-
-impl Candidate {
-    /// Whether the key expires, and not only all fields of its hash.
-    fn expires(&self, server: &Server) -> bool {
-        if ![ValueType::Hash.tag(), ValueType::Hash.root_tag()].contains(&self.tag) {
-            return self.expires_at.is_some();
+impl Round {
+    fn note(&mut self, rank: Rank, victim: impl FnOnce() -> Victim) {
+        self.keys += 1;
+        if self.sample.len() < KEPT {
+            self.sample.push(rank);
+        } else if let Some(replaced) = self.sample.get_mut(fastrand::usize(..self.keys)) {
+            *replaced = rank;
         }
-        let Victim { keyspace, key, .. } = &self.victim;
-        let Some(database) = server.databases.of_keyspace(*keyspace) else { return false };
-        let reader = server.databases.keyspace(database).reader();
-        let deadline =
-            reader.read(key, |entry| types::key_deadline(entry.tag, entry.value, entry.expires_at));
-        deadline.is_ok_and(|deadline| deadline.flatten().is_some())
+        if self.lowest.len() < KEPT {
+            self.lowest.push(victim());
+        } else if let Some(mut highest) = self.lowest.peek_mut().filter(|it| rank < it.rank) {
+            *highest = victim();
+        }
+    }
+
+    /// The bound for the next round, and the victims. A round yields twice as many for each of the
+    /// `barren_rounds` before it, as the lowest keys may be locked or written all the time.
+    fn end(mut self, barren_rounds: u32) -> (Option<Rank>, Vec<Victim>) {
+        let wanted = self.keys.div_ceil(SHARE);
+        let bound = (wanted > KEPT).then(|| *self.sample.select_nth_unstable(KEPT / SHARE).1);
+        let mut victims = self.lowest.into_sorted_vec();
+        victims.truncate(wanted << barren_rounds);
+        (bound, victims)
     }
 }
 
@@ -130,164 +129,118 @@ impl Walk {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
     }
 
-    /// Visits some more keys, and finds victims among them.
+    pub fn is_between_rounds(&self) -> bool {
+        self.round.position == LogPosition::default()
+    }
+
+    pub fn drop_outdated_victims(&mut self) {
+        if clock::monotonic() > self.outdated_at {
+            self.victims.clear();
+        }
+    }
+
+    /// Visits some more keys, and finds victims among them. `barren_rounds` is the number of rounds
+    /// since the last removal.
     ///
     /// # Errors
     /// If the store is closed.
-    pub fn step(&mut self, server: &Server, policy: EvictionPolicy) -> aryavarth::Result<Step> {
-        let visited = if is_volatile(policy) { Visited::Expiring } else { Visited::All };
-        if self.position == LogPosition::default() {
-            // A key and the eviction of another one are two versions. So new keys may be evicted until
-            // there are half as many as there were keys.
-            self.last_version = Sequence(server.store.last_version().0 + self.keys[1]);
-        }
-        let (now, last_version) = (server.store.now(), self.last_version);
-        let (mut candidates, mut has_later) = (Vec::new(), false);
-        let led = Scope::led(server);
-        let walked = self.position.walk(&server.store, visited, RECORDS, |record| {
-            let (keyspace, version) = (record.keyspace, record.version);
-            if is_reserved(record.key) || server.databases.of_keyspace(keyspace).is_none() {
-                return ControlFlow::Continue(());
-            }
-            // Only the leader knows how they are used. Their ranks would also exclude the own keys.
-            if !led.has(record.key) {
-                self.met.foreign = true;
-                return ControlFlow::Continue(());
-            }
-            if version > last_version {
-                has_later = true;
-                return ControlFlow::Continue(());
-            }
-            let key = record.key.into();
-            candidates.push(Candidate {
-                victim: Victim {
-                    keyspace,
-                    key,
-                    version,
-                    bytes: record.bytes,
-                    is_root: is_root(record.tag),
-                },
-                rank: rank(policy, record.mark, record.expires_at, now),
-                expires_at: record.expires_at,
-                tag: record.tag,
-                mark: record.mark,
-            });
-            if candidates.len() < KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    pub fn step(
+        &mut self,
+        server: &Server,
+        ranking: &Ranking,
+        barren_rounds: u32,
+    ) -> aryavarth::Result<Step> {
+        let visited = if ranking.is_volatile() { Visited::Expiring } else { Visited::All };
+        let (began, led) = (clock::monotonic(), Scope::led(server));
+        let walked = self.round.position.walk(&server.store, visited, RECORDS, |record| {
+            self.visit(server, ranking, &led, &record);
+            ControlFlow::Continue(())
         })?;
-        if is_volatile(policy) {
-            candidates.retain(|candidate| candidate.expires(server));
-        }
-        self.met.own |= has_later || !candidates.is_empty();
-        self.keys[0] += candidates.len() as u64;
-        self.choose(server, policy, candidates);
-        match walked {
+        let now = clock::monotonic();
+        self.round.time += now.saturating_sub(began);
+        let step = match walked {
             WalkStep::At(position) => {
-                self.position = position;
-                Ok(Step::Within)
+                self.round.position = position;
+                Step::Within
             }
             WalkStep::End => {
-                if self.victims.is_empty() {
-                    // The ranks of keys that are gone may exclude all others.
-                    self.ranks = Ranks::default();
-                }
-                self.position = LogPosition::default();
-                self.keys = [0, self.keys[0]];
-                Ok(Step::AtEnd { met: std::mem::take(&mut self.met) })
+                let round = std::mem::take(&mut self.round);
+                let (met, time) = (round.met, round.time);
+                let (bound, victims) = round.end(barren_rounds);
+                (self.bound, self.round_time) = (bound, time);
+                self.victims.extend(victims);
+                Step::AtEnd { met }
             }
-        }
-    }
-
-    /// Adds the candidates with the lowest ranks to the victims.
-    fn choose(&mut self, server: &Server, policy: EvictionPolicy, candidates: Vec<Candidate>) {
-        for Candidate { victim, rank, mark, .. } in &candidates {
-            self.ranks.count(*rank);
-            if is_lru(policy)
-                && mark & IS_USED != 0
-                && let Some(database) = server.databases.of_keyspace(victim.keyspace)
-            {
-                let keyspace = server.databases.keyspace(database);
-                keyspace.change_mark(&victim.key, |mark| mark & !IS_USED);
-            }
-        }
-        let highest = self.ranks.highest_evicted(policy);
-        let mut chosen = candidates;
-        // If nearly all keys were used a moment ago, a few of them have to go.
-        let is_spared = |rank: usize| {
-            is_lru(policy) && rank > 0 && rank == highest && fastrand::u32(..LEAST_SHARE_OF_LRU) > 0
         };
-        chosen.retain(|candidate| candidate.rank <= highest && !is_spared(candidate.rank));
-        if policy == EvictionPolicy::VolatileTtl {
-            chosen.sort_by_key(|candidate| candidate.expires_at);
-        }
-        self.victims.extend(chosen.into_iter().map(|candidate| candidate.victim));
+        self.outdated_at = now + self.round_time * LIFETIME;
+        Ok(step)
     }
-}
 
-/// Whether the policy evicts only keys that expire.
-pub fn is_volatile(policy: EvictionPolicy) -> bool {
-    use EvictionPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
-    matches!(policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
-}
-
-pub fn is_lru(policy: EvictionPolicy) -> bool {
-    matches!(policy, EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru)
-}
-
-fn rank(
-    policy: EvictionPolicy,
-    mark: u8,
-    expires_at: Option<UnixMillis>,
-    now: UnixMillis,
-) -> usize {
-    use EvictionPolicy::{
-        AllKeysLfu, AllKeysLru, AllKeysRandom, NoEviction, VolatileLfu, VolatileLru,
-        VolatileRandom, VolatileTtl,
-    };
-    match policy {
-        AllKeysLru | VolatileLru if mark & IS_USED == 0 => 0,
-        AllKeysLru | VolatileLru | AllKeysLfu | VolatileLfu => usize::from(mark),
-        AllKeysRandom | VolatileRandom | NoEviction => fastrand::usize(..RANKS),
-        VolatileTtl => {
-            let left = expires_at.map_or(u64::MAX, |at| at.0.saturating_sub(now.0)).max(1);
-            // Twice the binary logarithm.
-            let exponent = left.ilog2();
-            let half = if exponent > 0 { left >> (exponent - 1) & 1 } else { 0 };
-            (2 * exponent as usize + half as usize).min(RANKS - 1)
+    fn visit(&mut self, server: &Server, ranking: &Ranking, led: &Scope, record: &CurrentRecord) {
+        let CurrentRecord { keyspace, key, version, mark, .. } = *record;
+        if is_reserved(key) || server.databases.of_keyspace(keyspace).is_none() {
+            return;
+        }
+        // Only the leader knows how a key is used.
+        if !led.has(key) {
+            self.round.met.foreign = true;
+            return;
+        }
+        let Some(rank) = rank(server, ranking, record) else { return };
+        self.round.met.own = true;
+        let victim =
+            || Victim { rank, keyspace, key: key.into(), version, usage: ranking.usage(mark) };
+        if self.bound.is_some_and(|bound| rank < bound) {
+            self.victims.push_back(victim());
+        } else {
+            self.round.note(rank, victim);
         }
     }
 }
 
-/// How many of the last keys had each rank.
-struct Ranks {
-    counts: [u32; RANKS],
-    total: u32,
-}
-
-impl Default for Ranks {
-    fn default() -> Ranks {
-        Ranks { counts: [0; RANKS], total: 0 }
-    }
-}
-
-impl Ranks {
-    fn count(&mut self, rank: usize) {
-        self.counts[rank] += 1;
-        self.total += 1;
-        if self.total >= COUNTED {
-            self.counts.iter_mut().for_each(|count| *count /= 2);
-            self.total = self.counts.iter().sum();
+/// `None` if the policy does not cover the key, or the key is gone.
+fn rank(server: &Server, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> {
+    let (mut written, mut deadline) = (record.version, record.expires_at);
+    // The record of a hash also expires if only all its fields do.
+    if is_root(record.tag) || (ranking.is_volatile() && record.tag == ValueType::Hash.tag()) {
+        let keyspace = server.databases.keyspace(server.databases.of_keyspace(record.keyspace)?);
+        let read = keyspace.reader().read(record.key, |entry| {
+            let deadline = types::key_deadline(entry.tag, entry.value, entry.expires_at);
+            (deadline, CollectionId::of_record(entry.tag, entry.value))
+        });
+        let id;
+        (deadline, id) = read.ok()??;
+        // A write of an element leaves the root as it is.
+        if let Some(collection) = id.and_then(|id| server.data_limit.size.collection(id)) {
+            written = written.max(collection.version);
         }
     }
+    (deadline.is_some() || !ranking.is_volatile())
+        .then(|| ranking.rank(record.mark, written, deadline))
+}
 
-    /// The highest rank of a key that is evicted.
-    fn highest_evicted(&self, policy: EvictionPolicy) -> usize {
-        let share = if is_lru(policy) { LEAST_SHARE_OF_LRU } else { LEAST_SHARE };
-        let least = self.total.div_ceil(share);
-        let mut below = 0;
-        let is_enough = |count: &u32| {
-            below += count;
-            below >= least
-        };
-        self.counts.iter().position(is_enough).unwrap_or(RANKS - 1)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A round over keys whose ranks fall along the log.
+    fn round(keys: u64) -> Round {
+        let mut round = Round::default();
+        for rank in (0..keys).rev().map(|number| [number, 0, 0]) {
+            let (keyspace, version) = (KeyspaceNumber::DEFAULT, Sequence(1));
+            round.note(rank, || Victim { rank, keyspace, key: Box::new([]), version, usage: 0 });
+        }
+        round
+    }
+
+    #[test]
+    fn a_round_yields_the_lowest_ranks_wherever_they_are() {
+        let ranks = |victims: Vec<Victim>| victims.iter().map(|it| it.rank[0]).collect::<Vec<_>>();
+        let (bound, victims) = round(24).end(0);
+        assert_eq!((bound, ranks(victims)), (None, vec![0, 1, 2]));
+        assert_eq!(ranks(round(3).end(1).1), [0, 1]);
+        let (bound, victims) = round(80_000).end(0);
+        assert!((7000..13_000).contains(&bound.unwrap()[0]), "{bound:?}");
+        assert_eq!(ranks(victims), Vec::from_iter(0..KEPT as u64));
     }
 }

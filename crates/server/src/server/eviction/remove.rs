@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use aryavarth::Effect;
 
-use super::choose::{Victim, Walk, is_lru};
-use super::uses::IS_USED;
-use crate::config::{EvictionPolicy, KeyEvents};
-use crate::server::Server;
-use crate::value::elements::{CollectionId, Part};
+use super::choose::{Victim, Walk};
+use super::rank::Ranking;
+use crate::config::KeyEvents;
+use crate::server::{Server, data_limit};
+use crate::value::elements::CollectionId;
+use crate::value::footprint::{self, Measured};
 use crate::write_path::{BatchId, QueueId, State, planted};
 
 /// Maximum number of keys that a step removes. They are checked while their queue is locked.
 const AT_ONCE: usize = 256;
-/// Number of elements that are measured to estimate the size of a large collection.
-const SAMPLES: u64 = 8;
 
 /// What a step has removed.
 #[derive(Default)]
@@ -23,7 +22,7 @@ pub struct Removed {
     pub batches: Vec<BatchId>,
     /// Number of keys.
     pub keys: u64,
-    /// Length of their records.
+    /// Their size, as the limit counts it.
     pub bytes: u64,
     /// The large collections among them.
     pub collections: Vec<CollectionId>,
@@ -36,29 +35,28 @@ pub struct Busy;
 /// Removes victims of `walk` until they have at least `wanted` bytes, but only some at once.
 ///
 /// # Errors
-/// If a command has locked all keys.
+/// If a command has locked all keys, or the server has begun to load or follow.
 pub fn remove_some(
     server: &Server,
     walk: &mut Walk,
-    policy: EvictionPolicy,
+    ranking: &Ranking,
     wanted: u64,
 ) -> Result<Removed, Busy> {
-    let (mut by_queue, mut bytes) = (BTreeMap::<QueueId, Vec<Victim>>::new(), 0);
+    let (mut by_queue, mut bytes) = (BTreeMap::<QueueId, Vec<(Victim, u64)>>::new(), 0);
     for _ in 0..AT_ONCE {
         let next = (bytes < wanted).then(|| walk.next_victim()).flatten();
-        let Some(mut victim) = next else { break };
-        if victim.is_root {
-            victim.bytes += elements_size(server, &victim).unwrap_or(0);
-        }
-        bytes += victim.bytes;
-        by_queue.entry(server.write_queues.queue_of(&victim.key)).or_default().push(victim);
+        let Some(victim) = next else { break };
+        let Some(size) = size(server, &victim) else { continue };
+        bytes += size;
+        by_queue.entry(server.write_queues.queue_of(&victim.key)).or_default().push((victim, size));
     }
     let (mut removed, mut is_busy) = (Removed::default(), false);
     for (queue_id, victims) in by_queue {
+        let is_suspended = data_limit::is_suspended(server);
         let mut state = server.write_queues.of(queue_id).lock();
-        if state.locks().cover_all() {
+        if is_suspended || state.locks().cover_all() {
             is_busy = true;
-            walk.put_back(victims.into_iter());
+            walk.put_back(victims.into_iter().map(|(victim, _)| victim));
             continue;
         }
         // The leader of another shard evicts its keys.
@@ -69,9 +67,9 @@ pub fn remove_some(
             state.propose_gathered();
         }
         let before = removed.keys;
-        for victim in victims {
-            if !is_lru(policy) || !takes_back_use(server, &victim) {
-                remove(server, &mut state, &victim, &mut removed);
+        for (victim, size) in victims {
+            if !was_used(server, ranking, &victim) {
+                remove(server, &mut state, (&victim, size), &mut removed);
             }
         }
         if removed.keys > before {
@@ -83,36 +81,34 @@ pub fn remove_some(
     if is_busy && removed.keys == 0 { Err(Busy) } else { Ok(removed) }
 }
 
-/// Estimates the size of the elements of a large collection from the first ones. `None` if it is gone.
-fn elements_size(server: &Server, victim: &Victim) -> Option<u64> {
-    let keyspace = server.databases.keyspace(server.databases.of_keyspace(victim.keyspace)?);
-    let id = keyspace.reader().read(&victim.key, |entry| CollectionId::of_root(entry.value));
-    let id = id.ok().flatten().flatten()?;
-    let (elements, range) =
-        (server.databases.elements(), id.key(Part::Owner, &[])..id.end_of_all());
-    let count = elements.count(range.clone()).ok()?;
-    let (mut first, mut bytes) = (elements.range(range), 0);
-    let samples = count.min(SAMPLES);
-    for _ in 0..samples {
-        bytes += first.next_ref().ok()??.stored_bytes();
-    }
-    Some(count.saturating_mul(bytes) / samples.max(1))
+/// The size of a victim with its elements. `None` if it is gone.
+fn size(server: &Server, Victim { keyspace, key, .. }: &Victim) -> Option<u64> {
+    let keyspace = server.databases.keyspace(server.databases.of_keyspace(*keyspace)?);
+    let read = keyspace.reader().read(key, |entry| {
+        let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
+        let id = CollectionId::of_record(entry.tag, entry.value);
+        (bytes + footprint::deadline(entry.expires_at), id)
+    });
+    let (bytes, id) = read.ok()??;
+    let collection = id.and_then(|id| server.data_limit.size.collection(id));
+    Some(bytes + collection.map_or(0, |collection| collection.bytes))
 }
 
-/// Whether a key was used since it was chosen. As on the walk, that saves it once.
-fn takes_back_use(server: &Server, victim: &Victim) -> bool {
-    let Some(database) = server.databases.of_keyspace(victim.keyspace) else { return false };
-    let keyspace = server.databases.keyspace(database);
-    let is_used = keyspace.mark(&victim.key) & IS_USED != 0;
-    if is_used {
-        keyspace.change_mark(&victim.key, |mark| mark & !IS_USED);
-    }
-    is_used
+/// Whether a key was used since it was chosen.
+fn was_used(server: &Server, ranking: &Ranking, victim: &Victim) -> bool {
+    server.databases.of_keyspace(victim.keyspace).is_some_and(|database| {
+        ranking.usage(server.databases.keyspace(database).mark(&victim.key)) > victim.usage
+    })
 }
 
 /// Adds the removal of a victim to the open batch, unless the key is locked, or was written since it was
 /// chosen.
-fn remove(server: &Server, state: &mut State, victim: &Victim, removed: &mut Removed) {
+fn remove(
+    server: &Server,
+    state: &mut State,
+    (victim, size): (&Victim, u64),
+    removed: &mut Removed,
+) {
     let Victim { keyspace, key, version, .. } = victim;
     let Some(database) = server.databases.of_keyspace(*keyspace) else { return };
     if state.find(*keyspace, key).is_some() || state.locks().cover(key) {
@@ -134,6 +130,6 @@ fn remove(server: &Server, state: &mut State, victim: &Victim, removed: &mut Rem
     server.notifier.note_event(&mut notes, KeyEvents::EVICTED, "evicted", database, key);
     state.annotate(notes);
     removed.keys += 1;
-    removed.bytes += victim.bytes;
+    removed.bytes += size;
     removed.collections.extend(collection);
 }

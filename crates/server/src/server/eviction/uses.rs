@@ -2,11 +2,11 @@
 //! each key.
 //!
 //! ```text
-//!  lru, ttl, random   │ used since the walk passed: 1 bit │ number of a moment: 4 bits, 15 is now │
-//!  lfu                │ a logarithmic counter: 5 bits                                             │
+//!  lru, ttl, random   the number of a moment; 31 is now
+//!  lfu                a logarithmic counter
 //! ```
 //!
-//! Moments are renumbered while time passes, so 15 numbers cover hours. Counters fade by one each minute,
+//! Moments are renumbered while time passes, so 31 numbers cover days. Counters fade by one each minute,
 //! as in Redis. Both need a pass over all marks, which takes less than a hundredth of the time.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -15,16 +15,14 @@ use std::time::Duration;
 use aryavarth::{Keyspace, KvStore, MARKS, Sequence};
 use parking_lot::Mutex;
 
-use super::timeline::Timeline;
+use super::timeline::{Point, Timeline};
 use crate::clock;
 use crate::config::EvictionPolicy;
 
-/// The bit of a key that was used since the walk passed it.
-pub const IS_USED: u8 = 1 << 4;
 /// The number of the present moment. 0 is for keys that were not used since they were written.
-const NOW: u8 = IS_USED - 1;
+const NOW: u8 = MARKS as u8 - 1;
 /// Minimum time between two moments.
-const MOMENT: Duration = Duration::from_millis(500);
+const MOMENT: Duration = Duration::from_millis(50);
 /// Passes over all marks take at most one part in this many of the time.
 const PASS_SHARE: u32 = 100;
 /// How often counters fade.
@@ -59,6 +57,15 @@ impl Kept {
     }
 }
 
+/// A period in which keys were used. The default precedes all others.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Moment {
+    /// In microseconds of the monotonic clock, plus 1.
+    pub began: u64,
+    /// The last write before its end.
+    pub last_version: Sequence,
+}
+
 /// The counters of Redis that 5 bits stand for. A new key has the first one.
 const COUNTERS: [u8; MARKS] = [
     5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 17, 19, 21, 24, 27, 30, 34, 38, 43, 48, 54, 61, 69, 78,
@@ -80,8 +87,8 @@ pub struct Uses {
 }
 
 struct History {
-    /// The ends of moments 1 to 14, without those that have not begun.
-    moments: Timeline<()>,
+    /// The ends of moments 1 to 30, without those that have not begun, and the last write of each.
+    moments: Timeline<Sequence>,
     writes: Timeline<Sequence>,
     next_pass: Duration,
     /// Number of times that counters have faded.
@@ -114,7 +121,7 @@ impl Uses {
                 if !self.has_present.load(Ordering::Relaxed) {
                     self.has_present.store(true, Ordering::Relaxed);
                 }
-                keyspace.change_mark(key, |_| IS_USED | NOW);
+                keyspace.change_mark(key, |_| NOW);
             }
             Kept::Counts => keyspace.change_mark(key, counted),
         }
@@ -152,7 +159,7 @@ impl Uses {
                     history.next_pass = now + MOMENT;
                     return;
                 }
-                history.begin_moment(now)
+                history.begin_moment(now, version)
             }
             Kept::Counts => {
                 history.fadings += 1;
@@ -176,31 +183,47 @@ impl Uses {
         let since = |at: Duration| now.saturating_sub(at);
         let write = history.writes.points().iter().find(|point| point.value >= version);
         let since_write = write.map_or(Duration::ZERO, |point| since(point.at));
-        since_write.min(match mark & NOW {
+        since_write.min(match mark {
             0 => Duration::MAX,
             NOW => Duration::ZERO,
-            moment => history.end_of(moment).map_or(Duration::MAX, since),
+            moment => history.end_of(moment).map_or(Duration::MAX, |end| since(end.at)),
         })
+    }
+
+    /// The moment for which each mark stands.
+    pub fn moments(&self, store: &KvStore) -> [Moment; MARKS] {
+        let history = self.history.lock();
+        let mut moments = [Moment::default(); MARKS];
+        for mark in 1..=NOW {
+            let last_version = match mark {
+                NOW => Some(store.last_version()),
+                _ => history.end_of(mark).map(|end| end.value),
+            };
+            let began = history.end_of(mark - 1).map_or(0, |end| end.at.as_micros() as u64) + 1;
+            moments[usize::from(mark)] =
+                Moment { began, last_version: last_version.unwrap_or_default() };
+        }
+        moments
     }
 }
 
 impl History {
     /// Ends the present moment. Returns the new numbers of the moments.
-    fn begin_moment(&mut self, now: Duration) -> [u8; MARKS] {
-        // The latest moment that has ended is 14, the one before it 13, and so on. If one is dropped, its
+    fn begin_moment(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
+        // The latest moment that has ended is 30, the one before it 29, and so on. If one is dropped, its
         // keys belong to the next one, and earlier moments keep their numbers.
-        let last_kept = self.moments.add(now, ()).map_or(0, |dropped| dropped as u8 + 1);
+        let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
         std::array::from_fn(|mark| {
-            let (used, moment) = (mark as u8 & IS_USED, mark as u8 & NOW);
-            used | if moment <= last_kept { moment } else { moment - 1 }
+            let moment = mark as u8;
+            if moment <= last_kept { moment } else { moment - 1 }
         })
     }
 
     /// When a moment ended.
-    fn end_of(&self, moment: u8) -> Option<Duration> {
+    fn end_of(&self, moment: u8) -> Option<Point<Sequence>> {
         let points = self.moments.points();
         let from_end = usize::from(NOW - moment);
-        Some(points[points.len().checked_sub(from_end)?].at)
+        Some(points[points.len().checked_sub(from_end)?])
     }
 }
 
@@ -254,16 +277,19 @@ mod tests {
         let mut marks: Vec<u8> = Vec::new();
         const SECONDS: u64 = 5000;
         for second in 1..=SECONDS {
-            marks.push(IS_USED | NOW);
-            let new = history.begin_moment(Duration::from_secs(second));
+            marks.push(NOW);
+            let new = history.begin_moment(Duration::from_secs(second), Sequence(second));
             marks.iter_mut().for_each(|mark| *mark = new[usize::from(*mark)]);
         }
         for (second, mark) in (1..).zip(&marks) {
-            assert_eq!(mark & IS_USED, IS_USED);
-            let (idle, known) = (SECONDS - second, history.end_of(mark & NOW).unwrap());
+            let (idle, known) = (SECONDS - second, history.end_of(*mark).unwrap().at);
             let shown = SECONDS - known.as_secs();
             assert!(shown <= idle && idle <= shown * 4 + 4, "{idle} seconds are shown as {shown}");
         }
-        assert_eq!(history.begin_moment(Duration::from_secs(SECONDS + 1))[0], 0, "not used");
+        assert_eq!(
+            history.begin_moment(Duration::from_secs(SECONDS + 1), Sequence(0))[0],
+            0,
+            "not used"
+        );
     }
 }

@@ -84,7 +84,10 @@ pub(super) fn clients(page: &mut Page, server: &Server) {
 pub(super) fn memory(page: &mut Page, server: &Server) {
     let store = server.store.stats();
     let clients = server.memory.total() as u64;
-    let used = store.index_bytes + clients;
+    let allocated = store.index_bytes + clients;
+    // Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
+    let counted = server.data_limit.used(server);
+    let (used, dataset) = (counted.unwrap_or(allocated), counted.unwrap_or(0));
     let (resident, peak) = (process::resident_memory(), process::peak_memory());
     let mapped = process::mapped_files();
     // The operating system frees mapped memory when it needs some.
@@ -94,11 +97,11 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.bytes("used_memory_rss", resident);
     page.bytes("used_memory_peak", peak.max(used));
     page.line("used_memory_peak_perc", percent(used, peak.max(used)));
-    page.line("used_memory_overhead", used);
+    page.line("used_memory_overhead", used - dataset);
     page.line("used_memory_startup", 0);
-    page.line("used_memory_dataset", 0);
-    page.line("used_memory_dataset_perc", percent(0, used));
-    page.line("allocator_allocated", used);
+    page.line("used_memory_dataset", dataset);
+    page.line("used_memory_dataset_perc", percent(dataset, used));
+    page.line("allocator_allocated", allocated);
     page.line("allocator_active", own);
     page.line("allocator_resident", own);
     page.bytes("total_system_memory", system::total_memory());
@@ -110,8 +113,8 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("number_of_libraries", 0);
     page.bytes("maxmemory", server.config.current().maxmemory.0);
     page.line("maxmemory_policy", server.config.current().maxmemory_policy.word());
-    page.line("mem_fragmentation_ratio", ratio(own, used));
-    page.line("mem_fragmentation_bytes", own.saturating_sub(used));
+    page.line("mem_fragmentation_ratio", ratio(own, allocated));
+    page.line("mem_fragmentation_bytes", own.saturating_sub(allocated));
     page.line("mem_not_counted_for_evict", 0);
     page.line("mem_replication_backlog", 0);
     page.line("mem_clients_slaves", 0);
@@ -121,6 +124,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("active_defrag_running", 0);
     page.line("lazyfree_pending_objects", 0);
     page.line("lazyfreed_objects", 0);
+    page.line("aryavarth_counting_data", u8::from(server.store.is_counting()));
     page.line("aryavarth_mapped_log_bytes", mapped);
     page.line("aryavarth_mapped_log_human", human(mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);

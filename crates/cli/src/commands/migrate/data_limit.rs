@@ -1,0 +1,44 @@
+//! Checks that the data fits into the `maxmemory` of the new server. That server ignores the limit
+//! while it follows, and would evict keys or refuse writes right after the move.
+
+use indicatif::HumanBytes;
+
+use super::POLL_INTERVAL;
+use super::servers::Target;
+use crate::arguments::Migrate;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::remote::Info;
+
+/// Fails if a node has more data than its limit, unless the user accepts that.
+pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
+    if arguments.allow_over_maxmemory {
+        return Ok(());
+    }
+    for mut link in target.reachable_nodes()? {
+        let mut info = Info::ask(&mut link, "memory")?;
+        while info.number("aryavarth_counting_data") == Some(1) {
+            std::thread::sleep(POLL_INTERVAL);
+            info = Info::ask(&mut link, "memory")?;
+        }
+        let [used, limit] = ["used_memory", "maxmemory"].map(|it| info.number(it).unwrap_or(0));
+        if limit == 0 || used <= limit {
+            continue;
+        }
+        let outcome = match info.get("maxmemory_policy") {
+            Some("noeviction") => "refuse writes",
+            Some(policy) if policy.starts_with("volatile") => "evict keys or refuse writes",
+            _ => "evict keys",
+        };
+        let (name, size, limit) = (link.name(), HumanBytes(used), HumanBytes(limit));
+        let text = format!(
+            "{name} has {size} of data, and a maxmemory of {limit}: it would {outcome} after the move"
+        );
+        let advice = format!(
+            "it still follows the old server; raise its maxmemory above {used} and repeat this \
+             command, or accept that with --allow-over-maxmemory"
+        );
+        return Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, advice));
+    }
+    Ok(())
+}
