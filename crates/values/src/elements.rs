@@ -15,6 +15,7 @@
 //! A field of a hash is in the part `Names` while it never expires. A field with a deadline is in
 //! `Expiring` instead, and once more in `Deadlines`, which finds the fields that have expired.
 
+mod agreement;
 mod check;
 pub mod root;
 
@@ -26,6 +27,8 @@ use aryavarth::{KeyspaceNumber, UnixMillis};
 use aryavarth_topology::Slot;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::agreement::{Balance, require};
+pub use self::agreement::{Contradiction, contradiction};
 use crate::stream::ElementKey;
 
 /// Length of the braces, the slot tag and the number.

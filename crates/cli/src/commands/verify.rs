@@ -1,5 +1,7 @@
-//! `verify`: checks all data of a store or of a cluster's backup. The store is not opened, so that
-//! nothing changes, and so that a corrupt store can be checked.
+//! `verify`: checks all data of a store or of a cluster's backup. It changes nothing. The files are
+//! checked without opening the store, so that a corrupt store can be checked.
+
+mod collections;
 
 use std::path::Path;
 
@@ -7,6 +9,7 @@ use aryavarth::{Error, verify_directory};
 use indicatif::HumanBytes;
 use serde_json::{Map, Value, json};
 
+use self::collections::Inconsistent;
 use super::Context;
 use crate::backup_set::{self, Set};
 use crate::exit::Exit;
@@ -20,6 +23,7 @@ struct Checked {
     parts: (&'static str, u64),
     bytes: u64,
     damage: Vec<Error>,
+    inconsistent: Vec<Inconsistent>,
 }
 
 /// Runs the command. Fails with [`Exit::Damage`] after it has printed all corrupt places.
@@ -33,10 +37,13 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
         progress.update(step.done, Some(step.total));
     })?;
     drop(progress);
-    let advice = advice(&report.corruption, context);
+    let (inconsistent, advice) = match report.corruption.is_empty() {
+        true => (collections::check(context, directory)?, collections::ADVICE.to_owned()),
+        false => (Vec::new(), advice(&report.corruption, context)),
+    };
     let parts = ("segment", report.segments);
     let (records, bytes, damage) = (report.records, report.bytes, report.corruption);
-    show_result(&Checked { records, parts, bytes, damage }, &advice, output)
+    show_result(&Checked { records, parts, bytes, damage, inconsistent }, &advice, output)
 }
 
 fn run_on_backup(directory: &Path, output: &mut Output) -> Result<()> {
@@ -44,7 +51,11 @@ fn run_on_backup(directory: &Path, output: &mut Output) -> Result<()> {
     let damage = damage_in(&set)?;
     let (records, bytes) = (set.manifest.records(), set.manifest.bytes());
     let parts = ("shard", set.manifest.shards.len() as u64);
-    show_result(&Checked { records, parts, bytes, damage }, USE_ANOTHER, output)
+    show_result(
+        &Checked { records, parts, bytes, damage, inconsistent: Vec::new() },
+        USE_ANOTHER,
+        output,
+    )
 }
 
 const USE_ANOTHER: &str = "a corrupt backup cannot be restored: use another one";
@@ -67,30 +78,34 @@ pub fn check(set: &Set) -> Result<()> {
 }
 
 fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<()> {
-    let Checked { records, parts: (part, parts), bytes, damage } = checked;
+    let Checked { records, parts: (part, parts), bytes, damage, inconsistent } = checked;
+    let places = (damage.len() + inconsistent.len()) as u64;
     match output.style() {
         Style::Json => {
             let mut json = Map::new();
             json.insert("records".to_owned(), json!(records));
             json.insert(format!("{part}s"), json!(parts));
             json.insert("bytes".to_owned(), json!(bytes));
-            json.insert("damage".to_owned(), damage.iter().map(place).collect());
+            let all = damage.iter().map(place).chain(inconsistent.iter().map(Inconsistent::json));
+            json.insert("damage".to_owned(), all.collect());
             output.json(&json)?;
         }
         Style::Text => {
-            for error in damage {
-                output.line(&finding(error))?;
+            for line in
+                damage.iter().map(finding).chain(inconsistent.iter().map(Inconsistent::line))
+            {
+                output.line(&line)?;
             }
             output.line(&format!(
                 "checked {} in {}, {}: {}",
                 counted(*records, "record"),
                 counted(*parts, part),
                 HumanBytes(*bytes),
-                if damage.is_empty() { "all intact" } else { "corrupt" },
+                if places == 0 { "all intact" } else { "corrupt" },
             ))?;
         }
     }
-    match damage.len() as u64 {
+    match places {
         0 => Ok(()),
         places => {
             let failure =

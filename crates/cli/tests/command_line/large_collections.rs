@@ -62,6 +62,20 @@ fn records(bytes: &[u8]) -> Vec<Value> {
 }
 
 #[test]
+fn verify_finds_a_collection_that_contradicts_itself() {
+    let place = Place::new();
+    let store = KvStore::open(place.store()).unwrap();
+    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    // The member is missing in the index of scores.
+    write(&store, "ranks", (ValueType::SortedSet, Part::Names), &[(name_suffix(b"a"), "12345678")]);
+    store.close().unwrap();
+    let verified = place.run(&["verify"]).failure();
+    let text = String::from_utf8_lossy(&verified.get_output().stdout);
+    let line = "ranks\" in keyspace default: its members and its index of scores differ\n";
+    assert!(text.contains(line) && text.ends_with("corrupt\n"), "{text}");
+}
+
+#[test]
 fn collections_of_a_server_are_whole() {
     let (place, long) = (Place::new(), "x".repeat(100));
     let server = Server::start(&place, &[]);
@@ -81,6 +95,7 @@ fn collections_of_a_server_are_whole() {
     let elements: u64 = place.text(&["--keyspace", "elements", "count"]).trim().parse().unwrap();
     assert!(elements >= 625, "the server has stored large collections as one record");
     assert_eq!(place.text(&["count"]), "5\n");
+    assert!(place.text(&["verify"]).ends_with("all intact\n"));
     assert_eq!(place.json(&["stats"])["keys"], 5);
     assert_eq!(place.text(&["get", "string"]), format!("{text}\n"));
     assert!(!place.text(&["keyspaces"]).contains("elements"));

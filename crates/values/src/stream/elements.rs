@@ -250,7 +250,7 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
 }
 
 /// The consumer with this value. `None` if it is malformed.
-fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
+pub(super) fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
     Some(Consumer {
         name: name.to_vec(),
         seen_at: unfold_sign(read_number(&mut value)?),

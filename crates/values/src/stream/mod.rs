@@ -22,6 +22,7 @@ mod id;
 mod nodes;
 mod packed_entries;
 mod progress;
+mod tally;
 mod trim;
 
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub use self::group::{Consumer, Group, Groups, Pending};
 pub use self::id::{IdError, StreamId};
 pub use self::packed_entries::StreamEntries;
 pub use self::progress::Extent;
+pub(crate) use self::tally::StreamTally;
 pub use self::trim::{DEFAULT_LIMIT, Precision, Threshold, Trim, Trimming};
 
 use super::elements::{Element, Part, Put, Scattered, suffix};

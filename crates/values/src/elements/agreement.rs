@@ -1,0 +1,233 @@
+//! Checks that the records of a large collection agree with each other, for `aryavarth verify`.
+//!
+//! Checksums do not find a collection whose records were written wrongly. The check reads each element
+//! once, and keeps only sums: two parts that must list the same elements must have the same sum of hashes.
+
+use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
+use aryavarth_topology::ValueType;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{CollectionId, ElementRef, Part, name, owner, root, split_deadline};
+use crate::stream::StreamTally;
+
+/// The first thing that is wrong with a collection, as a clause for a message.
+pub type Contradiction = &'static str;
+
+/// The difference of two multisets, of which one is added and the other one is subtracted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Balance(u64);
+
+impl Balance {
+    /// Adds an element `times` times. It consists of these pieces.
+    pub(crate) fn add(&mut self, pieces: &[&[u8]], times: u64) {
+        self.0 = self.0.wrapping_add(xxh3_64(&pieces.concat()).wrapping_mul(times));
+    }
+
+    pub(crate) fn subtract(&mut self, pieces: &[&[u8]]) {
+        self.0 = self.0.wrapping_sub(xxh3_64(&pieces.concat()));
+    }
+
+    pub(crate) fn is_even(self) -> bool {
+        self.0 == 0
+    }
+}
+
+/// Fails with `contradiction` unless the condition holds.
+pub(crate) fn require(holds: bool, contradiction: Contradiction) -> Result<(), Contradiction> {
+    if holds { Ok(()) } else { Err(contradiction) }
+}
+
+/// Checks the collection whose root is `record` in `keyspace`. `None` if its records agree.
+///
+/// # Errors
+/// If an element cannot be read.
+pub fn contradiction(
+    elements: &Keyspace,
+    keyspace: KeyspaceNumber,
+    record: &Entry,
+    now: UnixMillis,
+) -> aryavarth::Result<Option<Contradiction>> {
+    let (id, value_type) = (CollectionId::of_root(&record.value), ValueType::of(record.tag));
+    let Some((id, value_type)) = id.zip(value_type) else {
+        return Ok(Some("its root is malformed"));
+    };
+    let owner_key = id.key(Part::Owner, &[]);
+    if elements.get(&owner_key)? != Some(owner(keyspace, &record.key)) {
+        return Ok(Some("its elements do not name this key as their owner"));
+    }
+    let mut tally = Tally::new(value_type, now);
+    let mut range = elements.range(id.end(Part::Owner)..id.end_of_all());
+    while let Some(entry) = range.next_ref()? {
+        let element = ElementRef { key: entry.key, value: entry.value };
+        if let Err(contradiction) = tally.add(element) {
+            return Ok(Some(contradiction));
+        }
+        if element.is_in(Part::Expiring)
+            && tally.live(element.value).is_some()
+            && elements.contains(id.key(Part::Names, element.suffix()))?
+        {
+            return Ok(Some("it has a field with and without a deadline"));
+        }
+    }
+    Ok(tally.finish(root::end(&record.value)).err())
+}
+
+/// What is known of the elements so far.
+struct Tally {
+    value_type: ValueType,
+    now: UnixMillis,
+    /// Number of elements that never expire.
+    lasting: u64,
+    /// The latest deadline of a field that has not expired.
+    last_deadline: Option<UnixMillis>,
+    /// Members by name against members by score, or fields by name against fields by deadline.
+    index: Balance,
+    stream: StreamTally,
+}
+
+impl Tally {
+    fn new(value_type: ValueType, now: UnixMillis) -> Tally {
+        let (index, stream) = Default::default();
+        Tally { value_type, now, lasting: 0, last_deadline: None, index, stream }
+    }
+
+    /// The deadline with which `bytes` begin, unless it has passed. The records of expired fields are
+    /// removed one by one, so they need not agree.
+    fn live(&self, bytes: &[u8]) -> Option<UnixMillis> {
+        split_deadline(bytes).map(|(deadline, _)| deadline).filter(|deadline| *deadline > self.now)
+    }
+
+    fn add(&mut self, element: ElementRef<'_>) -> Result<(), Contradiction> {
+        require(element.is_valid(), "it has a malformed element")?;
+        let (suffix, value) = (element.suffix(), element.value);
+        match self.value_type {
+            ValueType::String if element.is_in(Part::Chunks) => {}
+            ValueType::List if element.is_in(Part::Items) => {}
+            ValueType::Set if element.is_in(Part::Names) && value.is_empty() => {}
+            ValueType::Hash if element.is_in(Part::Names) => {}
+            ValueType::Hash if element.is_in(Part::Expiring) => {
+                if let Some(deadline) = self.live(value) {
+                    self.index.add(&[&deadline.0.to_be_bytes(), name(suffix)], 1);
+                    self.last_deadline = self.last_deadline.max(Some(deadline));
+                }
+                return Ok(());
+            }
+            ValueType::Hash if element.is_in(Part::Deadlines) => {
+                if self.live(suffix).is_some() {
+                    self.index.subtract(&[suffix]);
+                }
+                return Ok(());
+            }
+            ValueType::SortedSet if element.is_in(Part::Names) => {
+                self.index.add(&[value, name(suffix)], 1);
+            }
+            ValueType::SortedSet if element.is_in(Part::Scores) => self.index.subtract(&[suffix]),
+            ValueType::Stream if element.is_in(Part::Stream) => self.stream.add(suffix, value)?,
+            _ => return Err("it has an element of another type"),
+        }
+        self.lasting += 1;
+        Ok(())
+    }
+
+    /// `end` is the time at which the root says that the last field expires.
+    fn finish(self, end: Option<UnixMillis>) -> Result<(), Contradiction> {
+        let indexes = match self.value_type {
+            ValueType::Hash => "its fields and its index of deadlines differ",
+            _ => "its members and its index of scores differ",
+        };
+        require(self.index.is_even(), indexes)?;
+        require(end.is_some() || self.lasting > 0 || self.last_deadline.is_some(), "it is empty")?;
+        let last = self.last_deadline.filter(|_| self.lasting == 0);
+        let agrees = end.filter(|end| *end > self.now) == last;
+        require(agrees, "its key does not expire with its last field")?;
+        if self.value_type == ValueType::Stream { self.stream.finish() } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::KvStore;
+    use aryavarth_topology::Slot;
+
+    use super::*;
+    use crate::elements::{name_suffix, pack_score, position_suffix};
+    use crate::hash::Hash;
+    use crate::sorted_set::SortedSet;
+    use crate::stream::{Group, Groups, Pending, Stream, StreamId};
+    use crate::types::Collection;
+
+    const LONG: &[u8] = &[b'x'; 100];
+
+    struct Stored {
+        elements: Keyspace,
+        id: CollectionId,
+        root: Entry,
+    }
+
+    impl Stored {
+        fn new<C: Collection>(collection: &C) -> Stored {
+            let store = KvStore::in_memory().unwrap();
+            let elements = store.keyspace("elements", Keyspace::ordered()).unwrap();
+            let id = CollectionId::new(Slot::of(b"key"), 7);
+            elements.set(id.key(Part::Owner, &[]), owner(KeyspaceNumber::DEFAULT, b"key")).unwrap();
+            collection.scatter(&mut |part, suffix, value| {
+                elements.set(id.key(part, suffix), value).unwrap();
+            });
+            store.set("key", id.root_until(collection.end())).unwrap();
+            let mut root = store.get_entry("key").unwrap().unwrap();
+            root.tag = C::TYPE.root_tag();
+            Stored { elements, id, root }
+        }
+
+        fn check(&self) -> Option<Contradiction> {
+            contradiction(&self.elements, KeyspaceNumber::DEFAULT, &self.root, UnixMillis(5))
+                .unwrap()
+        }
+
+        /// Checks that the collection agrees with itself, but not without any one of its records.
+        fn needs_each_record(&self) {
+            assert_eq!(self.check(), None);
+            let all: Vec<Entry> = self.elements.iter().map(Result::unwrap).collect();
+            for Entry { key, value, .. } in all {
+                self.elements.remove(&key).unwrap();
+                assert!(self.check().is_some(), "{}", key.escape_ascii());
+                self.elements.set(key, value).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn members_agree_with_their_scores() {
+        let set = Stored::new(&[(LONG, -1.5), (b"b", 2.0)].into_iter().collect::<SortedSet>());
+        set.needs_each_record();
+        set.elements.set(set.id.named_key(Part::Names, b"b"), pack_score(3.0)).unwrap();
+        assert_eq!(set.check(), Some("its members and its index of scores differ"));
+        set.elements.set(set.id.key(Part::Items, &position_suffix(1)), "").unwrap();
+        assert_eq!(set.check(), Some("it has an element of another type"));
+    }
+
+    #[test]
+    fn fields_agree_with_their_deadlines() {
+        let mut hash = Hash::default();
+        hash.set(b"a", LONG, Some(UnixMillis(7)));
+        hash.set(b"b", b"", Some(UnixMillis(9)));
+        let mut hash = Stored::new(&hash);
+        hash.needs_each_record();
+        hash.root.value = hash.id.expiring_root(UnixMillis(7));
+        assert_eq!(hash.check(), Some("its key does not expire with its last field"));
+        hash.elements.set(hash.id.key(Part::Names, &name_suffix(b"b")), "").unwrap();
+        assert_eq!(hash.check(), Some("it has a field with and without a deadline"));
+    }
+
+    #[test]
+    fn a_stream_agrees_with_its_counters() {
+        let mut stream = Stream::default();
+        (1..=150).for_each(|id| stream.append(StreamId::new(id, 0), &[b"f", b"v"]));
+        let mut group = Group::default();
+        group.insert(0, b"consumer", 5);
+        let pending = Pending { consumer: 0, delivered_at: 5, deliveries: 1 };
+        group.pending.insert(StreamId::new(1, 0), pending);
+        stream.set_groups(&Groups::from([(b"g".to_vec(), group)]));
+        Stored::new(&stream).needs_each_record();
+    }
+}

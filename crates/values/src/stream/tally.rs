@@ -1,0 +1,89 @@
+//! Checks that the [elements](super::elements) of a large stream agree with each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::elements::decode_consumer;
+use super::{Block, ElementKey, PendingElement, PendingList, Stream, StreamId, group};
+use crate::elements::{Balance, Contradiction, require};
+
+const MALFORMED: Contradiction = "it has a malformed element";
+
+/// What is known of the elements so far. They are added in the order of their keys.
+#[derive(Default)]
+pub(crate) struct StreamTally {
+    /// The numbers of entries and blocks, as the state has them.
+    state: Option<(usize, usize)>,
+    entries: usize,
+    blocks: usize,
+    last_id: Option<StreamId>,
+    /// The generation of each group, and whether its pending entries have deliveries.
+    groups: BTreeMap<Vec<u8>, (u64, bool)>,
+    /// The counters of consumers against their pending entries.
+    owners: Balance,
+    /// Pending entries against their deliveries.
+    deliveries: Balance,
+    /// The names and generations of pending lists that have neither a group nor a note of removal.
+    unowned: BTreeSet<(Vec<u8>, u64)>,
+}
+
+impl StreamTally {
+    pub(crate) fn add(&mut self, suffix: &[u8], value: &[u8]) -> Result<(), Contradiction> {
+        match ElementKey::parse(suffix).ok_or(MALFORMED)? {
+            ElementKey::State => {
+                let state = Stream::of_state(value).ok_or(MALFORMED)?;
+                self.state = Some((state.count(), state.block_count()));
+            }
+            ElementKey::Block(first_id) => {
+                let block = Block::of(first_id, value).ok_or(MALFORMED)?;
+                require(self.last_id < Some(first_id), "its blocks of entries overlap")?;
+                self.last_id = block.live_entries().last().map(|entry| entry.id);
+                (self.entries, self.blocks) = (self.entries + block.count(), self.blocks + 1);
+            }
+            ElementKey::Group(name) => {
+                let group = group::decode_alone(value).ok_or(MALFORMED)?;
+                self.groups.insert(name.to_vec(), (group.generation, group.is_ordered));
+                // Earlier builds stored consumers in their group.
+                for consumer in &group.consumers {
+                    self.owners.add(&[name, &[0], &consumer.name], consumer.not_loaded as u64);
+                }
+            }
+            ElementKey::Consumer(list, name) if self.is_current(list) => {
+                let pending = decode_consumer(name, value).ok_or(MALFORMED)?.not_loaded;
+                self.owners.add(&[list.group, &[0], name], pending as u64);
+            }
+            ElementKey::Pending(list, id) if self.is_current(list) => {
+                let pending = PendingElement::decode(value).ok_or(MALFORMED)?;
+                self.owners.subtract(&[list.group, &[0], pending.consumer]);
+                if self.groups.get(list.group).is_some_and(|(_, is_ordered)| *is_ordered) {
+                    let delivery = ElementKey::Delivery(list, pending.delivered_at, id);
+                    self.deliveries.add(&[&delivery.suffix()], 1);
+                }
+            }
+            ElementKey::Delivery(list, ..) if self.is_current(list) => {
+                self.deliveries.subtract(&[suffix]);
+            }
+            ElementKey::Consumer(list, _)
+            | ElementKey::Pending(list, _)
+            | ElementKey::Delivery(list, ..) => {
+                self.unowned.insert((list.group.to_vec(), list.generation));
+            }
+            ElementKey::Removed(list) => {
+                self.unowned.remove(&(list.group.to_vec(), list.generation));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the list belongs to a group that exists.
+    fn is_current(&self, list: PendingList<'_>) -> bool {
+        self.groups.get(list.group).is_some_and(|(generation, _)| *generation == list.generation)
+    }
+
+    pub(crate) fn finish(self) -> Result<(), Contradiction> {
+        let has_all = self.state.ok_or("its counters are missing")? == (self.entries, self.blocks);
+        require(has_all, "its length differs from the number of its entries")?;
+        require(self.unowned.is_empty(), "it has pending entries of no group")?;
+        require(self.owners.is_even(), "its consumers and its pending entries differ")?;
+        require(self.deliveries.is_even(), "its pending entries and their index by time differ")
+    }
+}
