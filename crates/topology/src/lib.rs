@@ -101,9 +101,7 @@ pub use position::Position;
 pub use reconcile::{
     Limits, Membership, Observed, Reachability, ShardObservation, Step, next_step,
 };
-pub use redis_view::{
-    Endpoint, Health, Outage, RedisView, Role, ShardEntry, ShardMember, SlotsEntry,
-};
+pub use redis_view::{Endpoint, Outage, RedisView, ShardEntry, SlotsEntry};
 pub use shard_map::{ShardMap, Sharding};
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
 pub use slot::{Slot, crc16, hash_tag};

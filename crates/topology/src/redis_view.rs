@@ -1,14 +1,14 @@
 //! The cluster as clients of Redis Cluster see it.
 //!
 //! ```text
-//!  shard 3: leader b, voters a b c   ─▶   CLUSTER SLOTS    10923–16383: b, then a, c
-//!                                    ─▶   CLUSTER SHARDS   b master, a and c replicas
+//!  shard 3: leader b, voters a b c   ─▶   CLUSTER SLOTS    10923–16383: b
+//!                                    ─▶   CLUSTER SHARDS   slots 10923 16383: b, a master
 //!                                    ─▶   CLUSTER NODES    … b … master … 10923-16383
 //! ```
 //!
-//! In Redis Cluster a node is either a master with slots or the replica of one master. Here a node
-//! leads some shards and follows in others. So `CLUSTER NODES` shows every node as a master with
-//! the slots that it leads, and `SLOTS` and `SHARDS` list the followers.
+//! In Redis Cluster a node is either a master or the replica of one master, and clients keep one role
+//! for each address. Here a node leads some shards and follows in others. So every node is a master of
+//! the slots that it leads, and followers are not listed. All answers come from [`RedisView::slots`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 
 use crate::node::{Node, NodeId, NodeName, NodeState};
 use crate::reconcile::Reachability;
-use crate::shards::{META_GROUP, ShardId};
+use crate::shards::ShardId;
 use crate::slot::Slot;
 use crate::topology::{Replicas, Topology};
 
@@ -46,8 +46,8 @@ pub enum Outage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotsEntry<'v> {
     pub slots: RangeInclusive<u16>,
-    /// The leader, or a likely next leader, comes first.
-    pub nodes: Vec<Endpoint<'v>>,
+    /// The leader, or a likely next leader.
+    pub master: Endpoint<'v>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,103 +58,52 @@ pub struct Endpoint<'v> {
     pub port: u16,
 }
 
+/// A shard in the sense of Redis: a master with all its slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardEntry<'v> {
-    pub shard: ShardId,
-    pub slots: RangeInclusive<u16>,
-    /// The leader comes first.
-    pub nodes: Vec<ShardMember<'v>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardMember<'v> {
-    pub endpoint: Endpoint<'v>,
-    pub role: Role,
-    pub health: Health,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    Leader,
-    Follower,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    Online,
-    /// It is catching up.
-    Loading,
-    /// The node is unreachable.
-    Failed,
-}
-
-impl Role {
-    /// The name in Redis.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Leader => "master",
-            Role::Follower => "replica",
-        }
-    }
-}
-
-impl Health {
-    /// The name in Redis.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Health::Online => "online",
-            Health::Loading => "loading",
-            Health::Failed => "fail",
-        }
-    }
+    pub slots: Vec<RangeInclusive<u16>>,
+    pub master: Endpoint<'v>,
+    pub is_reachable: bool,
 }
 
 impl<'v> RedisView<'v> {
-    /// The answer of `CLUSTER SLOTS`. Unreachable followers are omitted.
+    /// The answer of `CLUSTER SLOTS`, in ascending order. Adjacent ranges of a node are merged.
     ///
     /// A shard without a known leader is listed too, because clients refuse a map with gaps. Its
-    /// first node is a voter, which answers with the cause.
+    /// master is a voter, which answers with the cause.
     pub fn slots(&self) -> Vec<SlotsEntry<'v>> {
         let entry = |(shard, group): (ShardId, &'v Replicas)| {
             let slots = self.topology.shards().slots_of(shard)?;
-            let first = self.first(shard, group)?;
-            let followers = group.voters.iter().copied();
-            let followers = followers.filter(|&id| id != first && self.is_reachable(id));
-            let nodes = std::iter::once(first).chain(followers);
-            let nodes = nodes.filter_map(|id| self.endpoint(id)).collect();
-            Some(SlotsEntry { slots, nodes })
+            Some(SlotsEntry { slots, master: self.endpoint(self.master(shard, group)?)? })
         };
-        self.topology.groups().filter_map(entry).collect()
+        let mut entries: Vec<_> = self.topology.groups().filter_map(entry).collect();
+        entries.sort_by_key(|entry| *entry.slots.start());
+        entries.dedup_by(|next, last| {
+            let continues =
+                last.master == next.master && last.slots.end() + 1 == *next.slots.start();
+            if continues {
+                last.slots = *last.slots.start()..=*next.slots.end();
+            }
+            continues
+        });
+        entries
     }
 
-    /// The answer of `CLUSTER SHARDS`.
+    /// The answer of `CLUSTER SHARDS`: an entry for each node, also if it has no slots.
     pub fn shards(&self) -> Vec<ShardEntry<'v>> {
-        let entry = |(shard, group): (ShardId, &'v Replicas)| {
-            let slots = self.topology.shards().slots_of(shard)?;
-            let mut members: Vec<_> =
-                group.holders().filter_map(|id| self.member(shard, group, id)).collect();
-            members.sort_by_key(|member| member.role != Role::Leader);
-            Some(ShardEntry { shard, slots, nodes: members })
+        let all = self.slots();
+        let entry = |node: &Node| {
+            let own = all.iter().filter(|entry| entry.master.id == node.id);
+            let slots = own.map(|entry| entry.slots.clone()).collect();
+            let is_reachable = self.is_reachable(node.id);
+            Some(ShardEntry { slots, master: self.endpoint(node.id)?, is_reachable })
         };
-        self.topology.groups().filter_map(entry).collect()
+        self.topology.nodes().filter_map(entry).collect()
     }
 
     /// The answer of `CLUSTER NODES`: a line for each node.
     pub fn nodes_text(&self) -> String {
-        let ids = self.topology.nodes().map(|node| node.id);
-        ids.filter_map(|id| self.node_line(id)).map(|line| line + "\n").collect()
-    }
-
-    /// The answer of `CLUSTER REPLICAS`: the followers in shards that the node leads. `None` if
-    /// there is no such node.
-    pub fn replicas_lines(&self, of: NodeId) -> Option<Vec<String>> {
-        self.topology.node(of)?;
-        let led = self.topology.groups().filter(|(shard, _)| self.leads(*shard, of));
-        let voters = led.flat_map(|(_, group)| &group.voters).copied();
-        let followers: std::collections::BTreeSet<_> = voters.filter(|&id| id != of).collect();
-        let master = NodeName::of(self.topology.cluster(), of).to_string();
-        let line = |id| self.line(id, "slave", &master, "");
-        Some(followers.into_iter().filter_map(line).collect())
+        self.shards().iter().filter_map(|entry| self.line(entry)).map(|line| line + "\n").collect()
     }
 
     /// The answer of `CLUSTER INFO`.
@@ -166,12 +115,7 @@ impl<'v> RedisView<'v> {
         };
         let all = usize::from(Slot::COUNT);
         let (ok, electing) = (slots(None), slots(Some(Outage::Electing)));
-        let masters: std::collections::BTreeSet<_> = self
-            .leaders
-            .iter()
-            .filter(|(shard, _)| **shard != META_GROUP)
-            .map(|(_, id)| id)
-            .collect();
+        let masters = self.shards().iter().filter(|entry| !entry.slots.is_empty()).count();
         let epoch = self.topology.epoch();
         let mut text = String::new();
         for (name, value) in [
@@ -180,7 +124,7 @@ impl<'v> RedisView<'v> {
             ("slots_pfail", electing),
             ("slots_fail", all - ok - electing),
             ("known_nodes", self.topology.nodes().len()),
-            ("size", masters.len()),
+            ("size", masters),
         ] {
             let _ = write!(text, "cluster_{name}:{value}\r\n");
         }
@@ -193,22 +137,14 @@ impl<'v> RedisView<'v> {
     }
 
     /// One line of `CLUSTER NODES`, without line end.
-    pub fn node_line(&self, id: NodeId) -> Option<String> {
-        let slots = self.slots_led(id).into_iter().fold(String::new(), |mut text, slots| {
-            let (start, end) = slots.into_inner();
-            let _ = if start == end {
-                write!(text, " {start}")
-            } else {
-                write!(text, " {start}-{end}")
-            };
-            text
-        });
-        self.line(id, "master", "-", &slots)
-    }
-
-    fn line(&self, id: NodeId, role: &str, master: &str, slots: &str) -> Option<String> {
+    fn line(&self, entry: &ShardEntry<'_>) -> Option<String> {
+        let Endpoint { id, name, .. } = entry.master;
         let node = self.topology.node(id)?;
-        let name = NodeName::of(self.topology.cluster(), id);
+        let range = |slots: &RangeInclusive<u16>| match (slots.start(), slots.end()) {
+            (start, end) if start == end => format!(" {start}"),
+            (start, end) => format!(" {start}-{end}"),
+        };
+        let slots: String = entry.slots.iter().map(range).collect();
         let myself = if id == self.myself { "myself," } else { "" };
         let failure = match self.health(node) {
             Reachability::Reachable => "",
@@ -221,46 +157,16 @@ impl<'v> RedisView<'v> {
         let hostname = if is_number { String::new() } else { format!(",{host}") };
         let epoch = self.topology.epoch();
         Some(format!(
-            "{name} {host}:{port}@{bus}{hostname} {myself}{role}{failure} {master} 0 0 {epoch} {link}{slots}"
+            "{name} {host}:{port}@{bus}{hostname} {myself}master{failure} - 0 0 {epoch} {link}{slots}"
         ))
     }
 
-    /// The slots that a node leads, with adjacent ranges merged.
-    fn slots_led(&self, id: NodeId) -> Vec<RangeInclusive<u16>> {
-        let shards = self.topology.shards();
-        let mut ranges: Vec<RangeInclusive<u16>> = Vec::new();
-        let led = shards.shards().filter(|shard| self.leads(*shard, id));
-        for slots in led.filter_map(|shard| shards.slots_of(shard)) {
-            match ranges.last_mut() {
-                Some(last) if last.end() + 1 == *slots.start() => {
-                    *last = *last.start()..=*slots.end();
-                }
-                _ => ranges.push(slots),
-            }
-        }
-        ranges
-    }
-
-    fn leads(&self, shard: ShardId, id: NodeId) -> bool {
-        shard != META_GROUP && self.leaders.get(&shard) == Some(&id)
-    }
-
-    /// The node to list first: the leader, otherwise a reachable voter, otherwise any voter.
-    fn first(&self, shard: ShardId, group: &Replicas) -> Option<NodeId> {
+    /// The node that clients are sent to: the leader, otherwise a reachable voter, otherwise any voter.
+    fn master(&self, shard: ShardId, group: &Replicas) -> Option<NodeId> {
         let voters = || group.voters.iter().copied();
         let leader =
             self.leaders.get(&shard).copied().filter(|&id| self.topology.node(id).is_some());
         leader.or_else(|| voters().find(|&id| self.is_reachable(id))).or_else(|| voters().next())
-    }
-
-    fn member(&self, shard: ShardId, group: &Replicas, id: NodeId) -> Option<ShardMember<'v>> {
-        let role = if self.leads(shard, id) { Role::Leader } else { Role::Follower };
-        let health = match self.is_reachable(id) {
-            false => Health::Failed,
-            true if group.voters.contains(&id) => Health::Online,
-            true => Health::Loading,
-        };
-        Some(ShardMember { endpoint: self.endpoint(id)?, role, health })
     }
 
     fn endpoint(&self, id: NodeId) -> Option<Endpoint<'v>> {

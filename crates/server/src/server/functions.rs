@@ -72,35 +72,47 @@ impl FunctionStore {
         Ok(libraries)
     }
 
-    /// Changes the libraries, and returns once the change is durable. Blocks.
+    /// Changes the libraries, and returns once the change is durable. Blocks. If another node changes
+    /// them at the same time, `change` is called again.
     ///
     /// # Errors
     /// That of `change`, or if the change cannot be stored.
     pub(crate) fn change(
         &self,
         server: &Arc<Server>,
-        change: impl FnOnce(&mut Libraries) -> CommandResult,
+        change: impl Fn(&mut Libraries) -> CommandResult,
     ) -> CommandResult {
         let _changing = self.changing.lock();
+        let Some(cluster) = &server.cluster else {
+            let libraries = self.changed(server, &change)?;
+            let payload = libraries.dump();
+            store_alone(server, &payload)?;
+            let (payload, libraries) = (Some(payload), Arc::new(libraries));
+            *self.known.write() = Some(Known { epoch: 0, payload, libraries });
+            return Ok(());
+        };
+        let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
+            let libraries = self.changed(server, &change)?;
+            let has_any = libraries.iter().len() > 0;
+            Ok(has_any.then(|| BASE64.encode(libraries.dump())))
+        });
+        self.describe(server);
+        outcome
+    }
+
+    /// What `change` makes of the current libraries.
+    fn changed(
+        &self,
+        server: &Server,
+        change: impl Fn(&mut Libraries) -> CommandResult,
+    ) -> Result<Libraries, CommandError> {
         let mut libraries = match self.libraries(server) {
             // Invalid ones are replaced.
             Err(CommandError::Text(_)) => Libraries::default(),
             libraries => Libraries::clone(&*libraries?),
         };
         change(&mut libraries)?;
-        let payload = libraries.dump();
-        if let Some(cluster) = &server.cluster {
-            let has_any = libraries.iter().len() > 0;
-            let new = has_any.then(|| BASE64.encode(payload));
-            let outcome =
-                topology_settings::replace(cluster, FUNCTIONS_SETTING, setting(cluster), new);
-            self.describe(server);
-            return outcome;
-        }
-        store_alone(server, &payload)?;
-        let (payload, libraries) = (Some(payload), Arc::new(libraries));
-        *self.known.write() = Some(Known { epoch: 0, payload, libraries });
-        Ok(())
+        Ok(libraries)
     }
 
     /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.

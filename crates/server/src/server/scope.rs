@@ -2,9 +2,10 @@
 //! of them cover only those of the selected database.
 //!
 //! ```text
-//!  single server           all keys
-//!  cluster                 keys of the shards that this node leads
-//!  cluster, READONLY       keys of all shards that this node has a replica of
+//!  single server                     all keys
+//!  cluster                           keys of the shards that this node leads
+//!  cluster, READONLY MAXSTALENESS    keys of all shards that this node has a replica of
+//!  replicated server, READONLY       the same
 //! ```
 //!
 //! A client that asks all nodes therefore sees each key once. Keys that the server stores for
@@ -46,6 +47,8 @@ impl Scope {
     pub(crate) fn of(server: &Server, reads: ReadFrom) -> Scope {
         match reads {
             ReadFrom::Leader => Scope::led(server),
+            // Clients of Redis Cluster send `READONLY` to masters too, where it has no effect.
+            ReadFrom::Replicas { max_staleness: None } if server.is_sharded() => Scope::led(server),
             ReadFrom::Local | ReadFrom::Replicas { .. } => Scope::held(server),
         }
     }

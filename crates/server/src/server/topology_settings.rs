@@ -9,6 +9,8 @@ use crate::error::{CommandError, CommandResult, LOADING};
 /// How long to wait until this node knows a new value.
 const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Maximum number of attempts to change a value that other nodes change too.
+const ATTEMPTS: usize = 8;
 
 pub(crate) fn get(cluster: &Clustered, name: &str) -> Option<String> {
     cluster.views.newest().topology.as_ref()?.settings().get(name).cloned()
@@ -30,9 +32,39 @@ pub(crate) fn replace(
     let node = cluster.node.get().ok_or(LOADING)?;
     let request = AdminRequest::SetSetting { name: name.to_owned(), old: old.clone(), new };
     node.request(request).map_err(CommandError::of_node)?;
+    await_other(cluster, name, old.as_deref());
+    Ok(())
+}
+
+/// Replaces a value by the one that `compute` returns. Starts again if another node has changed the
+/// value meanwhile, or this node did not know the newest one.
+///
+/// # Errors
+/// That of `compute`, or if the meta group has no leader.
+pub(crate) fn update(
+    cluster: &Clustered,
+    name: &str,
+    compute: impl Fn() -> Result<Option<String>, CommandError>,
+) -> CommandResult {
+    let mut outcome = Ok(());
+    for _ in 0..ATTEMPTS {
+        let old = get(cluster, name);
+        outcome = replace(cluster, name, old.clone(), compute()?);
+        if outcome.is_ok() || !await_other(cluster, name, old.as_deref()) {
+            break;
+        }
+    }
+    outcome
+}
+
+/// Waits until this node knows another value than `old`. Returns whether it does.
+fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
     let begun = clock::monotonic();
-    while get(cluster, name) == old && clock::monotonic().saturating_sub(begun) < NEWS_TIMEOUT {
+    while get(cluster, name).as_deref() == old {
+        if clock::monotonic().saturating_sub(begun) >= NEWS_TIMEOUT {
+            return false;
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Ok(())
+    true
 }

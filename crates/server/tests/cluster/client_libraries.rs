@@ -49,15 +49,16 @@ fn the_redis_crate_finds_its_way_and_a_new_leader() {
     keys().for_each(|(key, _)| _ = all.arg(key));
     assert_eq!(all.query::<Vec<u64>>(&mut connection).unwrap(), sums);
 
-    // Of replicas, what was written shows soon.
+    // This client adds the replies of all masters.
+    assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut connection).unwrap(), 60);
+
+    // A client that prefers replicas finds none, and reads from the masters.
     let replicas = builder(&cluster).read_routing_strategy(RandomReplicaStrategy).build().unwrap();
     let mut reader = replicas.get_connection().unwrap();
-    let since = Instant::now();
     for (key, number) in keys() {
-        while get(&mut reader, &key).unwrap() != Some(number + 1) {
-            assert!(since.elapsed() < TIMEOUT, "{key} is not what was written");
-        }
+        assert_eq!(get(&mut reader, &key).unwrap(), Some(number + 1));
     }
+    assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut reader).unwrap(), 60);
 
     // This client learns where a slot is from `MOVED` alone, and a node that is gone sends none: as with any cluster of
     // Redis, an application that is refused connects again.

@@ -42,7 +42,7 @@ impl Cluster {
 fn cluster_nodes() {
     let cluster = cluster();
     let expected = "\
-NAME1 10.0.0.1:6379@16379 myself,master - 0 0 13 connected 0-8191
+NAME1 10.0.0.1:6379@16379 myself,master - 0 0 13 connected 0-8191 12288-16383
 NAME2 10.0.0.2:6379@16379 master - 0 0 13 connected 8192-12287
 NAME3 10.0.0.3:6379@16379 master,fail? - 0 0 13 disconnected
 NAME4 10.0.0.4:6379@16379 master - 0 0 13 connected
@@ -62,7 +62,8 @@ fn nodes_of_every_kind() {
     cluster.topology.apply(&Change::SetAddresses { node, client, peer }).unwrap();
     put(&mut cluster.topology, 4, NodeState::Gone);
     let epoch = cluster.topology.epoch();
-    let line = |node| cluster.view().node_line(NodeId(node)).unwrap()[41..].to_owned();
+    let text = cluster.view().nodes_text();
+    let line = |node: usize| &text.lines().nth(node - 1).unwrap()[41..];
     assert_eq!(
         line(2),
         format!(
@@ -71,15 +72,6 @@ fn nodes_of_every_kind() {
     );
     let gone = format!("10.0.0.4:6379@16379 master,fail - 0 0 {epoch} disconnected");
     assert_eq!(line(4), gone);
-    assert_eq!(cluster.view().node_line(NodeId(9)), None);
-}
-
-#[test]
-fn adjacent_ranges_are_merged() {
-    let mut cluster = cluster();
-    cluster.leaders.insert(ShardId(4), NodeId(1));
-    let line = cluster.view().node_line(NodeId(1)).unwrap();
-    assert!(line.ends_with("connected 0-8191 12288-16383"), "{line}");
 }
 
 #[test]
@@ -129,61 +121,24 @@ fn slots_ok(cluster: &Cluster) -> (bool, usize) {
 fn cluster_slots() {
     let cluster = cluster();
     let entries = cluster.view().slots();
-    let seen: Vec<_> = entries
-        .iter()
-        .map(|entry| (entry.slots.clone(), entry.nodes.iter().map(|n| n.id.0).collect::<Vec<_>>()))
-        .collect();
-    // Node 3 does not answer, node 4 has no vote yet, and the last shard has no leader.
-    assert_eq!(
-        seen,
-        [
-            (0..=4095, vec![1, 2]),
-            (4096..=8191, vec![1, 2]),
-            (8192..=12287, vec![2, 1]),
-            (12288..=16383, vec![1, 2]),
-        ]
-    );
-    let first = entries[0].nodes[0];
+    let seen: Vec<_> = entries.iter().map(|it| (it.slots.clone(), it.master.id.0)).collect();
+    // Node 1 leads the first two shards, and the last one has no leader.
+    assert_eq!(seen, [(0..=8191, 1), (8192..=12287, 2), (12288..=16383, 1)]);
+    let first = entries[0].master;
     assert_eq!((first.host, first.port), ("10.0.0.1", 6379));
     assert_eq!(first.name, NodeName::of(cluster.topology.cluster(), NodeId(1)));
 }
 
 #[test]
-fn cluster_shards() {
+fn cluster_shards_lists_each_node_once() {
     let cluster = cluster();
-    let shards = cluster.view().shards();
-    assert_eq!(shards.len(), 4);
-    let members = |index: usize| {
-        let members = shards[index].nodes.iter();
-        members
-            .map(|m| format!("{} {} {}", m.endpoint.id, m.role.as_str(), m.health.as_str()))
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(shards[2].slots, 8192..=12287);
-    assert_eq!(members(2), ["2 master online", "1 replica online", "3 replica fail"]);
-    assert_eq!(
-        members(3),
-        ["1 replica online", "2 replica online", "3 replica fail", "4 replica loading"],
-    );
-}
-
-#[test]
-fn cluster_replicas() {
-    let cluster = cluster();
-    let master = NodeName::of(cluster.topology.cluster(), NodeId(2));
-    let lines = cluster.view().replicas_lines(NodeId(2)).unwrap();
-    let lines: Vec<_> = lines.iter().map(|line| &line[41..]).collect();
-    assert_eq!(
-        lines,
-        [
-            format!("10.0.0.1:6379@16379 myself,slave {master} 0 0 13 connected"),
-            format!("10.0.0.3:6379@16379 slave,fail? {master} 0 0 13 disconnected"),
-        ]
-    );
-    assert_eq!(cluster.view().replicas_lines(NodeId(9)), None);
-    assert_eq!(
-        cluster.view().replicas_lines(NodeId(3)),
-        Some(vec![]),
-        "it leads only the meta group"
-    );
+    let shards = cluster.view().shards().into_iter();
+    let seen: Vec<_> = shards.map(|it| (it.master.id.0, it.slots, it.is_reachable)).collect();
+    let expected = [
+        (1, vec![0..=8191, 12288..=16383], true),
+        (2, vec![8192..=12287], true),
+        (3, vec![], false),
+        (4, vec![], true),
+    ];
+    assert_eq!(seen, expected);
 }

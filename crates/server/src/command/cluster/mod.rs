@@ -19,7 +19,9 @@ mod text;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::{NodeId, NodeName, RedisView, ShardId, Slot};
+use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
+
+use crate::command::server::followers::Following;
 
 use super::definition::Command;
 use super::help;
@@ -355,11 +357,8 @@ fn slots(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 
 /// `CLUSTER SHARDS`
 fn shards(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let shards = &cluster(cx)?.shards;
     answer(cx, |view| {
-        let known = |shard: ShardId| shards.of(shard).group();
-        let offsets = |shard| known(shard).as_ref().map(replies::Offsets::of).unwrap_or_default();
-        replies::shards(view, offsets, reply);
+        replies::shards(view, Following::of(cx.server()).offset, reply);
         Ok(())
     })
 }
@@ -420,11 +419,11 @@ fn count_failure_reports(
     })
 }
 
-/// `CLUSTER REPLICAS node-id`, `CLUSTER SLAVES node-id`
+/// `CLUSTER REPLICAS node-id`, `CLUSTER SLAVES node-id`: none, as clients see every node as a master.
 fn replicas(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
-        let lines = view.replicas_lines(node(view, &args[2])?).unwrap_or_default();
-        reply.bulks(&lines);
+        node(view, &args[2])?;
+        reply.array(0);
         Ok(())
     })
 }

@@ -1,91 +1,53 @@
 //! The replies that clients of Redis Cluster parse, from what is known of the cluster.
 //!
 //! ```text
-//!  SLOTS   [first slot, last slot, [host, port, name, {}], …]    the leader, then who follows
-//!  SHARDS  {slots: [first, last], nodes: [{id, port, ip, endpoint, role, …}, …]}
+//!  SLOTS   [first slot, last slot, [host, port, name, {}]]
+//!  SHARDS  {slots: [first, last, …], nodes: [{id, port, ip, endpoint, role, …}]}
 //! ```
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use aryavarth_replication::Group;
 use aryavarth_topology::{
-    Endpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardId, ShardMember,
+    Endpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardEntry,
 };
 
 use crate::resp::Reply;
-
-/// The log positions of a shard's replicas. A leader knows those of all replicas, other nodes only
-/// their own.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Offsets(BTreeMap<NodeId, u64>);
-
-impl Offsets {
-    pub(super) fn of(group: &Group) -> Offsets {
-        let status = group.status();
-        let members = status.members.iter();
-        let matched = members.filter_map(|member| Some((member.node, member.matched?.0)));
-        let mut offsets: BTreeMap<NodeId, u64> = matched.collect();
-        if let Some(applied) = status.applied {
-            offsets.insert(group.node(), applied.index.0);
-        }
-        Offsets(offsets)
-    }
-
-    fn get(&self, node: NodeId) -> u64 {
-        self.0.get(&node).copied().unwrap_or(0)
-    }
-}
-
-#[cfg(test)]
-impl<const N: usize> From<[(NodeId, u64); N]> for Offsets {
-    fn from(offsets: [(NodeId, u64); N]) -> Offsets {
-        Offsets(offsets.into())
-    }
-}
 
 /// `CLUSTER SLOTS`
 pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     let entries = view.slots();
     reply.array(entries.len());
     for entry in entries {
-        reply.array(2 + entry.nodes.len());
+        reply.array(3);
         reply.integer(i64::from(*entry.slots.start()));
         reply.integer(i64::from(*entry.slots.end()));
-        for node in entry.nodes {
-            reply.array(4);
-            reply.bulk(node.host.as_bytes());
-            reply.integer(i64::from(node.port));
-            reply.bulk(node.name.to_string().as_bytes());
-            // There are no other endpoints.
-            reply.map(0);
-        }
+        reply.array(4);
+        reply.bulk(entry.master.host.as_bytes());
+        reply.integer(i64::from(entry.master.port));
+        reply.bulk(entry.master.name.to_string().as_bytes());
+        // There are no other endpoints.
+        reply.map(0);
     }
 }
 
-/// `CLUSTER SHARDS`
-pub(super) fn shards(
-    view: &RedisView<'_>,
-    offsets: impl Fn(ShardId) -> Offsets,
-    reply: &mut Reply<'_>,
-) {
+/// `CLUSTER SHARDS`. A node knows only its own offset.
+pub(super) fn shards(view: &RedisView<'_>, own_offset: u64, reply: &mut Reply<'_>) {
     let entries = view.shards();
     reply.array(entries.len());
     for entry in entries {
-        let offsets = offsets(entry.shard);
         reply.map(2);
-        reply.field("slots").array(2);
-        reply.integer(i64::from(*entry.slots.start()));
-        reply.integer(i64::from(*entry.slots.end()));
-        reply.field("nodes").array(entry.nodes.len());
-        for member in &entry.nodes {
-            shard_member(member, offsets.get(member.endpoint.id), reply);
+        reply.field("slots").array(2 * entry.slots.len());
+        for slots in &entry.slots {
+            reply.integer(i64::from(*slots.start()));
+            reply.integer(i64::from(*slots.end()));
         }
+        reply.field("nodes").array(1);
+        master(&entry, if entry.master.id == view.myself { own_offset } else { 0 }, reply);
     }
 }
 
-fn shard_member(member: &ShardMember<'_>, offset: u64, reply: &mut Reply<'_>) {
-    let Endpoint { name, host, port, .. } = member.endpoint;
+fn master(entry: &ShardEntry<'_>, offset: u64, reply: &mut Reply<'_>) {
+    let Endpoint { name, host, port, .. } = entry.master;
     let is_name = host.parse::<IpAddr>().is_err();
     reply.map(if is_name { 8 } else { 7 });
     reply.field("id").bulk(name.to_string().as_bytes());
@@ -93,9 +55,9 @@ fn shard_member(member: &ShardMember<'_>, offset: u64, reply: &mut Reply<'_>) {
     for key in ["ip", "endpoint"].into_iter().chain(is_name.then_some("hostname")) {
         reply.field(key).bulk(host.as_bytes());
     }
-    reply.field("role").bulk(member.role.as_str().as_bytes());
+    reply.field("role").bulk(b"master");
     reply.field("replication-offset").integer(i64::try_from(offset).unwrap_or(i64::MAX));
-    reply.field("health").bulk(member.health.as_str().as_bytes());
+    reply.field("health").bulk(if entry.is_reachable { b"online" } else { b"fail" });
 }
 
 /// `CLUSTER LINKS`: one to each node that answers. Their buffers are not counted.

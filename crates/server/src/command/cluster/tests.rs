@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_topology::{
-    Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount, Topology,
+    Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount, ShardId,
+    Topology,
 };
 
 use super::*;
@@ -56,14 +57,16 @@ fn slots_are_arrays_with_the_names_of_nodes() {
 #[test]
 fn shards_are_maps() {
     let write = |view: &RedisView<'_>, reply: &mut Reply<'_>| {
-        replies::shards(view, |_| replies::Offsets::from([(NodeId(1), 9)]), reply);
+        replies::shards(view, 9, reply);
     };
-    let expected = "*1 %2 $5 slots *2 :0 :16383 $5 nodes *1 %7 $2 id $40 NAME1 $4 port :7001 \
+    let expected = "*3 %2 $5 slots *2 :0 :16383 $5 nodes *1 %7 $2 id $40 NAME1 $4 port :7001 \
                     $2 ip $8 10.0.0.1 $8 endpoint $8 10.0.0.1 $4 role $6 master \
-                    $18 replication-offset :9 $6 health $6 online ";
-    assert_eq!(shown(Protocol::Three, write), expected);
+                    $18 replication-offset :0 $6 health $6 online %2 $5 slots *0 ";
+    let all = shown(Protocol::Three, write);
+    assert!(all.starts_with(expected) && all.ends_with("$6 health $4 fail "), "{all}");
+    assert!(all.contains("$18 replication-offset :9"), "{all}");
     let flat = expected.replace("%2", "*4").replace("%7", "*14");
-    assert_eq!(shown(Protocol::Two, write), flat);
+    assert!(shown(Protocol::Two, write).starts_with(&flat));
 }
 
 #[test]

@@ -1,4 +1,7 @@
 //! Functions in Lua, which the server stores: `FCALL FCALL_RO FUNCTION`.
+//!
+//! All nodes of a sharded cluster share the libraries, but its clients send each change to every
+//! master. So a change that is already made succeeds there.
 
 use std::sync::Arc;
 
@@ -157,7 +160,7 @@ fn libraries(cx: &Context<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
 fn change(
     cx: &mut Context<'_, '_>,
     reply: &mut Reply<'_>,
-    change: impl FnOnce(&Server, &mut Libraries) -> CommandResult + Send + 'static,
+    change: impl Fn(&Server, &mut Libraries) -> CommandResult + Send + 'static,
     name: Option<String>,
 ) -> CommandResult {
     cx.offload(reply, move |server, reply| {
@@ -181,16 +184,21 @@ fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let library = Library::new(&code).map_err(CommandError::because)?;
     let name = library.name().to_owned();
     let add = move |server: &Server, libraries: &mut Libraries| {
-        libraries.add(&server.config, &code, replaces)
+        libraries.add(&server.config, &code, replaces || is_repeated(server, libraries, &code))
     };
     change(cx, reply, add, Some(name))
+}
+
+/// Whether a client may have sent this library to another master first.
+fn is_repeated(server: &Server, libraries: &Libraries, code: &[u8]) -> bool {
+    server.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
 }
 
 /// `FUNCTION DELETE library`
 fn delete(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let name = String::from_utf8_lossy(&args[2]).into_owned();
-    let remove = move |_: &Server, libraries: &mut Libraries| {
-        let removed = libraries.remove(&name);
+    let remove = move |server: &Server, libraries: &mut Libraries| {
+        let removed = libraries.remove(&name) || server.is_sharded();
         if removed { Ok(()) } else { Err(CommandError::text("ERR Library not found")) }
     };
     change(cx, reply, remove, None)
@@ -278,6 +286,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
         }
         for code in &codes {
             let library = Library::new(code).map_err(CommandError::because)?;
+            let replaces = replaces || is_repeated(server, libraries, code);
             if !replaces && libraries.has(library.name()) {
                 let name = library.name();
                 return Err(CommandError::because(format!("Library {name} already exists")));
