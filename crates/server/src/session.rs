@@ -167,6 +167,8 @@ pub struct Session {
     pub key_wait: Option<KeyWait>,
     /// What the client has announced by `REPLCONF`.
     pub announced: Announced,
+    /// The host under which Sentinels reach the replica, if it has announced one.
+    pub announced_host: Option<Box<str>>,
     /// The snapshot or the stream of changes that the client receives: its last reply.
     pub transfer: Option<Transfer>,
     pub tie: Tie,
@@ -211,6 +213,7 @@ impl Session {
             waiting: Waiting::default(),
             key_wait: None,
             announced: Announced::default(),
+            announced_host: None,
             transfer: None,
             tie: Tie::None,
             tunnel: None,

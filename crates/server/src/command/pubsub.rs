@@ -15,6 +15,7 @@ use super::help;
 use crate::clients::{Kind, Publication};
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
+use crate::replica::sentinels;
 use crate::resp::{Args, Command as Request, Protocol, Reply};
 use crate::session::{Sender, Session};
 use crate::spec::flags::Flags;
@@ -194,6 +195,9 @@ pub(crate) fn refusal(session: &Session, spec: &Command) -> Option<CommandError>
 
 /// `SUBSCRIBE channel [channel …]`
 fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args[1] == *sentinels::HELLO_CHANNEL {
+        sentinels::note_connected(cx.server());
+    }
     begin(cx, args, Kind::Channel, reply);
     Ok(())
 }

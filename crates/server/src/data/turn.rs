@@ -133,6 +133,11 @@ impl<'s> Turn<'s> {
         &self.server.workers()[self.worker]
     }
 
+    /// Whether the turn runs on another thread than a worker, with a private queue.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.worker == self.server.stats.of_scripts()
+    }
+
     pub fn server(&self) -> &'s Arc<Server> {
         self.server
     }

@@ -517,9 +517,7 @@ impl Turn<'_> {
     ) {
         let limit = self.server.config.hot().max_queued_commands();
         let Some(transaction) = &mut session.transaction else { return };
-        // The Sentinels of an old Redis send `REPLICAOF` and `CLIENT KILL` in one transaction. None of it may run.
-        let names_source = matches!(spec.full_name, "replicaof" | "slaveof") && !args.is(1, "NO");
-        if spec.flags.contains(Flags::NO_MULTI) || names_source {
+        if spec.flags.contains(Flags::NO_MULTI) {
             return self.reject(session, output, Some(spec), &IN_TRANSACTION);
         }
         if limit != 0 && transaction.commands().len() >= limit {

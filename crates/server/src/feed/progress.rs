@@ -38,6 +38,8 @@ impl Phase {
 #[derive(Clone)]
 pub(crate) struct Progress {
     pub client: Arc<Client>,
+    /// The host that it has announced instead of the address of its connection.
+    pub host: Option<Box<str>>,
     /// The port on which it listens; 0 if it has announced none.
     pub port: u16,
     /// See [`Announced::format`](crate::session::Announced::format).
@@ -51,7 +53,15 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub fn new(client: Arc<Client>, port: u16, format: Option<Format>) -> Progress {
-        Progress { client, port, format, phase: Phase::Admitted, sent: 0, acknowledged: None }
+        Progress {
+            client,
+            host: None,
+            port,
+            format,
+            phase: Phase::Admitted,
+            sent: 0,
+            acknowledged: None,
+        }
     }
 
     /// The offset that it has acknowledged.

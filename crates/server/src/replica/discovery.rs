@@ -109,6 +109,12 @@ impl Discovery {
     }
 }
 
+/// Whether the server at this address answers, and is one of ours.
+pub(super) fn is_aryavarth(address: &Source, config: &Config) -> bool {
+    let info = Contact::open(address, config).and_then(|mut contact| contact.info(config));
+    info.is_ok_and(|info| field(&info, "aryavarth_version").is_some())
+}
+
 impl Contact {
     fn open(address: &Source, config: &Config) -> Result<Contact, Failure> {
         let stream = transport::connect(address, config, PATIENCE, drop)?;

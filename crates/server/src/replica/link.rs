@@ -95,7 +95,12 @@ impl Link {
         };
         let mut input = BufReader::with_capacity(BUFFER, link);
         let port = if config.port == 0 { config.tls_port } else { config.port };
-        input.greet(login(config), port)?;
+        let announced = option("replica-announce-port").parse().ok().filter(|port| *port > 0);
+        input.greet(login(config), announced.unwrap_or(port))?;
+        let host = option("replica-announce-ip");
+        if !host.is_empty() {
+            ask(&mut input, &cmd("REPLCONF").arg("ip-address").arg(host))?;
+        }
         Ok(input)
     }
 

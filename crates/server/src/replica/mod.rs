@@ -22,6 +22,7 @@ mod follow;
 mod link;
 mod mark;
 mod round;
+pub(crate) mod sentinels;
 mod shards;
 pub(crate) mod supervisor;
 mod transport;

@@ -47,11 +47,13 @@ pub(crate) enum Request {
 pub(crate) fn serve(
     server: &Arc<Server>,
     client: &Arc<Client>,
-    announced: Announced,
+    (announced, host): (Announced, Option<Box<str>>),
     request: Request,
 ) -> io::Result<Transfer> {
     upkeep::start(server)?;
-    if !server.feed.admit(Progress::new(Arc::clone(client), announced.port, announced.format)) {
+    let mut progress = Progress::new(Arc::clone(client), announced.port, announced.format);
+    progress.host = host;
+    if !server.feed.admit(progress) {
         return Err(io::Error::other("too many replicas follow this server"));
     }
     let started = start_transfer(server, client, move |server, client, mut to| {

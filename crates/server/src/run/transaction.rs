@@ -9,6 +9,7 @@
 //! ```
 
 mod long;
+mod role_change;
 
 pub(crate) use self::long::is_long;
 
@@ -106,6 +107,9 @@ pub(crate) fn run(
     if !are_unchanged {
         reply.null_array();
         return Ok(());
+    }
+    if role_change::is_role_change(&transaction) {
+        return role_change::start(cx, transaction, resolver, reply);
     }
     check_log(cx.queue(), &transaction)?;
     run_all(cx, &transaction, resolver, reply)

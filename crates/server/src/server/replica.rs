@@ -98,7 +98,7 @@ pub(crate) struct Status {
     /// Changes after a failover.
     pub address: Source,
     pub link: LinkState,
-    /// When the link changed, by the monotonic clock.
+    /// When the link came up or went down, by the monotonic clock.
     pub since: Duration,
     /// When the master sent something last, by the monotonic clock.
     pub last_read: Duration,
@@ -142,7 +142,7 @@ impl Following {
         self.least(|status| status.link).unwrap_or(LinkState::Broken)
     }
 
-    /// Time since the worst link changed.
+    /// Time since the worst link came up or went down. Sentinels promote no replica that was cut off for long.
     pub fn link_age(&self) -> Duration {
         let worst = self.least(|status| (status.link, status.since));
         clock::monotonic().saturating_sub(worst.map_or(self.began, |(_, since)| since))
@@ -183,9 +183,10 @@ impl Master {
 
     pub fn set_link(&self, link: LinkState) {
         let mut status = self.status.lock();
-        if status.link != link {
-            (status.link, status.since) = (link, clock::monotonic());
+        if (status.link == LinkState::Connected) != (link == LinkState::Connected) {
+            status.since = clock::monotonic();
         }
+        status.link = link;
     }
 
     /// Ends the connection. Its thread applies what has arrived.
@@ -200,6 +201,7 @@ impl Master {
 #[derive(Default)]
 pub(crate) struct Replica {
     pub refuses_writes: AtomicBool,
+    pub has_seen_sentinel: AtomicBool,
     /// In a cluster, only set on the node that follows the source.
     pub following: Mutex<Option<Arc<Following>>>,
     /// Locked while the source changes, which may take seconds.

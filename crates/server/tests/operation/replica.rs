@@ -131,7 +131,7 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     // What a Sentinel of the old Redis sends.
     let mut sentinel = client(&service);
     run(&mut sentinel, "MULTI").unwrap();
-    run(&mut sentinel, &format!("SLAVEOF 127.0.0.1 {port}")).unwrap_err();
+    run(&mut sentinel, &format!("SLAVEOF 127.0.0.1 {port}")).unwrap();
     run(&mut sentinel, "CLIENT KILL TYPE normal").unwrap();
     run(&mut sentinel, "EXEC").unwrap_err();
     run(&mut user, "SELECT 3").unwrap();

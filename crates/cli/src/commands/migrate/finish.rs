@@ -99,6 +99,12 @@ pub(super) fn run(
     if target.configure(&super::skip_unreadable("no")).is_err() {
         warn(output.style(), Exit::OutcomeUnknown, "skip-unreadable may still be set on a node");
     }
+    if matches!(setting(&mut target.link, "replica-priority"), Ok(Some(0))) {
+        let promotable = cmd("CONFIG").arg("SET").arg("replica-priority").number(100);
+        if target.configure(&promotable).is_err() {
+            warn(output.style(), Exit::OutcomeUnknown, "replica-priority may still be 0");
+        }
+    }
     let (old, new) = (source.name(), target.link.name());
     let mut text =
         format!("{new} has all writes, and accepts new ones after a pause of {pause} ms.");

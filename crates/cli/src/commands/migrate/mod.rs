@@ -85,6 +85,9 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
         .arg(login.and_then(|login| login.user.as_deref()).unwrap_or_default())
         .arg("masterauth")
         .arg(login.map_or(&[][..], |login| &login.password))
+        // The Sentinels of the old server must not promote the new one.
+        .arg("replica-priority")
+        .arg("0")
         .arg("tls-replication")
         .arg(if endpoint.tls.is_some() { "yes" } else { "no" });
     // Any node may become the one that follows.

@@ -143,7 +143,10 @@ impl Following {
 impl Follower {
     fn of_replica(replica: &Progress) -> Follower {
         Follower {
-            host: replica.client.origin.address().to_string(),
+            host: match &replica.host {
+                Some(host) => host.to_string(),
+                None => replica.client.origin.address().to_string(),
+            },
             port: replica.port,
             state: match replica.phase {
                 Phase::Online => "online",

@@ -2,7 +2,7 @@
 
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
+use crate::error::{CommandError, CommandResult};
 use crate::replica::{self, Order, Source};
 use crate::resp::{Args, Reply};
 use crate::spec::arg;
@@ -36,15 +36,22 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         reply.ok();
         return Ok(());
     }
-    if cx.mode == Mode::Transaction {
+    if cx.mode == Mode::Transaction && !cx.turn.is_detached() {
         // It waits for writes, which wait for the transaction.
-        return Err(IN_TRANSACTION);
+        return Err(CommandError::text(
+            "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",
+        ));
     }
     let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
         true => Order::EndIfWhole,
         false if is_end => Order::End,
         false => Order::Follow(parse(&args)?),
     };
+    if cx.mode == Mode::Transaction {
+        cx.turn.reader.interrupted(|| replica::replica_of(server, order))?;
+        reply.ok();
+        return Ok(());
+    }
     cx.offload_ok(reply, move |server| replica::replica_of(server, order))
 }
 

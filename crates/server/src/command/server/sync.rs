@@ -79,7 +79,7 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
                 let major = value.split(|byte| *byte == b'.').next().and_then(parse_number);
                 announced.format = major.filter(|major| *major >= 9).map(|_| Format::Valkey9);
             }
-            b"ip-address" => {}
+            b"ip-address" => cx.session.announced_host = Some(parse_host(value)?),
             name => {
                 let name = clipped(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
@@ -88,6 +88,15 @@ fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     reply.ok();
     Ok(())
+}
+
+/// A host name or an IP address. `INFO` shows it between commas.
+fn parse_host(text: &[u8]) -> Result<Box<str>, CommandError> {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(byte);
+    match (1..=255).contains(&text.len()) && text.iter().all(is_allowed) {
+        true => Ok(String::from_utf8_lossy(text).into()),
+        false => Err(CommandError::text("ERR REPLCONF ip-address needs a host name or an address")),
+    }
 }
 
 fn parse_number(text: &[u8]) -> Option<u64> {
@@ -140,7 +149,8 @@ fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
             offset: parse_number(next).and_then(|next| next.checked_sub(1)),
         },
     };
-    let transfer = replicas::serve(server, &cx.session.client, cx.session.announced, request);
+    let announced = (cx.session.announced, cx.session.announced_host.take());
+    let transfer = replicas::serve(server, &cx.session.client, announced, request);
     cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
     // A reply would be a part of the stream.
     cx.session.replies = ReplyMode::Off;

@@ -161,10 +161,10 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     if !is_up {
         page.line("master_link_down_since_seconds", followed.link_age().as_secs());
     }
-    // A Sentinel of the source must not choose this server as the next master.
-    page.line("slave_priority", 0);
+    page.line("slave_priority", replica::sentinels::priority(server, followed));
     page.line("slave_read_only", 1);
-    page.line("replica_announced", 1);
+    let is_announced = server.config.current().redis.named("replica-announced") == "yes";
+    page.line("replica_announced", u8::from(is_announced));
     let Source { host, port } = &followed.source;
     page.line("aryavarth_source", format_args!("host={host},port={port}"));
     for (number, master) in followed.masters.lock().iter().enumerate() {

@@ -1,0 +1,60 @@
+//! Runs a transaction with `REPLICAOF` on another thread. Redis Sentinel changes each role that way:
+//!
+//! ```text
+//!  MULTI, SLAVEOF …, CONFIG REWRITE, CLIENT KILL TYPE normal, CLIENT KILL TYPE pubsub, EXEC
+//! ```
+//!
+//! `REPLICAOF` waits for the writes of the old source, so it must hold neither a worker nor a queue.
+//! The other commands use no keys, so they need no lock.
+
+use std::sync::Arc;
+
+use super::{aborted, run_all};
+use crate::data::context::{Context, Mode};
+use crate::error::CommandResult;
+use crate::replica::{Source, sentinels};
+use crate::resp::Reply;
+use crate::run::Resolver;
+use crate::run::detached::Detached;
+use crate::server::Server;
+use crate::session::Transaction;
+use crate::spec::Spec;
+
+fn changes_role(spec: &Spec) -> bool {
+    matches!(spec.full_name, "replicaof" | "slaveof")
+}
+
+/// Whether a transaction has `REPLICAOF`, and otherwise only commands that can run beside it.
+pub(super) fn is_role_change(transaction: &Transaction) -> bool {
+    let is_companion = |spec: &Spec| {
+        spec.full_name.starts_with("config|") || matches!(spec.full_name, "client|kill" | "ping")
+    };
+    transaction.commands().any(|(spec, _)| changes_role(spec))
+        && transaction.commands().all(|(spec, _)| changes_role(spec) || is_companion(spec))
+}
+
+/// Runs the transaction while the connection waits.
+pub(super) fn start(
+    cx: &mut Context<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let detached = Detached::of(cx);
+    cx.offload(reply, move |server, reply| {
+        admit(server, &transaction)?;
+        let run = |cx: &mut Context<'_, '_>| run_all(cx, &transaction, resolver, reply);
+        detached.run(server, Mode::Transaction, run).0
+    })
+}
+
+/// Refuses the whole transaction if it comes from Sentinels that must not control this server.
+fn admit(server: &Arc<Server>, transaction: &Transaction) -> CommandResult {
+    for (_, args) in transaction.commands().filter(|(spec, _)| changes_role(spec)) {
+        let words = [&args[1], &args[2]].map(String::from_utf8_lossy);
+        if let Some(source) = Source::parse(&words.join(" ")) {
+            sentinels::may_assign(server, &source).map_err(aborted)?;
+        }
+    }
+    Ok(())
+}
