@@ -9,6 +9,21 @@ comparison() {
     PATH=$REDIS_7_0:$PATH crates/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
 }
 
+run_lifecycle() {
+    need_redis_releases
+    build_programs
+    "$PROGRAMS/aryavarth-lifecycle" "$@"
+}
+
+# A number of seeds instead of a time, so that a faster machine runs the same scripts.
+lifecycle() {
+    run_lifecycle --seeds 0..30
+}
+
+lifecycle_with_fresh_seeds() {
+    run_lifecycle --minutes 60 --all-pairs --jobs 2
+}
+
 need_languages() {
     need_python
     need_programs node:nodejs npm
@@ -70,4 +85,20 @@ applications_through_sentinel() {
     need_debian php-nrk-predis golang-gopkg-redis.v5-dev
     need_redis_client_gem
     run_applications --sentinel
+}
+
+cluster_clients() {
+    need_languages
+    build_programs
+    applications/cluster-clients "$PROGRAMS/aryavarth-server"
+}
+
+real_sentinels() {
+    need_programs python3
+    need_redis_releases
+    build_programs
+    local sentinel
+    for sentinel in "$REDIS_8_8/redis-server" "$VALKEY_9_1/valkey-server"; do
+        applications/real-sentinels "$sentinel" "$PROGRAMS/aryavarth-server"
+    done
 }
