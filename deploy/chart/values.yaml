@@ -39,6 +39,8 @@ restore:
   from: ""
   # The moment in UTC, such as "2026-12-21T10:15:00Z". Empty: the newest one.
   until: ""
+  # The id from `aryavarth backups`, if several stores have written to the URL.
+  history: ""
 
 auth:
   enabled: true

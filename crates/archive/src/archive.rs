@@ -4,8 +4,10 @@
 //!  content │ "ARYABAK1" │ CRC-32C of the name and of all before it, u32, big-endian
 //! ```
 
-use crate::names::SOURCE;
-use crate::{Catalog, Error, Result};
+use std::sync::Arc;
+
+use crate::names::functions_name;
+use crate::{Attempt, Catalog, Error, Result};
 
 const MAGIC: &[u8; 8] = b"ARYABAK1";
 
@@ -20,46 +22,55 @@ pub trait Storage: Send + Sync {
     fn list(&self, folder: &str) -> Result<Vec<String>>;
 }
 
-/// The backups of one server or cluster.
+/// A place for backups, or the folder of one history in it.
 pub struct Archive {
-    storage: Box<dyn Storage>,
+    storage: Arc<dyn Storage>,
+    /// Empty, or ends with `/`.
+    folder: String,
     /// Bytes after which a part or a piece takes no further entry.
     pub(crate) object_size: usize,
 }
 
 impl Archive {
     pub fn new(storage: impl Storage + 'static) -> Archive {
-        Archive { storage: Box::new(storage), object_size: 8 << 20 }
+        Archive { storage: Arc::new(storage), folder: String::new(), object_size: 8 << 20 }
     }
 
-    /// Reserves the archive for one writer, such as `cluster 7`.
-    ///
-    /// # Errors
-    /// [`Error::Foreign`] if it belongs to another.
-    pub fn claim(&self, source: &str) -> Result<()> {
-        match self.get(SOURCE) {
-            Err(Error::Missing(_)) => self.put(SOURCE, source.into()),
-            Ok(found) if found == source.as_bytes() => Ok(()),
-            found => Err(Error::Foreign(String::from_utf8_lossy(&found?).into_owned())),
-        }
+    pub(crate) fn within(&self, folder: String) -> Archive {
+        Archive { storage: Arc::clone(&self.storage), folder, object_size: self.object_size }
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.folder)
+    }
+
+    pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let paths = self.storage.list(self.path(folder).trim_end_matches('/'))?;
+        Ok(paths.iter().filter_map(|it| Some(it.strip_prefix(&self.folder)?.to_owned())).collect())
+    }
+
+    pub(crate) fn remove_pieces(&self, catalog: &Catalog, attempt: Attempt) -> Result<()> {
+        let mut numbers = catalog.pieces.get(&attempt).into_iter().flatten();
+        numbers.try_for_each(|number| self.remove(&attempt.piece(*number)))
     }
 
     pub fn catalog(&self) -> Result<Catalog> {
-        Ok(Catalog::of(&self.storage.list("")?))
+        Ok(Catalog::of(&self.list("")?))
     }
 
     pub(crate) fn catalog_of(&self, shard: u16) -> Result<Catalog> {
-        Ok(Catalog::of(&self.storage.list(&format!("shard-{shard}"))?))
+        Ok(Catalog::of(&self.list(&format!("shard-{shard}"))?))
     }
 
     pub(crate) fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<()> {
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&checksum(name, &bytes));
-        self.storage.put(name, bytes)
+        self.storage.put(&self.path(name), bytes)
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<Vec<u8>> {
-        let mut bytes = self.storage.get(name)?.ok_or_else(|| Error::Missing(name.to_owned()))?;
+        let mut bytes =
+            self.storage.get(&self.path(name))?.ok_or_else(|| Error::Missing(name.to_owned()))?;
         let checked =
             bytes.split_last_chunk::<4>().filter(|(rest, sum)| checksum(name, rest) == **sum);
         let content = checked.and_then(|(rest, _)| rest.strip_suffix(MAGIC));
@@ -68,7 +79,7 @@ impl Archive {
     }
 
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        self.storage.remove(name)
+        self.storage.remove(&self.path(name))
     }
 
     /// Reads all objects of the complete full backups and of the logs. Returns those that are corrupt.
@@ -78,7 +89,8 @@ impl Archive {
             (0..full.pieces).map(|number| full.attempt.piece(number)).chain([full.name()])
         });
         let mut found = Vec::new();
-        for name in fulls.chain(parts.map(|part| part.name())) {
+        let functions = catalog.functions.iter().map(|time| functions_name(*time));
+        for name in fulls.chain(parts.map(|part| part.name())).chain(functions) {
             match self.get(&name) {
                 Err(error @ Error::Corrupt(_)) => found.push(error),
                 // The server has removed it since the listing.

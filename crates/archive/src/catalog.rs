@@ -16,6 +16,8 @@ pub struct Catalog {
     /// The parts of each shard, in the order of their last positions. They may overlap after a failover.
     pub logs: BTreeMap<u16, Vec<Part>>,
     pub(crate) pieces: BTreeMap<Attempt, BTreeSet<u64>>,
+    /// The times at which the libraries of functions were written.
+    pub(crate) functions: BTreeSet<u64>,
 }
 
 impl Catalog {
@@ -26,6 +28,7 @@ impl Catalog {
                 Name::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
                 Name::Piece(of, number) => _ = catalog.pieces.entry(of).or_default().insert(number),
                 Name::Full(full) => fulls.push(full),
+                Name::Functions(time) => _ = catalog.functions.insert(time),
             }
         }
         catalog.logs.values_mut().for_each(|log| log.sort_by_key(|part| (part.last, part.until)));

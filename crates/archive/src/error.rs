@@ -20,14 +20,14 @@ pub enum Error {
     Missing(String),
     #[error("object {0} is corrupt")]
     Corrupt(String),
-    #[error("the URL has the backups of {0}: use another prefix")]
-    Foreign(String),
-    #[error("shard {0} has older data than its backups, as after a restore: use another prefix")]
+    #[error("the backups are those of these histories; choose one with --history: {}", .0.join(", "))]
+    Ambiguous(Vec<String>),
+    #[error("shard {0} does not continue its backups: its store was rolled back or copied")]
     Diverged(u16),
     /// The server cannot read a shard, or cannot run a command.
     #[error("{0}")]
     Server(String),
-    #[error("no backups at this URL")]
+    #[error("no backups at this place")]
     Empty,
     #[error("no complete full backup of all keys is old enough")]
     NoFull,

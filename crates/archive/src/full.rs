@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_topology::Position;
 
-use crate::names::Attempt;
+use crate::names::{Attempt, SHARD_OF_FUNCTIONS, functions_name};
 use crate::{Archive, Catalog, Entry, Error, Full, Result, Shard, Slots};
 
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,19 @@ pub struct Pieces<'a> {
     bytes: Vec<u8>,
 }
 
-impl Pieces<'_> {
+impl<'a> Pieces<'a> {
+    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> Pieces<'a> {
+        let attempt = Attempt { shard, began, random: RandomState::new().hash_one(began) };
+        Pieces { archive, attempt, written: 0, bytes: Vec::new() }
+    }
+
+    /// Writes the last piece. The manifest is still missing.
+    pub(crate) fn finish(mut self, position: Position, time: u64, slots: Slots) -> Result<Full> {
+        self.flush()?;
+        let (attempt, time) = (self.attempt, time.max(position.time));
+        Ok(Full { attempt, time, position, slots, pieces: self.written })
+    }
+
     pub fn add(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
         Entry { position: Position::ZERO, batch_end: 0, database, command }
             .append_to(&mut self.bytes);
@@ -79,23 +91,16 @@ pub fn upkeep(
 }
 
 fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
-    let attempt =
-        Attempt { shard: shard.number(), began, random: RandomState::new().hash_one(began) };
-    let mut pieces = Pieces { archive, attempt, written: 0, bytes: Vec::new() };
+    let mut pieces = Pieces::begin(archive, shard.number(), began);
     let Copied { position, time, slots, settings } = shard.copy(&mut pieces)?;
-    pieces.flush()?;
-    let full =
-        Full { attempt, time: time.max(position.time), position, slots, pieces: pieces.written };
+    let full = pieces.finish(position, time, slots)?;
     archive.put(&full.name(), settings.into_bytes())?;
     Ok(full)
 }
 
 /// Removes the objects of a shard that no moment from `oldest` on needs.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
-    let remove_pieces = |attempt: Attempt| {
-        let mut numbers = catalog.pieces.get(&attempt).into_iter().flatten();
-        numbers.try_for_each(|number| archive.remove(&attempt.piece(*number)))
-    };
+    let remove_pieces = |attempt| archive.remove_pieces(catalog, attempt);
     catalog.unfinished().filter(|attempt| attempt.shard == shard).try_for_each(remove_pieces)?;
     let cover = catalog.cover(oldest).unwrap_or_default();
     let Some(needed) = cover.iter().find(|full| full.attempt.shard == shard) else { return Ok(()) };
@@ -103,6 +108,10 @@ fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> 
     for full in fulls.filter(|full| full.attempt.shard == shard && full.time < needed.time) {
         archive.remove(&full.name())?;
         remove_pieces(full.attempt)?;
+    }
+    if shard == SHARD_OF_FUNCTIONS {
+        let mut outdated = catalog.functions.range(..needed.time);
+        outdated.try_for_each(|time| archive.remove(&functions_name(*time)))?;
     }
     let mut parts = catalog.log(shard).iter().filter(|part| part.last < needed.position);
     parts.try_for_each(|part| archive.remove(&part.name()))

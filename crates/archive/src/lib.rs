@@ -1,4 +1,4 @@
-//! Backups in object storage: full backups of shards, and the parts of their change streams.
+//! Logical backups, in a directory or in object storage: full backups of shards, and the parts of their change streams.
 //!
 //! ```text
 //!  Shard ─ changes ─▶ Log::ship ──▶ parts ────────────┐
@@ -8,7 +8,9 @@
 //! This crate knows no commands and no store. The server implements [`Shard`], and runs what a [`Plan`] replays.
 //!
 //! # Invariants
-//! - An object is written whole and never changed. Its name says what it holds, so one listing describes all.
+//! - Each store writes to the folder of its own [`History`].
+//! - An object is written whole, and only a [`Writer`] is replaced. A name says what its object holds, so
+//!   one listing describes all.
 //! - A manifest is written after its pieces, and removed before them.
 //! - A plan exists only for a moment that a complete full backup and a log without a gap reach, in each slot.
 #![allow(missing_docs, reason = "only the server uses this crate")]
@@ -18,6 +20,7 @@ mod catalog;
 mod entries;
 mod error;
 mod full;
+mod history;
 mod log;
 mod names;
 mod object_storage;
@@ -31,6 +34,7 @@ pub use catalog::Catalog;
 pub use entries::Entry;
 pub use error::{Error, Moment, Result};
 pub use full::{Copied, Pieces, Schedule, upkeep};
+pub use history::{History, Writer};
 pub use log::{Log, Mark, Read, Shard, Shipped};
 pub use names::{Attempt, Full, Part, Slots};
 pub use object_storage::ObjectStorage;

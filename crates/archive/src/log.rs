@@ -4,6 +4,7 @@
 
 use aryavarth_topology::Position;
 
+use crate::names::{SHARD_OF_FUNCTIONS, functions_name};
 use crate::{Archive, Copied, Entry, Error, Part, Pieces, Result, Slots};
 
 /// The start of the stream of a shard that was split off.
@@ -18,6 +19,8 @@ pub trait Shard {
     fn mark(&self) -> Result<Mark>;
     /// Some durable changes that follow a position.
     fn read(&self, after: Position) -> Result<Read>;
+    /// The command that replaces all libraries of functions by the present ones.
+    fn functions(&self) -> Result<Vec<u8>>;
     /// Adds commands that create all keys of one moment.
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied>;
 }
@@ -45,16 +48,23 @@ pub struct Shipped {
 /// The end of a shard's log in the archive.
 pub struct Log {
     newest: Option<Part>,
+    /// The libraries of functions that this leader has written last.
+    functions: Vec<u8>,
 }
 
 impl Log {
     pub fn resume(archive: &Archive, shard: u16) -> Result<Log> {
-        Ok(Log { newest: archive.catalog_of(shard)?.log(shard).last().copied() })
+        let newest = archive.catalog_of(shard)?.log(shard).last().copied();
+        Ok(Log { newest, functions: Vec::new() })
     }
 
     /// Writes all changes so far, in at least one part. After an error, it can be called again.
     pub fn ship(&mut self, archive: &Archive, shard: &dyn Shard) -> Result<Shipped> {
         let Mark { time, slots } = shard.mark()?;
+        // Shards are never merged.
+        if self.newest.is_some_and(|newest| !newest.slots.contains(slots)) {
+            return Err(Error::Diverged(shard.number()));
+        }
         let start = self.newest.map_or(ORIGIN, |part| part.last);
         let mut part =
             Part { shard: shard.number(), after: start, last: start, until: time, slots };
@@ -93,8 +103,20 @@ impl Log {
         if let Some(before_step) = before_step {
             part.until = before_step.max(part.last.time);
         }
+        if part.shard == SHARD_OF_FUNCTIONS {
+            self.put_functions(archive, shard.functions()?, part.until)?;
+        }
         self.put(archive, part, bytes)?;
         Ok(Shipped { until: time, needs_full })
+    }
+
+    /// Functions are in no change stream, as a cluster keeps them in its topology.
+    fn put_functions(&mut self, archive: &Archive, command: Vec<u8>, time: u64) -> Result<()> {
+        if command != self.functions {
+            archive.put(&functions_name(time), command.clone())?;
+            self.functions = command;
+        }
+        Ok(())
     }
 
     fn put(&mut self, archive: &Archive, part: Part, bytes: Vec<u8>) -> Result<()> {

@@ -1,7 +1,8 @@
-//! The names of objects. Times are milliseconds since 1970.
+//! The names of objects in the folder `history-ID`. Times are milliseconds since 1970.
 //!
 //! ```text
-//!  source                                                     the cluster that writes here
+//!  shard-1/writer                                             the process that writes the log
+//!  shard-1/functions/TIME                                     all libraries of functions from then on
 //!  shard-1/log/AFTER_LAST_UNTIL_SLOTS                         a part of the log
 //!  shard-1/piece/BEGAN-RANDOM_NUMBER                          a piece of a full backup
 //!  shard-1/full/BEGAN-RANDOM_TIME_POSITION_SLOTS_PIECES       its manifest
@@ -11,7 +12,12 @@ use std::fmt;
 
 use aryavarth_topology::Position;
 
-pub(crate) const SOURCE: &str = "source";
+/// The shard whose leader backs up the libraries of functions. It always exists.
+pub(crate) const SHARD_OF_FUNCTIONS: u16 = 1;
+
+pub(crate) fn functions_name(time: u64) -> String {
+    format!("shard-{SHARD_OF_FUNCTIONS}/functions/{time}")
+}
 
 /// A range of slots. Two ranges of one cluster are disjoint, or one contains the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +62,7 @@ pub(crate) enum Name {
     Part(Part),
     Piece(Attempt, u64),
     Full(Full),
+    Functions(u64),
 }
 
 impl Slots {
@@ -124,6 +131,7 @@ impl Name {
                 let (after, slots) = (at(after_time, after_number), slots(first, last)?);
                 Name::Part(Part { shard, after, last: at(time, number), until, slots })
             }
+            ("functions", &[time]) => Name::Functions(time),
             ("piece", &[began, random, number]) => {
                 Name::Piece(Attempt { shard, began, random }, number)
             }

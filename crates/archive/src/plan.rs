@@ -38,6 +38,7 @@ pub struct Plan {
 pub(crate) enum Step {
     Full(Full),
     Log { after: Position, parts: Vec<Part> },
+    Functions { time: u64 },
 }
 
 impl Until {
@@ -85,7 +86,9 @@ impl Plan {
     /// A plan for `time` with full backups up to `full_time`.
     fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<Plan> {
         let mut steps = Vec::new();
+        let mut newest_full = 0;
         for full in catalog.cover(full_time)? {
+            newest_full = full.time;
             steps.push(Step::Full(full));
             let parts = catalog.chain(full.attempt.shard, full.position, time)?;
             let mut reached: Vec<_> = parts.last().map(|part| part.slots).into_iter().collect();
@@ -105,6 +108,10 @@ impl Plan {
                 return Err(Error::NoLog(slot));
             }
         }
+        let functions = catalog.functions.range(..=time).next_back();
+        steps.extend(
+            functions.filter(|it| **it >= newest_full).map(|&time| Step::Functions { time }),
+        );
         Ok(Plan { end: Position { time, number: u64::MAX }, steps })
     }
 

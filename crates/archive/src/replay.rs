@@ -2,6 +2,7 @@
 
 use aryavarth_topology::Position;
 
+use crate::names::functions_name;
 use crate::plan::Step;
 use crate::{Archive, Entry, Error, Part, Plan, Result};
 
@@ -10,7 +11,7 @@ impl Plan {
     pub fn settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {
             Step::Full(full) => Some(full.name()),
-            Step::Log { .. } => None,
+            Step::Log { .. } | Step::Functions { .. } => None,
         });
         let name = newest.ok_or(Error::NoFull)?;
         String::from_utf8(archive.get(&name)?).map_err(|_| Error::Corrupt(name))
@@ -36,6 +37,10 @@ impl Plan {
                     }
                 }
                 Step::Log { after, parts } => self.replay_log(archive, *after, parts, run)?,
+                Step::Functions { time } => {
+                    let command = archive.get(&functions_name(*time))?;
+                    run(Entry { position: Position::ZERO, batch_end: 0, database: 0, command })?;
+                }
             }
         }
         Ok(())

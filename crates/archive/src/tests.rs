@@ -119,7 +119,6 @@ impl Cluster {
 
     /// What a new leader of each shard does. Returns the time that it reports as backed up.
     fn back_up(&self, archive: &Archive) -> Result<u64> {
-        archive.claim("cluster")?;
         let leaders = (1..=1 + u16::from(self.is_split.get())).map(|shard| Leader(self, shard));
         for leader in leaders {
             Log::resume(archive, leader.1)?.ship(archive, &leader)?;
@@ -146,6 +145,10 @@ impl Leader<'_> {
 }
 
 impl Shard for Leader<'_> {
+    fn functions(&self) -> Result<Vec<u8>> {
+        Ok(Vec::new())
+    }
+
     fn number(&self) -> u16 {
         self.1
     }
@@ -387,5 +390,29 @@ fn an_idle_shard_adds_one_object() {
     }
     assert_eq!(memory.bucket().objects.len(), before + 1);
     assert_eq!(check_all_times(&cluster, &memory), [(10, 29)]);
-    assert!(matches!(archive.claim("another cluster"), Err(Error::Foreign(_))));
+}
+
+#[test]
+fn a_history_is_never_guessed_and_never_pruned_by_another() {
+    let (root, old, new) = (Memory::default().archive(), Cluster::default(), Cluster::default());
+    old.write();
+    old.back_up(&root.history("old")).unwrap();
+    assert_eq!(root.select(None).unwrap().id, "old");
+    for _ in 0..20 {
+        new.write();
+        new.back_up(&root.history("new")).unwrap();
+    }
+    assert!(matches!(root.select(None), Err(Error::Ambiguous(all)) if all.len() == 2));
+    let chosen = root.select(Some("old")).unwrap();
+    let end = Position { time: u64::MAX, number: 0 };
+    assert_eq!(restored(&chosen.archive, Until::End).unwrap(), old.state(end));
+}
+
+#[test]
+fn only_a_later_generation_takes_over_a_log() {
+    let archive = Memory::default().archive();
+    archive.set_writer(1, Writer { generation: 5, process: 1 }).unwrap();
+    for (generation, process, may) in [(3, 1, true), (6, 2, true), (5, 2, false), (4, 2, false)] {
+        assert_eq!(archive.check_writer(1, Writer { generation, process }).is_ok(), may);
+    }
 }

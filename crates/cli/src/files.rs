@@ -58,6 +58,17 @@ impl Place {
     }
 }
 
+/// Fails with [`Exit::Usage`] if a path looks like a URL. It would name a local folder such as `s3:`.
+pub fn refuse_url(path: &Path) -> Result<()> {
+    if !path.to_str().is_some_and(aryavarth_settings::is_url) {
+        return Ok(());
+    }
+    // Not quoted, as a URL may contain a password.
+    let failure = Failure::new(Exit::Usage, "a URL was given where a local path is needed");
+    let advice = "--addr names a server; a server with `backup-to` writes to object storage";
+    Err(failure.hinted(Exit::Usage, advice))
+}
+
 // --- reading ---
 
 pub struct Source {
@@ -150,6 +161,9 @@ const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1
 impl<'a> Target<'a> {
     /// Creates a file, or uses `output`.
     pub fn create(place: &Place, output: &'a mut Output) -> Result<Target<'a>> {
+        if let Place::File(path) = place {
+            refuse_url(path)?;
+        }
         match place {
             Place::File(path) if !place.is_standard_output() => FileTarget::create(path)
                 .map(Target::File)

@@ -96,6 +96,8 @@ pub struct Member {
     pub(crate) leaving: AtomicBool,
     /// Whether replicas here have stopped because the disk is full.
     pub(crate) is_disk_full: AtomicBool,
+    /// Why the backup of the shards that this node leads is failing or stale.
+    pub(crate) backup_problem: parking_lot::Mutex<Option<String>>,
     pub(crate) disk_speed: Arc<DiskSpeed>,
     /// Nodes that did not take over a shard from this one.
     pub(crate) failed_transfers: FailedTransfers,
@@ -257,6 +259,7 @@ impl Member {
             changing: Arc::default(),
             leaving: AtomicBool::new(false),
             is_disk_full: AtomicBool::new(false),
+            backup_problem: parking_lot::Mutex::default(),
             disk_speed,
             failed_transfers: FailedTransfers::default(),
             heartbeats: AtomicU64::new(0),

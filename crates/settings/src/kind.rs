@@ -163,10 +163,21 @@ macro_rules! whole_numbers {
 
 whole_numbers!(u8, u16, u32, usize);
 
+/// Whether a text begins like `s3://`. As a path, it would silently name the local folder `s3:`.
+pub fn is_url(text: &str) -> bool {
+    text.split_once(":/").is_some_and(|(scheme, _)| {
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.chars().all(|it| it.is_ascii_alphanumeric() || "+-.".contains(it))
+    })
+}
+
 impl Kind for PathBuf {
     const SHAPE: &'static str = "path";
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<PathBuf, Refusal> {
+        if is_url(text) {
+            return Err(Refusal::other("a URL, not a local path"));
+        }
         if text.is_empty() { Err(Refusal::other("empty")) } else { Ok(PathBuf::from(text)) }
     }
 
@@ -179,7 +190,7 @@ impl Kind for Option<PathBuf> {
     const SHAPE: &'static str = "path, or empty";
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Option<PathBuf>, Refusal> {
-        Ok(if text.is_empty() { None } else { Some(PathBuf::from(text)) })
+        if text.is_empty() { Ok(None) } else { <PathBuf as Kind>::parse(text, None).map(Some) }
     }
 
     fn show(&self) -> String {

@@ -42,6 +42,7 @@ pub use arguments::{ServerArguments, Task, standalone};
 pub use disk::{replace, warn_if_public};
 pub use error::{ConfigError, Place, Problem};
 pub use hot::{Hot, MAX_CLUSTERED_VALUE};
+pub use kind::is_url;
 pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};

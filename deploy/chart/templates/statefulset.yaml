@@ -60,7 +60,7 @@ spec:
         - name: restore
           {{- include "aryavarth.image" $ | nindent 10 }}
           {{- include "aryavarth.containerSecurity" $ | nindent 10 }}
-          command: [/chart/restore, {{ quote . }}{{ with $.Values.restore.until }}, --until, {{ quote . }}{{ end }}]
+          command: [/chart/restore, {{ quote . }}{{ with $.Values.restore.until }}, --until, {{ quote . }}{{ end }}{{ with $.Values.restore.history }}, --history, {{ quote . }}{{ end }}]
           env: {{- include "aryavarth.environment" $ | trim | nindent 12 }}
           resources: {{ toJson $.Values.resources }}
           volumeMounts: {{- include "aryavarth.mounts" $ | trim | nindent 12 }}

@@ -398,6 +398,9 @@ pub struct Restore {
     /// 2026-12-21T10:15:00Z, or a position of `changes`
     #[arg(long, value_name = "TIME|POSITION")]
     pub until: Option<String>,
+    /// From a URL: the store whose backups are restored, if there are several; `backups` lists them
+    #[arg(long, value_name = "ID")]
+    pub history: Option<String>,
     /// From a URL: restore only the keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<OsString>,

@@ -21,6 +21,7 @@ const FAILURES: [Exit; 4] = [Exit::Usage, Exit::Damage, Exit::NoStore, Exit::Cha
 
 #[derive(Deserialize, Serialize)]
 struct Listing {
+    history: String,
     full_backups: Vec<FullBackup>,
     restorable: Vec<Window>,
     /// Why the newest writes cannot be restored.
@@ -44,29 +45,31 @@ struct Window {
 /// Runs `backups`. Fails after the list if an object is corrupt, or the newest writes cannot be restored.
 pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
     let task = if arguments.list_only { "list" } else { "verify" };
-    let listing = ask(&[task.as_ref(), arguments.url.as_ref()])?;
-    let listing: Listing = serde_json::from_value(listing).map_err(|_| no_answer())?;
-    let fulls = listing.full_backups.iter();
-    let mut lines: Vec<String> = fulls
-        .map(|it| format!("full backup  {}  shard {}  {}", it.time, it.shard, it.state))
-        .collect();
-    lines.extend(
-        listing.restorable.iter().map(|it| format!("restorable   {} to {}", it.from, it.to)),
-    );
-    lines.extend(listing.corrupt.iter().cloned());
-    if !arguments.list_only && listing.corrupt.is_empty() {
-        lines.push("all checksums match".to_owned());
+    let listings = ask(&[task.as_ref(), arguments.url.as_ref()])?;
+    let listings: Vec<Listing> = serde_json::from_value(listings).map_err(|_| no_answer())?;
+    for listing in &listings {
+        let mut lines = vec![format!("history      {}", listing.history)];
+        let fulls = listing.full_backups.iter();
+        lines.extend(
+            fulls.map(|it| format!("full backup  {}  shard {}  {}", it.time, it.shard, it.state)),
+        );
+        lines.extend(
+            listing.restorable.iter().map(|it| format!("restorable   {} to {}", it.from, it.to)),
+        );
+        lines.extend(listing.corrupt.iter().cloned());
+        if !arguments.list_only && listing.corrupt.is_empty() {
+            lines.push("all checksums match".to_owned());
+        }
+        output.result(listing, &lines.join("\n"))?;
     }
-    output.result(&listing, &lines.join("\n"))?;
     output.flush()?;
-    if !listing.corrupt.is_empty() {
-        let objects = counted(listing.corrupt.len() as u64, "object");
-        return Err(Failure::new(Exit::Damage, format!("corrupt: {objects}")));
+    let corrupt: u64 = listings.iter().map(|it| it.corrupt.len() as u64).sum();
+    if corrupt > 0 {
+        return Err(Failure::new(Exit::Damage, format!("corrupt: {}", counted(corrupt, "object"))));
     }
     let unreachable = |why| format!("the newest writes cannot be restored: {why}");
-    listing
-        .end_unreachable
-        .map_or(Ok(()), |why| Err(Failure::new(Exit::ChangesLost, unreachable(why))))
+    let why = listings.last().and_then(|newest| newest.end_unreachable.as_ref());
+    why.map_or(Ok(()), |why| Err(Failure::new(Exit::ChangesLost, unreachable(why))))
 }
 
 /// Runs `restore URL`. The store appears in its directory only when it is complete.
@@ -85,7 +88,15 @@ pub fn restore(
     let scratch = Scratch::create(directory, "restore", is_new)?;
     let (store, until) = (scratch.join("store"), arguments.until.as_deref().unwrap_or("end"));
     let prefix = arguments.prefix.as_deref().unwrap_or_default();
-    let restored = ask(&["restore".as_ref(), url.as_ref(), store.as_ref(), until.as_ref(), prefix]);
+    let history = arguments.history.as_deref().unwrap_or_default();
+    let restored = ask(&[
+        "restore".as_ref(),
+        url.as_ref(),
+        history.as_ref(),
+        store.as_ref(),
+        until.as_ref(),
+        prefix,
+    ]);
     let advice = "`aryavarth backups URL` lists the times that --until can restore";
     let restored = restored.map_err(|failure| failure.hinted(Exit::ChangesLost, advice))?;
     let (keys, time) =

@@ -10,11 +10,12 @@ use crate::arguments::{Backup, Restore};
 use crate::backup_set;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::copy_to;
+use crate::files::{copy_to, refuse_url};
 use crate::output::{Output, counted};
 use crate::progress::{Progress, Unit};
 
 pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result<()> {
+    refuse_url(&arguments.to)?;
     let store = context.read_directory(context.directory()?)?;
     let to = &arguments.to;
     let report = copy_to(to, || store.backup(to))?.map_err(|error| {
@@ -28,9 +29,8 @@ pub fn run_restore(arguments: &Restore, context: &Context, output: &mut Output) 
     if let Some(url) = arguments.backup.to_str().filter(|text| text.contains("://")) {
         return archive::restore(url, arguments, context, output);
     }
-    if arguments.until.is_some() || arguments.prefix.is_some() {
-        let text =
-            "--until and --prefix need the URL of a server's `backup-to`, such as file:///backups";
+    if arguments.until.is_some() || arguments.prefix.is_some() || arguments.history.is_some() {
+        let text = "--until, --prefix and --history need the URL of a server's `backup-to`, such as file:///backups";
         return Err(Failure::new(Exit::Usage, text));
     }
     if let Location::Server(endpoint) = context.location() {

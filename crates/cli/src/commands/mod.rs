@@ -192,6 +192,7 @@ fn fill_server(endpoint: &Endpoint) -> Result<Ingest> {
 }
 
 pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
+    crate::files::refuse_url(&arguments.dir)?;
     let context = Context {
         location: location(&arguments.server, arguments.dir, &arguments.command, output.style())?,
         durability: arguments.durability,

@@ -203,7 +203,12 @@ impl Evidence<'_> {
         let problem = |((node, reason), (count, seconds))| {
             self.node_problem(node, reason, (count, seconds), outages)
         };
-        causes.into_iter().map(problem).collect()
+        let reachable = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
+        let of_backups = reachable.filter_map(|(node, heartbeat)| {
+            let what = format!("{}: {}", self.name(*node), heartbeat.backup_problem.as_ref()?);
+            Some(Problem { what, action: Some("check the storage of `backup-to`".to_owned()) })
+        });
+        causes.into_iter().map(problem).chain(of_backups).collect()
     }
 
     fn node_problem(

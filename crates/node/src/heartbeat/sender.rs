@@ -137,6 +137,7 @@ impl HeartbeatSender {
             synced: self.member.data.synced().0,
             meta_term: self.member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term),
             profile: self.profile_digest(),
+            backup_problem: self.member.backup_problem.lock().clone(),
             upgrade: topology.and_then(|it| upgrade::offer(&self.member, it.version())),
         }
     }

@@ -47,6 +47,11 @@ impl Member {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
+    /// Sets what heartbeats say about the backup of this node.
+    pub fn report_backup_problem(&self, problem: Option<String>) {
+        *self.backup_problem.lock() = problem;
+    }
+
     /// Whether the disk has enough space to reopen a group. Logs a warning once if not.
     pub(crate) fn has_disk_space(&self) -> bool {
         let store = &self.context.store;

@@ -230,6 +230,9 @@ pub struct Heartbeat {
     /// `None` if the cluster already has the version of the sender's release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeOffer>,
+    /// Why its backup is failing or stale.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_problem: Option<String>,
 }
 
 /// A cluster version that a node supports, and that its cluster does not have yet.

@@ -33,13 +33,15 @@ impl Phase {
     }
 }
 
-/// Why writes fail.
+/// Why writes fail, or are not safe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
     /// The disk is full. Writes resume by themselves when there is space.
     DiskFull(String),
     /// The store accepts no writes until it is opened again.
     Fenced(String),
+    /// Writes succeed, but do not reach the backup.
+    Backup(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,13 +71,17 @@ impl Health {
             return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
         }
         let cluster_problem = server.cluster.as_ref().and_then(cluster_problem);
-        Health { phase: Phase::Serving, trouble: trouble(&server), cluster_problem }
+        let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
+        let trouble = trouble(&server).or_else(of_backup);
+        Health { phase: Phase::Serving, trouble, cluster_problem }
     }
 
     /// Liveness: whether writes are possible, or will be without a restart.
     pub fn is_well(&self) -> Verdict {
         match &self.trouble {
             Some(Trouble::Fenced(reason)) => Err(reason.clone()),
+            // A restart would not help, and clients are served.
+            Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
             _ => Ok(self.phase.word()),
         }
     }

@@ -32,6 +32,7 @@ fn trouble(trouble: &Trouble) -> Value {
     let (kind, detail) = match trouble {
         Trouble::DiskFull(detail) => ("disk-full", detail),
         Trouble::Fenced(detail) => ("fenced", detail),
+        Trouble::Backup(detail) => ("backup", detail),
     };
     json!({ "kind": kind, "detail": detail })
 }
@@ -57,6 +58,7 @@ fn server_object(server: &Server) -> Map<String, Value> {
         "durability": server.durability_text(),
         "addresses": server.addresses(),
         "tls": certificates(server),
+        "backup": config.backup_to.reveal().map(|_| backup(server)),
         "store": store(server),
         "log": log(server),
         "clients": clients(server),
@@ -71,6 +73,15 @@ fn server_object(server: &Server) -> Map<String, Value> {
         object.insert("cluster".to_owned(), shards::object(cluster));
     }
     object
+}
+
+fn backup(server: &Server) -> Value {
+    json!({
+        "problem": server.backups.problem(&server.config.current()),
+        "history": server.backups.history(),
+        "age_seconds": server.backups.age().as_secs_f64(),
+        "failures": server.backups.failures.load(Ordering::Relaxed),
+    })
 }
 
 fn certificates(server: &Server) -> Value {

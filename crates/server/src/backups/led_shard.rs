@@ -9,8 +9,8 @@ use aryavarth_archive::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard,
 use aryavarth_resp::Command;
 use aryavarth_topology::ShardId;
 
-use super::SETTINGS_OF_DATA;
-use crate::changes::{Page, Position, Query, ReadError, Start};
+use super::{history, settings_of_data};
+use crate::changes::{Change, Page, Position, Query, ReadError, Start};
 use crate::dump_files::Dump;
 use crate::feed::records;
 use crate::server::{Server, consumers};
@@ -26,17 +26,24 @@ pub(super) struct LedShard<'s> {
     pub id: ShardId,
     /// `None` on a single server.
     pub term: Option<Term>,
+    /// `None` if the store has no history yet, or cannot be read.
+    pub history: Option<String>,
 }
 
 impl<'s> LedShard<'s> {
-    /// The shards that this server leads now.
+    /// The shards that this server leads now. None while data is being replaced.
     pub fn all(server: &'s Server) -> Vec<LedShard<'s>> {
+        if server.loading.is_active() {
+            return Vec::new();
+        }
+        let history = history::current(server).ok().flatten();
         let Some(cluster) = &server.cluster else {
-            let only = LedShard { server, id: ShardId(1), term: None };
-            return if server.loading.is_active() { Vec::new() } else { vec![only] };
+            return vec![LedShard { server, id: ShardId(1), term: None, history }];
         };
-        let led =
-            |id| Some(LedShard { server, id, term: Some(cluster.shards.of(id).lease()?.term) });
+        let led = |id| {
+            let term = Some(cluster.shards.of(id).lease()?.term);
+            Some(LedShard { server, id, term, history: history.clone() })
+        };
         cluster
             .shards
             .slots()
@@ -47,15 +54,11 @@ impl<'s> LedShard<'s> {
             .collect()
     }
 
-    /// The name under which this server or its cluster claims an archive.
-    pub fn source(&self) -> Result<String> {
-        let Some(cluster) = &self.server.cluster else { return Ok("a single server".to_owned()) };
-        let id = cluster.views.newest().topology.as_ref().map(|topology| topology.cluster().0);
-        id.map(|id| format!("cluster {id:016x}")).ok_or_else(|| self.failed("topology unknown"))
-    }
-
-    /// Fails if the leadership has ended. A follower may lack changes, or replace them by a snapshot.
+    /// Fails if the leadership or the history has ended. A follower may lack changes.
     pub fn check(&self) -> Result<()> {
+        if history::current(self.server)? != self.history {
+            return Err(self.failed("a new history has begun"));
+        }
         let lease =
             self.server.cluster.as_ref().and_then(|cluster| cluster.shards.of(self.id).lease());
         match lease.map(|lease| lease.term) == self.term {
@@ -136,8 +139,10 @@ impl Shard for LedShard<'_> {
             Err(ReadError::Lost { resumes_after, .. }) => return Ok(Read::Lost { resumes_after }),
             Err(error) => return Err(self.failed(error)),
         };
-        // `CHANGED` stands for a write that was too long to record.
-        let recorded = changes.iter().take_while(|change| !change.command.args().is(0, "CHANGED"));
+        // `CHANGED` stands for a write that was too long to record. A load becomes a gap too, so that
+        // no moment within it can be restored.
+        let is_gap = |change: &&Change| change.is_of_load || change.command.args().is(0, "CHANGED");
+        let recorded = changes.iter().take_while(|change| !is_gap(change));
         let entries: Vec<Entry> = recorded
             .map(|change| Entry {
                 position: change.position,
@@ -151,10 +156,16 @@ impl Shard for LedShard<'_> {
                     .packed(),
             })
             .collect();
-        Ok(match changes.first().filter(|_| entries.is_empty()) {
+        Ok(match changes.iter().take_while(is_gap).last() {
             Some(unrecorded) => Read::Lost { resumes_after: unrecorded.position },
             None => Read::Changes(entries),
         })
+    }
+
+    fn functions(&self) -> Result<Vec<u8>> {
+        let libraries = self.server.functions.libraries(self.server);
+        let dump = libraries.map_err(|error| self.failed(error))?.dump();
+        Ok(records::functions(Some(&dump)).packed())
     }
 
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
@@ -173,10 +184,6 @@ impl Shard for LedShard<'_> {
         // The replica may have been removed meanwhile.
         self.check()?;
         tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
-        let config = self.server.config.current();
-        let values = [u64::from(config.databases), config.max_key_length.0];
-        let settings =
-            SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n"));
-        Ok(Copied { position, time, slots, settings: settings.collect() })
+        Ok(Copied { position, time, slots, settings: settings_of_data(self.server) })
     }
 }

@@ -7,24 +7,22 @@
 //!
 //! There are two threads, so that a long full backup does not delay the log. No client waits for either.
 
+mod history;
 mod led_shard;
+mod shipping;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth::Term;
-use aryavarth_archive::{Archive, Error, Log, ObjectStorage, Result, Schedule, Shipped, upkeep};
-use aryavarth_topology::ShardId;
+use aryavarth_archive::{Archive, Error, ObjectStorage, Result, Schedule, upkeep};
 
 use self::led_shard::LedShard;
+use self::shipping::write_logs;
 use crate::clock;
-use crate::cluster::Authority;
 use crate::config::Config;
 use crate::server::Server;
-use crate::server::backup_progress::ShardProgress;
 
 /// The settings that a restore needs to accept all keys.
 pub(crate) const SETTINGS_OF_DATA: [&str; 2] = ["databases", "max-key-length"];
@@ -78,99 +76,20 @@ fn now() -> u64 {
     clock::wall_millis().0
 }
 
-/// The log of a shard during one leadership.
-struct Shipping {
-    term: Option<Term>,
-    /// `None` at first, and after a failure.
-    log: Option<Log>,
-    /// When the next part is due, by the monotonic clock.
-    due: Duration,
-    is_failing: bool,
-}
-
-fn write_logs(destination: &Destination, server: &Server) {
-    let (mut logs, mut round) = (BTreeMap::<ShardId, Shipping>::new(), 0);
-    loop {
-        let is_last = server.ends_within(TICK);
-        // In a cluster, the next leaders continue.
-        if is_last && server.cluster.is_some() {
-            return;
-        }
-        forget_lost_shards(server);
-        for shard in LedShard::all(server) {
-            let new =
-                || Shipping { term: shard.term, log: None, due: Duration::ZERO, is_failing: false };
-            let shipping = logs.entry(shard.id).or_insert_with(new);
-            if shipping.term != shard.term {
-                *shipping = new();
-            }
-            if !is_last && clock::monotonic() < shipping.due {
-                continue;
-            }
-            shipping.due = clock::monotonic() + destination.interval;
-            let progress =
-                ShardProgress { safe_until: now(), has_full: false, check_at: None, round };
-            server.backups.shards.lock().entry(shard.id).or_insert(progress);
-            let continues = shipping.log.is_some();
-            let shipped = shipping.ship(&destination.archive, &shard);
-            round += 1;
-            let mut shards = server.backups.shards.lock();
-            let Some(progress) = shards.get_mut(&shard.id) else { continue };
-            match shipped {
-                Some(Shipped { until, needs_full: false })
-                    if continues && progress.check_at.is_some() =>
-                {
-                    progress.safe_until =
-                        if progress.has_full { until } else { progress.safe_until };
-                }
-                // After a failure, too: the check may find old objects that fill the bucket.
-                _ => (progress.has_full, progress.round) = (false, round),
-            }
-            if progress.round == round && (shipped.is_some() || progress.check_at.is_some()) {
-                progress.check_at = Some(0);
-            }
-        }
-        if is_last {
-            return;
-        }
-    }
-}
-
-/// Forgets the shards that other nodes lead. Those without a leader still count for the age of the backup.
-fn forget_lost_shards(server: &Server) {
-    let Some(cluster) = &server.cluster else { return };
-    let is_kept =
-        |id| matches!(cluster.shards.of(id).authority(), Authority::Leads(_) | Authority::Unsure);
-    server.backups.shards.lock().retain(|id, _| is_kept(*id));
-}
-
-impl Shipping {
-    /// Writes the new changes. Logs only the first of consecutive failures.
-    fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>) -> Option<Shipped> {
-        let resume =
-            || archive.claim(&shard.source()?).and_then(|()| Log::resume(archive, shard.id.0));
-        let shipped = self.log.take().map_or_else(resume, Ok).and_then(|mut log| {
-            let shipped = log.ship(archive, shard)?;
-            self.log = Some(log);
-            Ok(shipped)
-        });
-        match (&shipped, std::mem::replace(&mut self.is_failing, shipped.is_err())) {
-            (Err(error), false) => {
-                tracing::warn!(shard = %shard.id, %error, "backup of the log failed")
-            }
-            (Ok(_), true) => tracing::info!(shard = %shard.id, "backup of the log continues"),
-            _ => {}
-        }
-        shard.server.backups.failures.fetch_add(shipped.is_err().into(), Ordering::Relaxed);
-        shipped.ok()
-    }
+/// The values of [`SETTINGS_OF_DATA`], one in each line.
+fn settings_of_data(server: &Server) -> String {
+    let config = server.config.current();
+    let values = [u64::from(config.databases), config.max_key_length.0];
+    SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
 }
 
 fn write_fulls(destination: &Destination, server: &Server) {
     let mut pause = TICK;
     while !server.ends_within(pause) {
         let began = clock::monotonic();
-        pause = match check_due_shards(destination, server) {
+        let outcome = check_due_shards(destination, server);
+        *server.backups.full_error.lock() = outcome.as_ref().err().map(Error::to_string);
+        pause = match outcome {
             Ok(()) => TICK,
             Err(_) if server.is_ending() => return,
             Err(error) => {
@@ -185,18 +104,20 @@ fn write_fulls(destination: &Destination, server: &Server) {
 
 /// Returns the last error. One shard's failure does not stop the others.
 fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
-    let round_if_due = |id| {
+    let round_if_due = |shard: &LedShard<'_>| {
         let shards = server.backups.shards.lock();
-        shards.get(&id).filter(|it| it.check_at.is_some_and(|at| at <= now())).map(|it| it.round)
+        let progress = shards.get(&shard.id).filter(|it| it.history == shard.history)?;
+        progress.check_at.filter(|at| *at <= now()).map(|_| progress.round)
     };
     let led = LedShard::all(server).into_iter();
-    let due: Vec<_> = led.filter_map(|shard| Some((round_if_due(shard.id)?, shard))).collect();
-    if due.is_empty() {
+    let due: Vec<_> = led.filter_map(|shard| Some((round_if_due(&shard)?, shard))).collect();
+    let Some(history) = due.first().and_then(|(_, shard)| shard.history.as_ref()) else {
         return Ok(());
-    }
-    let (catalog, mut outcome) = (destination.archive.catalog()?, Ok::<(), Error>(()));
+    };
+    let archive = destination.archive.history(history);
+    let (catalog, mut outcome) = (archive.catalog()?, Ok::<(), Error>(()));
     for (round, shard) in due.iter().filter(|(_, shard)| shard.check().is_ok()) {
-        match upkeep(&destination.archive, &catalog, shard, destination.schedule, now()) {
+        match upkeep(&archive, &catalog, shard, destination.schedule, now()) {
             Ok(full) => {
                 let mut shards = server.backups.shards.lock();
                 let Some(progress) = shards.get_mut(&shard.id).filter(|it| it.round == *round)

@@ -26,7 +26,7 @@ use aryavarth_topology::CHANGES;
 pub(crate) use aryavarth_topology::Position;
 use parking_lot::{Condvar, Mutex};
 
-pub(crate) use self::read::{Page, Query, ReadError, Start};
+pub(crate) use self::read::{Change, Page, Query, ReadError, Start};
 use crate::databases::Databases;
 use crate::resp::Args;
 
@@ -36,6 +36,8 @@ pub(crate) struct ChangeStream {
     keyspace: Keyspace,
     /// `changes-keep`. If it is zero, this server only removes the heads that others have written.
     keep: Duration,
+    /// Whether data is being replaced. Records say so, as a backup must not restore such a moment.
+    is_loading: Arc<AtomicBool>,
     pub news: News,
 }
 
@@ -57,6 +59,7 @@ impl ChangeStream {
         store: &KvStore,
         databases: &Arc<Databases>,
         keep: Duration,
+        is_loading: Arc<AtomicBool>,
     ) -> aryavarth::Result<ChangeStream> {
         let keyspace =
             store.numbered_keyspace(CHANGES.number, CHANGES.name, Keyspace::ordered())?;
@@ -66,7 +69,11 @@ impl ChangeStream {
             return Err(aryavarth::Error::InvalidOption { name: "changes-keep", value, allowed });
         }
         let (store, databases) = (store.clone(), Arc::clone(databases));
-        Ok(ChangeStream { store, databases, keyspace, keep, news: News::default() })
+        Ok(ChangeStream { store, databases, keyspace, keep, is_loading, news: News::default() })
+    }
+
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
     }
 
     /// Whether a server has recorded changes in this store.

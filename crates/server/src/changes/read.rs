@@ -43,6 +43,8 @@ pub(crate) struct Change {
     pub batch: Position,
     pub database: Database,
     pub command: OwnedRequest,
+    /// Whether it was made while all data was being replaced.
+    pub is_of_load: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -111,13 +113,14 @@ fn add_changes(
     query: &Query,
     changes: &mut Vec<Change>,
 ) -> Position {
-    let (mut database, mut passed) = (Database::FIRST, after);
+    let (mut database, mut passed, mut is_of_load) = (Database::FIRST, after, false);
     let mut position = Position { number: record.first.saturating_sub(1), ..record.last };
     let batch = Position { number: record.batch_end, ..record.last };
     Commands::each(record.commands, |command, _| {
         if command.is(0, "SELECT") {
             let number = command.get(1).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
             database = Database(number.unwrap_or(0));
+            is_of_load = command.is(2, record::OF_LOAD);
             return;
         }
         position.number += 1;
@@ -132,6 +135,7 @@ fn add_changes(
                 batch,
                 database,
                 command: OwnedRequest::copy(command),
+                is_of_load,
             });
         }
     });

@@ -10,7 +10,7 @@
 //! A split gives the new shard an empty head, which stands for the position `0-1`.
 //!
 //! The commands are in the protocol of Redis, and begin with `SELECT`. An offset counts the bytes of all
-//! earlier records.
+//! earlier records. While data is being replaced, `SELECT` has the further word [`OF_LOAD`].
 
 use std::ops::Bound;
 
@@ -23,6 +23,8 @@ use super::Position;
 /// Bytes of a record in the log besides its commands, without padding: the engine's header, the key, and the
 /// start of the value.
 const OVERHEAD: u64 = 36 + 37 + 40;
+
+pub(super) const OF_LOAD: &str = "LOADING";
 
 /// The end of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Adds the records of its changes to a batch.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_SEGMENT_SIZE;
 use aryavarth::{Effect, Operation, UnixMillis, ValueTag, WriteBatch};
@@ -124,7 +125,10 @@ impl ChangeStream {
         let (mut commands, mut selected, mut first) = (Vec::new(), None, last.number + 1);
         for (database, change) in changes {
             if selected.replace(*database) != Some(*database) {
-                cmd("SELECT").number(database.0.into()).pack_into(&mut commands);
+                let select = cmd("SELECT").number(database.0.into());
+                let is_loading = self.is_loading.load(Ordering::Relaxed);
+                if is_loading { select.arg(record::OF_LOAD) } else { select }
+                    .pack_into(&mut commands);
             }
             commands.extend_from_slice(&change.packed);
             last.number += change.count as u64;

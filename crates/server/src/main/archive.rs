@@ -2,14 +2,16 @@
 //!
 //! ```text
 //!  --archive list|verify URL
-//!  --archive restore URL DIRECTORY end|TIME|POSITION PREFIX
+//!  --archive restore URL HISTORY DIRECTORY end|TIME|POSITION PREFIX
 //! ```
 
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-use aryavarth_archive::{Archive, Catalog, Error, Moment, ObjectStorage, Plan, Result, Until};
+use aryavarth_archive::{
+    Archive, Catalog, Error, History, Moment, ObjectStorage, Plan, Result, Until,
+};
 use aryavarth_exit::exit::Exit;
 use aryavarth_server::end_process_on_panic;
 use aryavarth_server::restore::restore;
@@ -31,39 +33,44 @@ pub fn main() -> ExitCode {
 
 fn exit_of(error: &Error) -> Exit {
     match error {
-        Error::Url(_) | Error::Until(_) => Exit::Usage,
+        Error::Url(_) | Error::Until(_) | Error::Ambiguous(_) => Exit::Usage,
         Error::Missing(_) | Error::Corrupt(_) => Exit::Damage,
         Error::NoFull | Error::Gap { .. } | Error::LogEnds { .. } | Error::NoLog(_) => {
             Exit::ChangesLost
         }
         Error::Empty => Exit::NoStore,
-        Error::Storage(_) | Error::Foreign(_) | Error::Diverged(_) | Error::Server(_) => Exit::Io,
+        Error::Storage(_) | Error::Diverged(_) | Error::Server(_) => Exit::Io,
     }
 }
 
 fn run(words: &[OsString]) -> Result<Value> {
     let misused = || Error::Server("use `aryavarth backups` or `aryavarth restore`".to_owned());
     let [task, url, rest @ ..] = words else { return Err(misused()) };
-    let archive = Archive::new(ObjectStorage::open(&url.to_string_lossy(), || false)?);
-    let catalog = archive.catalog()?;
-    if catalog.logs.is_empty() && catalog.fulls.is_empty() {
-        return Err(Error::Empty);
-    }
+    let root = Archive::new(ObjectStorage::open(&url.to_string_lossy(), || false)?);
     match (task.to_str(), rest) {
-        (Some("list"), []) => Ok(listing(&catalog, &[])),
-        (Some("verify"), []) => Ok(listing(&catalog, &archive.verify(&catalog)?)),
-        (Some("restore"), [directory, until, prefix]) => {
+        (Some(task @ ("list" | "verify")), []) => {
+            let list = |History { id, archive, catalog }| {
+                let corrupt = if task == "verify" { archive.verify(&catalog)? } else { Vec::new() };
+                Ok(listing(&id, &catalog, &corrupt))
+            };
+            let all = root.histories()?.into_iter().map(list).collect::<Result<Vec<Value>>>()?;
+            if all.is_empty() { Err(Error::Empty) } else { Ok(all.into()) }
+        }
+        (Some("restore"), [history, directory, until, prefix]) => {
             let until =
                 if until == "end" { Until::End } else { Until::parse(&until.to_string_lossy())? };
+            let history = history.to_string_lossy();
+            let History { id, archive, catalog } =
+                root.select(Some(&*history).filter(|id| !id.is_empty()))?;
             let plan = Plan::new(&catalog, until)?;
             let keys = restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes())?;
-            Ok(json!({ "keys": keys, "time": Moment(plan.end.time).to_string() }))
+            Ok(json!({ "keys": keys, "time": Moment(plan.end.time).to_string(), "history": id }))
         }
         _ => Err(misused()),
     }
 }
 
-fn listing(catalog: &Catalog, corrupt: &[Error]) -> Value {
+fn listing(id: &str, catalog: &Catalog, corrupt: &[Error]) -> Value {
     let text = |time: u64| Moment(time).to_string();
     let mut fulls = Vec::new();
     fulls.extend(catalog.fulls.iter().map(|it| (it.time, it.attempt.shard, "complete")));
@@ -83,6 +90,7 @@ fn listing(catalog: &Catalog, corrupt: &[Error]) -> Value {
     let windows = Plan::windows(catalog).into_iter();
     let windows = windows.map(|it| json!({ "from": text(*it.start()), "to": text(*it.end()) }));
     json!({
+        "history": id,
         "full_backups": fulls.collect::<Vec<_>>(),
         "restorable": windows.collect::<Vec<_>>(),
         "end_unreachable": Plan::new(catalog, Until::End).err().map(|error| error.to_string()),

@@ -8,14 +8,22 @@ use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
 use crate::clock;
+use crate::config::Config;
 
 #[derive(Default)]
 pub(crate) struct BackupProgress {
     pub shards: Mutex<BTreeMap<ShardId, ShardProgress>>,
     pub failures: AtomicU64,
+    /// Why the last check of the full backups has failed.
+    pub full_error: Mutex<Option<String>>,
 }
 
+#[derive(Default)]
 pub(crate) struct ShardProgress {
+    /// The history that the other fields are about.
+    pub history: Option<String>,
+    /// Why the last part of the log was not written.
+    pub error: Option<String>,
     /// The newest time that can be restored, or else the start of this leadership.
     pub safe_until: u64,
     /// Whether a full backup is known to be followed by a log without a gap.
@@ -26,7 +34,29 @@ pub(crate) struct ShardProgress {
     pub round: u64,
 }
 
+impl ShardProgress {
+    pub fn since(time: u64) -> ShardProgress {
+        ShardProgress { safe_until: time, ..ShardProgress::default() }
+    }
+}
+
 impl BackupProgress {
+    /// Why the backup is failing, or older than `backup-lag` allows.
+    pub fn problem(&self, config: &Config) -> Option<String> {
+        let of_log = self.shards.lock().values().find_map(|shard| shard.error.clone());
+        if let Some(error) = of_log.or_else(|| self.full_error.lock().clone()) {
+            return Some(format!("backup failing: {}", error.replace(char::is_control, " ")));
+        }
+        let age = self.age();
+        (age > config.backup_lag.0)
+            .then(|| format!("backup stale: the last {} s cannot be restored", age.as_secs()))
+    }
+
+    /// The history that this server writes to, if it leads a shard.
+    pub fn history(&self) -> Option<String> {
+        self.shards.lock().values().find_map(|shard| shard.history.clone())
+    }
+
     /// Zero if this server leads no shard.
     pub fn age(&self) -> Duration {
         let oldest = self.shards.lock().values().map(|shard| shard.safe_until).min();

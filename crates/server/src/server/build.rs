@@ -77,7 +77,8 @@ pub(crate) fn build(
         Some(_) => Databases::open_in_cluster(&store, config.databases)?,
         None => Databases::open(&store, config.databases)?,
     });
-    let changes = open_changes(&store, &databases, &config, write_queues.observed())?;
+    let loading = Loading::default();
+    let changes = open_changes(&store, &databases, &config, write_queues.observed(), &loading)?;
     let notifier = Notifier::new(store.clone(), Arc::clone(&databases), write_queues.observed());
     notifier.set_events(config.notify_keyspace_events);
     let eviction = Eviction::default();
@@ -117,7 +118,7 @@ pub(crate) fn build(
         tls,
         logging: OnceLock::new(),
         started: clock::monotonic(),
-        loading: Loading::default(),
+        loading,
         replica: Replica::default(),
         feed,
         upkeep_of_replicas: Mutex::new(None),
@@ -148,13 +149,14 @@ fn open_changes(
     databases: &Arc<Databases>,
     config: &Config,
     observed: &Observed,
+    loading: &Loading,
 ) -> Result<Option<Arc<ChangeStream>>> {
     let keep = config.changes_kept().unwrap_or_default();
     // Each node of a cluster needs the keyspace, as another node may record changes.
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);
     }
-    let stream = Arc::new(ChangeStream::open(store, databases, keep)?);
+    let stream = Arc::new(ChangeStream::open(store, databases, keep, loading.flag())?);
     observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
     if stream.is_on() {
         observed.begin_recording();

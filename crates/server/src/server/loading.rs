@@ -1,5 +1,6 @@
 //! The progress of loading the data of a Redis. Clients get `-LOADING` until it ends.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -8,7 +9,9 @@ use crate::clock;
 
 #[derive(Debug, Default)]
 pub struct Loading {
-    is_active: AtomicBool,
+    is_active: Arc<AtomicBool>,
+    /// When the last load ended, in milliseconds since 1970.
+    pub ended: AtomicU64,
     pub total_bytes: AtomicU64,
     pub loaded_bytes: AtomicU64,
     /// Seconds since 1970.
@@ -31,6 +34,11 @@ impl Loading {
         self.is_active.store(true, Ordering::Relaxed);
     }
 
+    /// The flag behind [`is_active`](Loading::is_active), for the change stream.
+    pub fn flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_active)
+    }
+
     /// Counts the bytes of a further file.
     pub fn add_total(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -39,6 +47,9 @@ impl Loading {
     /// Serves clients from now on.
     pub fn end(&self) {
         let mut at_end = self.at_end.lock();
+        if self.is_active() {
+            self.ended.store(clock::wall_millis().0, Ordering::Relaxed);
+        }
         self.is_active.store(false, Ordering::Relaxed);
         if let Some(call) = at_end.take() {
             call();

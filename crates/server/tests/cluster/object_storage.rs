@@ -37,11 +37,22 @@ impl Bucket {
         moment
     }
 
-    fn end(&self) -> Option<String> {
+    /// The histories, the least recently written first.
+    fn histories(&self) -> Vec<serde_json::Value> {
         let words = ["--json", "backups", self.url, "--list-only"];
         let listed = Command::new(crate::program()).args(words).output().unwrap();
-        let listing: serde_json::Value = serde_json::from_slice(&listed.stdout).ok()?;
-        Some(listing["restorable"].as_array()?.last()?["to"].as_str()?.to_owned())
+        let lines = str::from_utf8(&listed.stdout).unwrap().lines();
+        lines.map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    fn end(&self) -> Option<String> {
+        Some(self.histories().last()?["restorable"].as_array()?.last()?["to"].as_str()?.to_owned())
+    }
+
+    /// A path in the folder of the only history.
+    fn path(&self, inside: &str) -> std::path::PathBuf {
+        let history = self.directory.path().read_dir().unwrap().next();
+        history.map_or(self.directory.path().to_owned(), |it| it.unwrap().path()).join(inside)
     }
 
     /// The exit code and the output.
@@ -166,7 +177,7 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
 
     let target = site.store(0).with_file_name("refused");
     assert_eq!(bucket.restore(&target, &["--until", "2999-01-01T00:00:00Z"]).0, Some(18));
-    let piece = std::fs::read_dir(bucket.directory.path().join("shard-1/piece")).unwrap().next();
+    let piece = std::fs::read_dir(bucket.path("shard-1/piece")).unwrap().next();
     std::fs::write(piece.unwrap().unwrap().path(), "other bytes").unwrap();
     let (code, said) = bucket.restore(&target, &[]);
     assert!(code == Some(3) && said.contains("is corrupt") && !target.exists(), "{said}");
@@ -203,7 +214,7 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
 fn a_graceful_shutdown_writes_the_last_changes() {
     let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
     let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
-    await_that("no full backup", || bucket.directory.path().join("shard-1/full").exists());
+    await_that("no full backup", || bucket.path("shard-1/full").exists());
     expect(&mut connect(&site, 0), &[("SET a 1", "OK")]);
     std::thread::sleep(Duration::from_millis(10));
     server.signal("-TERM");
@@ -257,7 +268,7 @@ fn the_next_leader_continues_the_backup() {
         cluster.run(leader);
     }
     assert_restored(&bucket, &moments);
-    assert_eq!(std::fs::read_dir(bucket.directory.path().join("shard-1/full")).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(bucket.path("shard-1/full")).unwrap().count(), 1);
 }
 
 #[test]
@@ -283,4 +294,75 @@ fn all_shards_are_restored_to_one_moment_across_splits() {
     let new = Cluster::plan(1, 4);
     assert_eq!(bucket.restore(&new.store(0), &["--until", &moments[1].0]).0, Some(0));
     assert_eq!(note(&new.begun(), &bucket).1, moments[1].1);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_lost_disk_and_a_rolled_back_store_begin_new_histories() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let copy = site.store(0).with_file_name("copy");
+    let run = |lines: &[(&str, &str)]| {
+        let _server = site.start_single(0, bucket.settings(&[]));
+        bucket.moment();
+        expect(&mut connect(&site, 0), lines);
+        bucket.moment();
+    };
+    run(&[("SET a old", "OK"), (&format!("BGSAVE TO {}", copy.display()), "OK")]);
+    run(&[("SET a good", "OK")]);
+    assert_eq!(bucket.histories().len(), 1, "a restart continues its history");
+    std::fs::remove_dir_all(site.store(0)).unwrap();
+    run(&[("SET a empty", "OK")]);
+    std::fs::remove_dir_all(site.store(0)).unwrap();
+    std::fs::rename(&copy, site.store(0)).unwrap();
+    run(&[("APPEND a er", "5")]);
+    let (code, said) = bucket.restore(&copy, &[]);
+    assert!(code == Some(2) && said.contains("--history"), "{said}");
+    let histories = bucket.histories();
+    assert_eq!(histories.len(), 3);
+    for (history, value) in histories.iter().zip(["good", "empty", "older"]) {
+        let id = history["history"].as_str().unwrap();
+        bucket.inspect(&["--history", id], |it| expect(it, &[("GET a", value)]));
+    }
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn newer_functions_are_restored_and_a_failing_backup_is_shown() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::plan(1, 2).with(bucket.settings(&[])).begun();
+    bucket.moment();
+    let mut client = connect(&cluster, 0);
+    let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+    client.ask(&["FUNCTION", "LOAD", library]).unwrap();
+    bucket.moment();
+    bucket.inspect(&[], |it| expect(it, &[("FCALL f 0", "7")]));
+    await_that("not ok", || ask(&mut connect(&cluster, 0), "INFO").contains("backup_status:ok"));
+    let away = cluster.store(0).with_file_name("away");
+    std::fs::rename(bucket.directory.path(), away).unwrap();
+    std::fs::write(bucket.directory.path(), "no directory").unwrap();
+    cluster.await_status(0, "the failure", |it| it.to_string().contains("backup failing"));
+    assert!(ask(&mut client, "INFO").contains("backup_status:err"));
+    std::fs::remove_file(bucket.directory.path()).unwrap();
+}
+
+#[test]
+fn a_url_never_becomes_a_local_folder() {
+    let (site, here) = (Cluster::plan(1, None), tempfile::tempdir().unwrap());
+    aryavarth::KvStore::open(site.store(0)).unwrap().set("k", "v").unwrap();
+    for line in [
+        "backup URL",
+        "export URL.jsonl",
+        "--dir URL set k v",
+        "serve --dir URL",
+        "cluster backup URL",
+    ] {
+        let (line, mut command) = (line.replace("URL", "s3://b/x"), Command::new(crate::program()));
+        command.env("ARYAVARTH_DIR", site.store(0));
+        let ended = command.current_dir(here.path()).args(line.split(' ')).output().unwrap();
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.code() == Some(2) && said.contains("URL"), "{line}: {said}");
+    }
+    assert_eq!(here.path().read_dir().unwrap().count(), 0);
+    let _server = site.start_single(0, &[]);
+    assert!(ask(&mut connect(&site, 0), "BGSAVE TO s3://b/x").contains("needs a local directory"));
 }

@@ -45,6 +45,7 @@ const NODES_AT_ONCE: usize = 8;
 /// Runs the command. Fails with [`Exit::NotEmpty`] if the directory is not empty, and with
 /// [`Exit::Unreachable`] if a shard cannot be read.
 pub(super) fn run(arguments: &ClusterBackup, context: &Context, output: &mut Output) -> Result<()> {
+    crate::files::refuse_url(&arguments.to)?;
     let mut link = connect(context)?;
     restore::refuse_unfinished(&mut link)?;
     let status = status(&mut link, backup_advice)?;

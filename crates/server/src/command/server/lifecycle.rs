@@ -123,10 +123,16 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
     if directory.is_empty() {
         return Err(CommandError::text("ERR name a directory that is empty or missing"));
     }
+    if crate::config::is_url(directory) {
+        return Err(CommandError::text(
+            "ERR BGSAVE TO needs a local directory: the setting backup-to writes to object storage",
+        ));
+    }
     let directory = PathBuf::from(directory);
     let written = cx.propose_gathered();
     cx.offload_ok(reply, move |server| {
         server.await_all(&written)?;
+        let last_load = server.loading.ended.load(Ordering::Relaxed);
         let back_up = || server.store.backup(&directory);
         let report = match &server.cluster {
             Some(cluster) => cluster
@@ -134,6 +140,11 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
                 .map_err(|why| not_whole(why, &directory))?,
             None => back_up(),
         }?;
+        if server.loading.is_active() || server.loading.ended.load(Ordering::Relaxed) != last_load {
+            let path = directory.display();
+            let text = format!("TRYAGAIN the data was replaced meanwhile; {path} is no backup");
+            return Err(CommandError::new(text));
+        }
         tracing::info!(
             directory = %directory.display(),
             segments = report.segments,

@@ -53,6 +53,15 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aof_pending_bio_fsync", 0);
     page.line("aryavarth_durability", server.durability_text());
     page.line("aryavarth_directory", server.store.directory().display());
+    let config = server.config.current();
+    if config.backup_to.reveal().is_some() {
+        let (backups, problem) = (&server.backups, server.backups.problem(&config));
+        page.line("aryavarth_backup_status", status(problem.is_none()));
+        page.line("aryavarth_backup_problem", problem.unwrap_or_default());
+        page.line("aryavarth_backup_history", backups.history().unwrap_or_default());
+        page.line("aryavarth_backup_age_seconds", backups.age().as_secs());
+        page.line("aryavarth_backup_failures", backups.failures.load(Ordering::Relaxed));
+    }
     page.line("aryavarth_log_bytes", store.log_bytes);
     page.line("aryavarth_live_bytes", store.live_bytes);
     page.line("aryavarth_stale_bytes", store.stale_bytes);
