@@ -34,8 +34,12 @@ impl Client {
         let mut stream = self.0.get_ref().try_clone()?;
         let mut decoder = ReplyDecoder::default();
         let replies = thread::scope(|scope| {
-            // A server may stop reading until its replies are read.
-            scope.spawn(move || stream.write_all(&bytes));
+            if commands.len() == 1 {
+                stream.write_all(&bytes)?;
+            } else {
+                // A server may stop reading until its replies are read.
+                scope.spawn(move || stream.write_all(&bytes));
+            }
             let replies = commands.iter().map(|_| Ok(decoder.read(&mut self.0)?));
             replies.collect::<io::Result<Vec<Value>>>()
         })?;
@@ -45,6 +49,11 @@ impl Client {
             }
         }
         Ok(replies)
+    }
+
+    /// Waits for each reply. Valkey 9.1 has stalled in the middle of deep pipelines of writes.
+    pub fn one_by_one(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
+        commands.chunks(1).map(|command| Ok(self.pipeline(command)?.remove(0))).collect()
     }
 
     /// As `pipeline`, but each error is a fault.

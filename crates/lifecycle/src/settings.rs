@@ -16,7 +16,10 @@ pub const RENAMED: &str = "RENAMED-";
 pub const RENAMED_COMMANDS: [&str; 5] = ["FLUSHALL", "FLUSHDB", "KEYS", "DEL", "HSET"];
 
 pub const SETTINGS: &[Setting] = &[
-    Setting { name: "model", choices: &[("redis-8.8", ""), ("valkey-9.1", ""), ("redis-7.0", "")] },
+    Setting {
+        name: "model",
+        choices: &[("redis-8.8", ""), ("valkey-9.1", "rdb-format valkey-9"), ("redis-7.0", "")],
+    },
     Setting {
         name: "topology",
         choices: &[

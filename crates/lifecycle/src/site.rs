@@ -10,15 +10,21 @@ use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
 /// How clients reach a site, or a Redis.
 #[derive(Clone)]
 pub struct Endpoint {
+    pub is_redis: bool,
     ports: Vec<u16>,
     is_sharded: bool,
     has_renamed_commands: bool,
 }
 
 impl Endpoint {
-    /// A single server with the standard names of commands.
+    /// The model, or a peer.
     pub fn of(server: &Server) -> Endpoint {
-        Endpoint { ports: vec![server.port], is_sharded: false, has_renamed_commands: false }
+        Endpoint {
+            is_redis: true,
+            ports: vec![server.port],
+            is_sharded: false,
+            has_renamed_commands: false,
+        }
     }
 
     pub fn connect(&self) -> Result<Client> {
@@ -87,6 +93,7 @@ impl Site {
 
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
+            is_redis: false,
             ports: self.nodes.iter().map(|node| node.port).collect(),
             is_sharded: self.configuration.has("topology=sharded"),
             has_renamed_commands: self.configuration.has("commands=renamed"),

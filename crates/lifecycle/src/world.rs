@@ -18,7 +18,8 @@ use crate::process::{self, Server};
 use crate::settings::Configuration;
 use crate::site::{Endpoint, Site};
 
-const PEER_SETTINGS: &str = "save \"\"\nrepl-diskless-sync-delay 0\nrepl-backlog-size 16mb\n";
+const PEER_SETTINGS: &str =
+    "save \"\"\nrepl-diskless-sync-delay 0\nrepl-backlog-size 16mb\nhz 100\n";
 
 const FIRST_USERS: &[u8] = b"user default on nopass ~* &* +@all\n";
 
@@ -153,7 +154,7 @@ impl<'a> World<'a> {
                 *command = words_with("SREM ?", &command[1]).into_iter().chain(members).collect();
             }
         }
-        let wanted = Client::connect(self.model.port)?.pipeline(&commands)?;
+        let wanted = Client::connect(self.model.port)?.one_by_one(&commands)?;
         for ((command, reply), wanted) in commands.iter().zip(replies).zip(wanted) {
             if matches!(reply, Value::Error(_)) != matches!(wanted, Value::Error(_)) {
                 let shown =
@@ -251,6 +252,9 @@ pub fn await_link(port: u16) -> Result {
 
 /// One pipeline, except that a cluster needs `FLUSHDB` and `FLUSHALL` at each node.
 fn send(target: &Endpoint, commands: &[Words]) -> Result<Vec<Value>> {
+    if target.is_redis {
+        return target.connect()?.one_by_one(commands);
+    }
     let ports = target.ports_with_own_keys();
     let needs_each_node = |command: &Words| ports.len() > 1 && command[0].starts_with(b"FLUSH");
     let mut client = target.connect()?;

@@ -92,7 +92,7 @@ pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
             break;
         }
     }
-    Client::connect(copy.port)?.pipeline(&commands)?;
+    Client::connect(copy.port)?.one_by_one(&commands)?;
     let mut wanted = world.wanted()?;
     let mut found = Contents::read(&Endpoint::of(&copy), &wanted)?;
     // The stream has no functions. The copy has a clock of its own, so short deadlines differ.
