@@ -28,6 +28,7 @@ const fn event(name: &'static str, needs: &'static [&'static str], action: Actio
 }
 
 const SINGLE: &[&str] = &["topology=single"];
+const CLUSTER: &[&str] = &["topology!=single"];
 const UNSHARDED: &[&str] = &["topology!=sharded"];
 
 /// Only sends its commands. It begins each run, and is not counted in pairs.
@@ -36,7 +37,7 @@ pub static WRITE: Event = event("write", &[], |world, lines| world.write(lines))
 pub static EVENTS: &[Event] = &[
     event("restart", &[], operation::restart),
     event("kill", &[], operation::kill),
-    event("failover", &["topology!=single"], operation::failover),
+    event("failover", CLUSTER, operation::failover),
     event("compact", SINGLE, operation::compact),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
@@ -60,10 +61,9 @@ pub static EVENTS: &[Event] = &[
     event("export-jsonl", &[], backups::export_jsonl),
     event("export-rdb", &[], backups::export_rdb),
     event("backup-directory", SINGLE, backups::of_directory),
-    event("backup-hard-links", SINGLE, backups::hard_links),
     event("bgsave-to", SINGLE, backups::bgsave_to),
-    event("backup-server", &[], backups::of_server),
-    event("roll-back", &[], backups::roll_back),
+    event("backup-cluster", CLUSTER, backups::of_cluster),
+    event("roll-back", CLUSTER, backups::roll_back),
     event("restore-continuous", &["backup-to=yes"], backups::restore_continuous),
     event("lose-disk", &["backup-to=yes"], backups::lose_disk),
     event("churn", &["maxmemory!=none"], memory::churn),

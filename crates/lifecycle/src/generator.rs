@@ -117,7 +117,9 @@ impl<'a> Generator<'a> {
         let (family, tag) = (self.family, self.tag);
         lines.push("SELECT 0".into());
         lines.push(self.fill(&format!("RESTORE large 0 {family}-dump REPLACE")));
-        lines.push(self.fill(&format!("DEL {tag}filler ; SADD {tag}filler members")));
+        // The filler decides where in the copy a batch becomes full.
+        let count = self.random.usize(1000..8000);
+        lines.push(format!("DEL {tag}filler ; SADD {tag}filler @members:0:{count}"));
         let change = match family {
             "zset" => "ZINCRBY large score element ; ZPOPMIN large",
             "hash" => "HSET large element number ; HDEL large element",

@@ -59,7 +59,7 @@ struct Options {
     #[arg(long)]
     minutes: Option<f64>,
     /// Prefer pairs that are not covered, and fail unless all are covered in the end
-    #[arg(long, conflicts_with_all = ["event", "setting"])]
+    #[arg(long, conflicts_with_all = ["event", "without", "setting"])]
     all_pairs: bool,
     /// Run these scripts instead of seeds
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["seeds", "minutes", "all_pairs"])]
@@ -67,6 +67,9 @@ struct Options {
     /// Draw only these events
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = events::find)]
     event: Vec<&'static Event>,
+    /// Never draw these events
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = events::find)]
+    without: Vec<&'static Event>,
     /// Give each run these settings, such as topology=single
     #[arg(long, value_name = "NAME=CHOICE", value_delimiter = ',')]
     setting: Vec<String>,
@@ -173,8 +176,9 @@ impl Test {
 
     fn run_seeds(&self, begun: Instant) -> Result<(), String> {
         let options = &self.options;
-        let events =
+        let mut events: Vec<&Event> =
             if options.event.is_empty() { EVENTS.iter().collect() } else { options.event.clone() };
+        events.retain(|event| options.without.iter().all(|it| it.name != event.name));
         let demands = Demands { events, settings: options.setting.clone(), length: options.length };
         let minutes =
             options.minutes.unwrap_or(if options.seeds.is_some() { f64::MAX } else { 1.0 });

@@ -51,14 +51,6 @@ pub fn of_directory(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["restore", &backup])
 }
 
-pub fn hard_links(world: &mut World<'_>, lines: &[String]) -> Result {
-    world.write(lines)?;
-    world.site.kill();
-    let backup = world.path("backup");
-    world.command_line(&["--dir", &world.site.dir(), "backup", "--hard-links", &backup])?;
-    continue_with(world, &["restore", &backup])
-}
-
 pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let (backup, port) = (world.path("backup"), world.site.port());
@@ -68,28 +60,35 @@ pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["restore", &backup])
 }
 
-fn back_up_server(world: &World<'_>) -> Result<String> {
+fn back_up_cluster(world: &World<'_>) -> Result<String> {
     let backup = world.path("backup");
-    world.command_line(&["--addr", &world.site.address(), "backup", &backup])?;
+    world.command_line(&["--addr", &world.site.address(), "cluster", "backup", &backup])?;
     Ok(backup)
 }
 
-pub fn of_server(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn of_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let backup = back_up_server(world)?;
+    let backup = back_up_cluster(world)?;
     continue_with(world, &["restore", &backup])
 }
 
 /// Restores a backup into the running site, whose data has changed since.
 pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let backup = back_up_server(world)?;
+    let backup = back_up_cluster(world)?;
     let mut client = world.site.endpoint().connect()?;
     for line in ["SET {a}mistake 1", "UNLINK {b}hash0", "SELECT 3", "RPUSH {c}mistake 1"] {
         client.call(line)?;
     }
     world
-        .command_line(&["--addr", &world.site.address(), "restore", &backup, "--replace"])
+        .command_line(&[
+            "--addr",
+            &world.site.address(),
+            "cluster",
+            "restore",
+            &backup,
+            "--replace",
+        ])
         .map(drop)
 }
 
