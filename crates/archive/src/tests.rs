@@ -243,7 +243,7 @@ fn run(fault: Option<(usize, Fault)>) -> (Memory, Vec<(u64, u64)>) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_fault_at_any_call_loses_nothing() {
     let (memory, windows) = run(None);
     assert_eq!(windows, [(40, 100)], "the backup of time 10 is removed");

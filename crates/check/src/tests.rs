@@ -262,7 +262,7 @@ fn long_history(
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn long_histories_with_many_unknown_outcomes_are_judged_soon() {
     let mut random = Rng::with_seed(11);
     let register = long_history(&mut random, 20_000, |random, done| match random.u64(..6) {

@@ -44,25 +44,25 @@ fn writes_synced_at_once() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn writes_left_to_the_system() {
     EveryCall::new(&history(workloads::writes()), Durability::Os, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn writes_synced_at_intervals() {
     EveryCall::new(&history(workloads::writes()), INTERVAL, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn maintenance_of_a_store_synced_at_once() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn maintenance_of_a_store_left_to_the_system() {
     EveryCall::new(&history(workloads::maintenance()), Durability::Os, new_disk).run();
 }
@@ -73,13 +73,13 @@ fn tombstones_outlive_what_they_hide() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn values_with_another_deadline_synced_at_once() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Always, new_disk).run();
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn values_with_another_deadline_left_to_the_system() {
     EveryCall::new(&history(workloads::deadlines()), Durability::Os, new_disk).run();
 }
@@ -89,19 +89,19 @@ fn long_mix(durability: Durability) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn long_mixes_synced_at_once() {
     long_mix(Durability::Always);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn long_mixes_left_to_the_system() {
     long_mix(Durability::Os);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn long_mixes_synced_at_intervals() {
     long_mix(INTERVAL);
 }

@@ -529,7 +529,7 @@ fn names_of_chunks_stay_while_lua_reads_them() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn memory_is_limited() {
     let mut interpreter = Interpreter::new(16 << 20).unwrap();
     let body = "local t = {} while true do t[#t + 1] = string.rep('x', 100000) .. #t end";

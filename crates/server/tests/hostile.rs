@@ -638,7 +638,7 @@ fn who_has_not_logged_in_makes_it_keep_little() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn trying_passwords_gets_slower_and_the_right_one_still_works() {
     let host = Host::start(&[("requirepass", "secret")]);
     let begun = Instant::now();

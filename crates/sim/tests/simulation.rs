@@ -31,7 +31,7 @@ fn a_seed_gives_the_same_events_each_time() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn further_seeds_give_the_same_events_each_time() {
     // In seed 4, clients use collections.
     let traces: Vec<u64> = (1..5).map(repeat).collect();
@@ -46,7 +46,7 @@ fn a_replicated_server_is_linearizable_through_every_node() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_linearizable_under_further_seeds() {
     for seed in FIRST_REPLICATED_SEED + 1..FIRST_REPLICATED_SEED + 5 {
         assert!(clean(seed).calls.1 > 10, "seed {seed}");
@@ -95,134 +95,134 @@ fn find(bug: Planted, last: u64) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn acknowledging_before_the_sync_is_found() {
     find(Planted::AckBeforeSync, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn counting_a_commit_wrongly_is_found() {
     find(Planted::CommitMiscounted, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn applying_before_the_commit_is_found() {
     find(Planted::AppliedBeforeCommitted, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
     find(Planted::TruncationForgotten, 37);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_lease_on_a_clock_that_stops_is_found() {
     find(Planted::LeaseOnStoppingClock, 165);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
     find(Planted::ReadBeforeReady, 6);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
     find(Planted::StaleOverlay, 21);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
     find(Planted::SnapshotWithoutTail, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
     find(Planted::PurgeTooEarly, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_goes_by_its_own_clock_is_found() {
     find(Planted::ClockNotCompared, 0);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
     find(Planted::FollowerDoesNotWait, 3);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
     find(Planted::SplitKeysNotCopied, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
     find(Planted::SplitNotBarred, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
     find(Planted::SplitNotHeard, 5);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
     find(Planted::StreamEntryLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
     find(Planted::StreamEntryRepeated, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_pending_entry_is_found() {
     find(Planted::PendingEntryLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
     find(Planted::AcknowledgmentLost, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
     find(Planted::ElementsNotRemoved, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
     find(Planted::BlockedPopNotWritten, 4);
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_evicted_key_that_returns_is_found() {
     find(Planted::EvictionNotLogged, 0);
 }
 
 /// A panic on the simulation's own thread is a seed that failed, like any other.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {
     let seeds = format!("0..{}", bound(Planted::CheckpointPanics));
     let arguments = ["--seeds", &seeds, "--bug", "CheckpointPanics", "--threads", "1"];

@@ -97,7 +97,7 @@ fn writes_during_a_copy_are_copied() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_copy_fails_if_clients_do_not_stop() {
     let (source, target) = (Source::start(), Place::new());
     let stop = Arc::new(AtomicBool::new(false));
@@ -109,7 +109,7 @@ fn a_copy_fails_if_clients_do_not_stop() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_source_that_hides_its_changes_is_compared() {
     let (source, target) = (Source::start(), Place::new());
     let mut connection = Connection::open(&source.server.socket).unwrap();

@@ -425,7 +425,7 @@ fn source() -> Fake {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_live_server_is_copied_with_its_expiry() {
     let place = Place::new();
     let source = source();

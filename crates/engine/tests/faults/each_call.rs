@@ -254,7 +254,7 @@ fn each_call_of_writes_fails() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn each_call_of_maintenance_fails() {
     let mut steps = maintenance();
     // Expiry is the business of other tests; here, time stands still.

@@ -131,7 +131,7 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn keys_from_before_an_interrupted_founding_are_replicated() {
     let mut place = Place::new();
     let standalone = KvStore::open(place.directory.path()).unwrap();

@@ -13,7 +13,7 @@ use crate::peers::messages::AdminRequest;
 use crate::status::Condition;
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     let mut first = Place::new();
     let standalone = KvStore::open(first.directory.path()).unwrap();
@@ -83,7 +83,7 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_node_is_replaced() {
     let mut places: Vec<Place> = (0..4).map(|_| Place::new()).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(4)));
@@ -110,7 +110,7 @@ fn a_lost_node_is_replaced() {
 
 /// With three nodes no other node can take its place, so it is welcome even after hours.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_removed_node_without_a_replacement_may_return() {
     let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(3)));
@@ -136,7 +136,7 @@ fn a_removed_node_without_a_replacement_may_return() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn concurrent_admin_requests_are_applied_one_after_the_other() {
     let mut places: Vec<Place> = (0..4).map(|_| Place::new()).collect();
     places[0].start(found()).unwrap();
@@ -172,7 +172,7 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
     let mut places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
     places[0].start(found()).unwrap();
@@ -202,7 +202,7 @@ fn shards(place: &Place) -> Vec<ShardId> {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
     let mut first = Place::new();
     let sharding = Sharding::Growing(ShardCount::new(8).unwrap());

@@ -75,7 +75,7 @@ fn purge(running: &Running, shard: ShardId) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
     let mut places = three();
     let topology = places[2].running().topology();
@@ -90,7 +90,7 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     let mut places = three();
     let leader = |places: &[Place]| places.iter().position(|it| it.running().leads(META_GROUP));
@@ -125,7 +125,7 @@ fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     let mut places = three();
     let shard = group_of(places[0].running().shards.slots(), b"k");
@@ -155,7 +155,7 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
     let mut places = three();
     let shard = group_of(places[0].running().shards.slots(), b"k");
@@ -204,7 +204,7 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_restarts_at_another_address() {
     let mut places = three();
     let id = places[1].id();
@@ -223,7 +223,7 @@ fn a_node_restarts_at_another_address() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_stopping_node_transfers_its_leaderships_for_good() {
     let mut places = three();
     let groups: Vec<ShardId> =
@@ -265,7 +265,7 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_outdated_order_is_refused() {
     let places = three();
     let shard = ShardId(1);
@@ -300,7 +300,7 @@ fn an_outdated_order_is_refused() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     let mut places = three();
     places[2].kill();

@@ -68,7 +68,7 @@ thread_local! {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn no_seed_breaks_a_guarantee() {
     let seeds = std::env::var("SEEDS").map_or(300, |count| count.parse().expect("a number"));
     let mut sums = [0; 4];

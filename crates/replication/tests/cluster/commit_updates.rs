@@ -51,7 +51,7 @@ async fn a_follower_read_does_not_wait_for_the_commit_update() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 async fn a_commit_update_is_sent_alone_if_no_entry_follows() {
     let cluster = Cluster::start_with(3, None, slow(TIMEOUT * 2)).await;
     cluster.put("key", "1").await;

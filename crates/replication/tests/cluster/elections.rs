@@ -82,7 +82,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
     let slow =
         Timing { heartbeat: 200, election_min: 2_900, election_max: 3_000, ..Timing::quick() };

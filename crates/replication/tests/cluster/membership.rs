@@ -80,7 +80,7 @@ async fn only_voters_vote_and_only_the_leader_changes_members() {
 
 /// For a follower that was cut off before a removal, the node that was removed is the voter it was.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 async fn a_replica_that_returns_empty_votes_as_before() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;

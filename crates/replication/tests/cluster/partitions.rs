@@ -69,7 +69,7 @@ async fn an_isolated_leader_returns_without_an_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 async fn a_restarted_follower_respects_the_lease_of_its_leader() {
     let mut cluster = Cluster::start(3).await;
     for _ in 0..3 {

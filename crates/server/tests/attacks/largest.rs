@@ -222,7 +222,7 @@ fn amplifying() -> Vec<Command> {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     let mut server = Server::start(&[]);
     let mut admin = server.connect();

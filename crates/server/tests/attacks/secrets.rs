@@ -39,7 +39,7 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn many_connections_and_addresses_do_not_allow_many_guesses() {
     let server = Server::start(&["--requirepass", "secret"]);
     // Three are free for each address. Then there are ten a second.

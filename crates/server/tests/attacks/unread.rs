@@ -8,7 +8,7 @@ use aryavarth_resp::{Value, cmd};
 use super::process::{Server, words};
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn unread_messages_and_replies_leave_the_server_alive() {
     let mut server = Server::start(&[]);
     let watch = server.watch();
@@ -58,7 +58,7 @@ fn unread_messages_and_replies_leave_the_server_alive() {
 
 /// Messages and events wait for the end of their script.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn what_a_script_holds_back_is_limited() {
     let mut server = Server::start(&[]);
     let (mut client, mut subscriber) = (server.connect(), server.connect());

@@ -164,7 +164,7 @@ fn back_up(cluster: &Cluster, node: usize, to: &Path) -> String {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
@@ -189,7 +189,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     let scratch = TempDir::new().unwrap();
     let mut cluster = Cluster::start(3, None);

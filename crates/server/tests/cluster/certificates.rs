@@ -84,7 +84,7 @@ fn await_said(cluster: &Cluster, node: usize, what: &str, times: usize) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let cluster = Cluster::plan(4, 4);
@@ -116,7 +116,7 @@ fn restart(cluster: &mut Cluster, node: usize) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     let directory = tempfile::tempdir().unwrap();
     let (authority, begun) = (Authority::new(), Instant::now());
@@ -150,7 +150,7 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn an_authority_gives_way_to_another_while_the_cluster_serves() {
     let directory = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new(), Authority::new());

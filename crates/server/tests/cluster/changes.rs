@@ -108,7 +108,7 @@ fn a_client_waits_for_a_change_of_its_keys() {
 
 /// The batch has no room for the value a second time.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_very_long_value_is_reported_by_its_key() {
     let site = Cluster::plan(1, None);
     let _server = site.start_single(0, KEEP);
@@ -148,7 +148,7 @@ fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     let mut cluster =
         Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
@@ -166,7 +166,7 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
     let mut cluster = Cluster::plan(3, None).with(KEEP).begun();
     let mut live = Consumer::start(&cluster, &[]);

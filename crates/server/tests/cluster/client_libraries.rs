@@ -29,7 +29,7 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_finds_its_way_and_a_new_leader() {
     let mut cluster = Cluster::start(3, 6);
     // In pipelines this client does not follow `MOVED`.

@@ -183,7 +183,7 @@ fn show_and_end_differences(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
     let (mut cluster, _directory) = start(&["--replicated"], None);
     let [leader, follower, absent] = roles(&cluster);

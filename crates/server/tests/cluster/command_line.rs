@@ -32,7 +32,7 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
     let cluster = Cluster::start(3, 3);
     cluster.await_spread();
@@ -69,7 +69,7 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn of_several_nodes_the_first_that_is_there_is_asked() {
     let mut cluster = Cluster::start(3, 3);
     cluster.await_spread();
@@ -123,7 +123,7 @@ fn import(cluster: &Cluster, node: usize, file: &Path) -> Child {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
     let cluster = Cluster::start(3, 4);

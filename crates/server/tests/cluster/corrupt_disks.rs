@@ -108,7 +108,7 @@ fn let_lead(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -136,7 +136,7 @@ fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -215,7 +215,7 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
     let mut cluster = Cluster::start(3, 4);
     write(&cluster);
@@ -250,7 +250,7 @@ fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -292,7 +292,7 @@ fn aside(cluster: &Cluster, node: usize, id: u64) -> PathBuf {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_other() {
     let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -319,7 +319,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it() {
     let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
@@ -409,7 +409,7 @@ fn a_write_to_a_hidden_key_is_refused_if_no_other_node_has_the_key() {
 
 /// Values that no client reads any more, and that a node which was away needs all the same.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn entries_that_are_corrupt_on_the_sender_are_sent_from_another_replica() {
     let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);

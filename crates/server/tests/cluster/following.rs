@@ -38,7 +38,7 @@ fn reply(cluster: &Cluster, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_follows_across_a_failover_of_its_own() {
     let (source, mut cluster) = (Source::start(), start());
     let [leader, follower, _] = roles(&cluster);
@@ -63,7 +63,7 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_follows_while_a_node_joins() {
     let (source, mut cluster) = (Source::start(), Cluster::start(3, None));
     let mut writer = connect(&source.site, 0);

@@ -29,7 +29,7 @@ fn await_shards(cluster: &Cluster, count: usize) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn it_splits_its_shards_while_they_are_written_to() {
     let mut cluster = Cluster::start(3, None);
     let load = Load::start(&cluster);
@@ -47,7 +47,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn it_grows_loses_a_node_for_good_and_empties_another() {
     let mut cluster = Cluster::plan(1, 4).losing_after("4s").begun();
     write_some(&cluster, 0, 300);
@@ -80,7 +80,7 @@ fn it_grows_loses_a_node_for_good_and_empties_another() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     let mut cluster = Cluster::start(5, 5);
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
@@ -110,7 +110,7 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     let mut cluster = Cluster::start(3, 4);
     write_some(&cluster, 0, 100);
@@ -154,7 +154,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn clients_of_redis_cluster_are_redirected_and_others_need_not_know() {
     let cluster = Cluster::start(3, 4);
     write_some(&cluster, 0, 40);
@@ -201,7 +201,7 @@ fn clients_of_redis_cluster_are_redirected_and_others_need_not_know() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
     let mut cluster = Cluster::start(3, 4);
     cluster.await_spread();
@@ -226,7 +226,7 @@ fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_runs_once_whatever_error_it_returns() {
     let cluster = Cluster::start(3, 4);
     cluster.await_spread();
@@ -250,7 +250,7 @@ fn a_forwarded_script_runs_once_whatever_error_it_returns() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
     let mut cluster = Cluster::start(3, 4);
     cluster.await_spread();

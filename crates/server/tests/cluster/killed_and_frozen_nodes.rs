@@ -7,7 +7,7 @@ use crate::load::Load;
 use crate::nodes::Cluster;
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -23,7 +23,7 @@ fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
     let cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -39,7 +39,7 @@ fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -82,7 +82,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_rolling_restart_shows_no_error_but_closed_connections() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);

@@ -51,7 +51,7 @@ fn longest_wait(mut client: Connection, key: &str, is_done: &AtomicBool) -> Dura
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
     let cluster = Cluster::start(3, 4);
     cluster.await_spread();

@@ -51,7 +51,7 @@ fn longest_gap(mut client: Client, key: &str, stop: &AtomicBool) -> Duration {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn shards_whose_leader_lives_go_on_when_another_node_dies_or_freezes() {
     let mut cluster = Cluster::start(3, 6);
     for (round, signal) in ["-KILL", "-STOP", "-KILL", "-STOP"].into_iter().enumerate() {

@@ -64,7 +64,7 @@ impl Work {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
     let mut cluster = Cluster::start(3, None);
     let (work, mut threads) = (Arc::new(Work::default()), Vec::new());

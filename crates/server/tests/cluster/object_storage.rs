@@ -186,7 +186,7 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
     let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
     let server = site.start_single(0, bucket.settings(&[]));
@@ -254,7 +254,7 @@ fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn the_next_leader_continues_the_backup() {
     let bucket = Bucket::new();
     let mut cluster = Cluster::plan(3, None).with(bucket.settings(&["--replicated"])).begun();
@@ -272,7 +272,7 @@ fn the_next_leader_continues_the_backup() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn all_shards_are_restored_to_one_moment_across_splits() {
     let bucket = Bucket::new();
     let mut cluster =

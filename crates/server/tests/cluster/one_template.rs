@@ -45,7 +45,7 @@ fn founded(cluster: &Cluster) -> usize {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none() {
     let mut cluster = template();
     (0..2).for_each(|node| cluster.run(node));

@@ -32,7 +32,7 @@ fn put_back(cluster: &mut Cluster, node: usize, load: &Load) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_is_replaced() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -47,7 +47,7 @@ fn a_node_whose_disk_was_put_back_is_replaced() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -65,7 +65,7 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);
@@ -90,7 +90,7 @@ fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
 
 /// The other two nodes go on without writes that only this one has.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     let mut cluster = Cluster::start(3, 4);
     let write = |cluster: &Cluster, name: &str| {
@@ -148,7 +148,7 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_were_killed_are_not_taken_for_put_back() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);

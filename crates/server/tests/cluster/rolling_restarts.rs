@@ -16,7 +16,7 @@ fn is_handled(error: &str) -> bool {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_script_that_a_shutdown_ends_can_be_sent_again() {
     let mut cluster = Cluster::start(3, 4);
     cluster.await_spread();
@@ -39,7 +39,7 @@ fn a_script_that_a_shutdown_ends_can_be_sent_again() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn commands_about_all_keys_are_answered_during_rolling_restarts() {
     let mut cluster = Cluster::start(3, 4);
     cluster.await_spread();

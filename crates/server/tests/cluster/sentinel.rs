@@ -98,7 +98,7 @@ fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"]);
     // On a busy machine, the leadership may move by itself. So the test relies only on this: a

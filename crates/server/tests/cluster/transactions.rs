@@ -72,7 +72,7 @@ fn read(address: &str, stop: &AtomicBool) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn reads_in_a_row_see_whole_transactions_at_each_node() {
     let cluster = Cluster::start(3, 1);
     let stop = Arc::new(AtomicBool::new(false));
@@ -90,7 +90,7 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
     let cluster = Cluster::start(3, 1);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();

@@ -38,7 +38,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
     let mut cluster = Cluster::start(3, 4);
     let load = Load::start(&cluster);

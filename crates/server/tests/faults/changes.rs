@@ -53,7 +53,7 @@ fn assert_lost(client: &mut Connection, position: &str) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn data_and_changes_agree_after_a_crash_at_any_call() {
     let lines = ["INCR a", "INCR a", "SWAPDB 0 1", "INCR a", "SWAPDB 0 1", "INCR a"];
     let all = ["SET a 1", "SET a 2", "SWAPDB 0 1", "SET a 1", "SWAPDB 0 1", "SET a 3"];

@@ -97,7 +97,7 @@ fn reads_in_a_row(mut host: Host, rounds: u64) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn reads_in_a_row_see_whole_transactions() {
     for (durability, rounds) in [("os", 20_000), ("interval:1s", 20_000), ("always", 1_000)] {
         reads_in_a_row(host(durability), rounds);
@@ -151,7 +151,7 @@ fn mget_sees_one_moment() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn long_combinations_see_one_moment() {
     for durability in ["os", "always"] {
         while_both_change(durability, 60, 1 << 20, |reader| {

@@ -20,7 +20,7 @@ fn expire(test: &mut Test, names: &[String]) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn expired_fields_are_invisible_and_then_removed() {
     let (mut test, fields) = (Test::new("os"), FIELDS as u64);
     let (brief, lasting) = (names("brief"), names("lasting"));

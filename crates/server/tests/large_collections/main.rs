@@ -214,7 +214,7 @@ fn remove_all(test: &mut Test) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn large_collections_behave_like_simple_models() {
     (0..3).for_each(|seed| run("os", seed, 600));
 }

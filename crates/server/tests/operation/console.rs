@@ -78,7 +78,7 @@ fn set_user(service: &Service, name: &str, rules: &str) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn keys_and_arguments_need_a_login_and_a_permission() {
     let service = Service::start(&[PASSWORD, ("slowlog-log-slower-than", "0")]);
     set_user(&service, "reader", "on >pw ~* +@read");

@@ -86,7 +86,7 @@ fn stop(running: Running) {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_million_keys_go_at_once() {
     const KEYS: usize = 1_000_000;
     let directory = TempDir::new().unwrap();

@@ -104,7 +104,7 @@ proptest! {
 
     /// Undisturbed, hardly more is copied than placement says, and a move takes two entries of the log.
     #[test]
-    #[ignore = "long; `.ci/run` runs it"]
+    #[ignore = "long; `.ci/run full` runs it"]
     fn no_step_is_wasted(
         shards in 1..17_u16,
         factor in prop_oneof![Just(1), Just(3), Just(5)],

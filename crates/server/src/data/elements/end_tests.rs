@@ -136,7 +136,7 @@ impl Modeled for Capped {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_large_stream_is_trimmed_as_a_small_one() {
     compare::<Capped>();
 }
