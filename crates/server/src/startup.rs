@@ -176,8 +176,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
         running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
         return Ok(running);
     }
-    let resumed =
-        replica::resumed(&config, &directory).map_err(|error| Error::OldData(error.to_string()))?;
+    let resumed = replica::resumed(&config, &directory);
     // The data of a replica comes from its source.
     let found = if resumed.is_some() {
         None
@@ -197,7 +196,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     let server = Arc::clone(&running.server);
     running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
     if let Some(resumed) = resumed {
-        resumed.follow(&server).map_err(Error::io("start a thread"))?;
+        resumed.follow(&server).map_err(Error::io("resume as a replica"))?;
     }
     if let Some(found) = found {
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());

@@ -279,6 +279,17 @@ impl LiveConfig {
         Ok(changes)
     }
 
+    /// Records the source that `REPLICAOF` has named, as `host port`, so that `CONFIG REWRITE` saves it.
+    /// Empty for none.
+    pub fn set_replicaof(&self, source: &str) {
+        let option = crate::redis::option("replicaof").expect("it is an option of Redis");
+        let mut changed = self.changed.lock();
+        let mut config = Config::clone(&self.current());
+        config.redis.set(option, source.to_owned());
+        *self.current.write() = Arc::new(config);
+        changed.insert(option.name);
+    }
+
     /// The caller holds the lock of `changed`.
     pub(super) fn change(
         &self,

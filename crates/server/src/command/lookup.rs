@@ -4,11 +4,20 @@ use super::definition::Command;
 use super::{cluster, registry};
 use crate::error::{CommandError, clipped};
 use crate::resp::Args;
+use crate::session::Sender;
 use crate::spec::absent;
 
 /// The command of a request, or its subcommand.
-pub(crate) fn resolve(name: &[u8], args: Args<'_>) -> Result<&'static Command, CommandError> {
-    let Some(spec) = registry::find(name) else { return Err(unknown(name, args)) };
+pub(crate) fn resolve(
+    name: &[u8],
+    args: Args<'_>,
+    sender: Sender,
+) -> Result<&'static Command, CommandError> {
+    // Files and sources may use the old name of a renamed command, or the new one.
+    let original = || registry::find_original(name).filter(|_| sender.is_trusted());
+    let Some(spec) = registry::find(name).or_else(original) else {
+        return Err(unknown(name, args));
+    };
     let spec = match args.get(1) {
         Some(sub) if spec.has_subcommands() => match registry::find_subcommand(spec, sub) {
             Some(found) => found,

@@ -272,9 +272,12 @@ impl Command {
 /// The command of that name, in any case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    if let Some(meaning) = renamed::meaning(name) {
-        return meaning;
-    }
+    renamed::meaning(name).unwrap_or_else(|| find_original(name))
+}
+
+/// The command of that name, whatever `rename-command` says.
+#[inline]
+pub(super) fn find_original(name: &[u8]) -> Option<&'static Command> {
     let head = head_of(name);
     let mut slot = slot_of(head);
     loop {
@@ -309,13 +312,26 @@ pub fn find_full(name: &[u8]) -> Option<&'static Command> {
 /// named. `None` if either name is unknown.
 pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Command> {
     let command = (arguments.count() > 0).then(|| find(arguments.argument(0))).flatten()?;
+    with_subcommand(command, arguments)
+}
+
+fn with_subcommand<A: Arguments + ?Sized>(
+    command: &'static Command,
+    arguments: &A,
+) -> Option<&'static Command> {
     if !command.has_subcommands() || arguments.count() == 1 {
         return Some(command);
     }
     find_subcommand(command, arguments.argument(1))
 }
 
-/// As [`resolve`], for `EXEC` and scripts.
+/// As [`resolve`], for `EXEC`. A file or a source may have queued a renamed command by its old name.
+pub(super) const QUEUED_RESOLVER: Resolver = |args| {
+    let name = args.get(0)?;
+    with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Command::entry)
+};
+
+/// As [`resolve`], for scripts.
 pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Command::entry);
 
 /// Bytes of a name that are compared at once.

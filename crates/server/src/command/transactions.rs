@@ -2,7 +2,7 @@
 //! [`crate::run::transaction`] runs them.
 
 use super::definition::Command;
-use super::registry::RESOLVER;
+use super::registry::QUEUED_RESOLVER;
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
@@ -98,5 +98,5 @@ fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
     cx.session.set_transaction(None);
-    transaction::run(cx, transaction, RESOLVER, reply)
+    transaction::run(cx, transaction, QUEUED_RESOLVER, reply)
 }

@@ -203,7 +203,7 @@ impl Turn<'_> {
         name: &[u8],
         args: Args<'_>,
     ) -> Result<Prepared, Flow> {
-        let spec = match resolve(name, args) {
+        let spec = match resolve(name, args, session.sender) {
             Ok(spec) => spec,
             Err(error) => return Err(self.reject_unknown(session, output, name, &error)),
         };

@@ -6,19 +6,17 @@
 )]
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use aryavarth::disk::OsDisk;
-use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{KvStore, SEGMENTS};
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::LoadError;
 use crate::config::Config;
 use crate::value::append_only::files_of_manifest;
-use crate::value::rdb::{Snapshot, SnapshotError};
 
 /// Its presence means that a load has begun and not ended.
 const MARK: &str = "loading-redis-data";
@@ -85,8 +83,7 @@ impl Mark {
 /// Finds the data to load: at the first start, or if an earlier load was interrupted. Then the store is removed,
 /// and the mark is set.
 ///
-/// If there are a snapshot and an append-only file, the append-only file is loaded, unless the snapshot was begun
-/// after the last write to it, or the operator has set `appendonly no`. A copy of the files has no longer their times.
+/// If there are a snapshot and an append-only file, `appendonly` chooses between them, as in Redis.
 ///
 /// # Errors
 /// [`LoadError`].
@@ -111,16 +108,12 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
     }
     let snapshot = directory.join(config.redis.named("dbfilename"));
     let append_only = append_only(config, directory)?;
-    let is_newer = || {
-        let is_stale = config.redis.named("appendonly") == "no";
-        Ok::<bool, LoadError>(is_stale || created_at(&snapshot)? > newest(&append_only))
-    };
     let files = match (snapshot.is_file(), append_only.is_empty()) {
         (false, true) => Vec::new(),
         (true, true) => vec![snapshot],
-        (true, false) if is_newer()? => {
+        (true, false) if config.redis.given("appendonly") != Some("yes") => {
             let ignored = append_only[0].display();
-            tracing::warn!(loaded = %snapshot.display(), %ignored, "the append-only file is older, or off: ignored");
+            tracing::warn!(loaded = %snapshot.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
             vec![snapshot]
         }
         (_, false) => append_only,
@@ -181,17 +174,6 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
         }
         Err(source) => Err(LoadError::Io { path: manifest, source }),
     }
-}
-
-/// When a snapshot was begun. Old releases did not write this down.
-fn created_at(path: &Path) -> Result<SystemTime, LoadError> {
-    let failed = |error| LoadError::Snapshot { path: path.to_owned(), error };
-    let file = File::open(path).map_err(|error| failed(SnapshotError::Io(error)))?;
-    let written = file.metadata().and_then(|file| file.modified()).unwrap_or(UNIX_EPOCH);
-    let mut snapshot = Snapshot::open(BufReader::new(file), MAX_VALUE_LENGTH).map_err(failed)?;
-    snapshot.read().map_err(failed)?;
-    let began = snapshot.created_at().map(|at| UNIX_EPOCH + Duration::from_secs(at));
-    Ok(began.unwrap_or(written))
 }
 
 /// The time of the last write to any of the files.

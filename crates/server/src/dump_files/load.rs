@@ -69,6 +69,8 @@ fn ways_out(error: &SnapshotError) -> &'static str {
 /// # Errors
 /// [`LoadError`]. The server must stop then.
 pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
+    // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
+    server.store.clock().unset();
     let applier = Applier::open(server).map_err(|source| wrong(found.mark.path(), source))?;
     let mut loader = Loader {
         server,
@@ -84,6 +86,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
         path.clone_into(&mut loader.path);
         loader.file(number + 1 == found.files.len())?;
     }
+    server.store.clock().set(0);
     server.store.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;

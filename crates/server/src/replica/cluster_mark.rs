@@ -89,9 +89,13 @@ pub(super) fn set_standing(
     standing: Standing,
 ) -> CommandResult {
     update(cluster, |old| {
-        let old = old.filter(|old| old.mark.source == following.source && old.pace != Pace::Ending);
+        // A load that has begun counts also if the operator has given another order meanwhile.
+        let is_wanted =
+            |old: &ClusterMark| old.mark.source == following.source && old.pace != Pace::Ending;
+        let old = old.filter(|old| standing == Standing::Whole || is_wanted(old));
         let old = old.filter(|_| leads(cluster, following.term));
         let old = old.ok_or(CommandError::text("ERR this node no longer follows the source"))?;
-        Ok(Some(ClusterMark { mark: Mark { standing, ..old.mark }, pace: Pace::Behind }))
+        let pace = if old.pace == Pace::Ending { old.pace } else { Pace::Behind };
+        Ok(Some(ClusterMark { mark: Mark { standing, ..old.mark }, pace }))
     })
 }

@@ -3,26 +3,23 @@
 //! After a broken connection, the stream goes on where it ended. If this server has refused a command, its data
 //! differs from that of the source, and only a new snapshot helps.
 
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::cmd;
 
 use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Length, Link};
-use super::mark::MarkError;
 use super::round::Round;
 use super::shards::Shards;
-use super::{EndSignal, LinkState, Master};
+use super::{EndSignal, LinkState, Master, spool};
 use crate::config::Switch;
-use crate::dump_files::{Applier, Refused, command_for};
+use crate::dump_files::{Applier, Refused};
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
-use crate::value::rdb::{Snapshot, SnapshotError};
+use crate::value::rdb::SnapshotError;
 use crate::write_path;
 
 /// Time between two attempts to connect.
@@ -75,12 +72,6 @@ impl From<CommandsError> for Failure {
     }
 }
 
-impl From<MarkError> for Failure {
-    fn from(error: MarkError) -> Failure {
-        Failure::Broken(error.to_string())
-    }
-}
-
 /// The place in the stream up to which all is applied, or on its way.
 struct Position<'r> {
     /// The id of the master's history.
@@ -129,7 +120,11 @@ fn open_applier<'s>(
 
 /// Sends the batch, and waits until at most `in_flight` batches are not applied. Fails if a command was
 /// refused, unless the operator skips such commands.
-fn flush(server: &Server, applier: &mut Applier<'_>, in_flight: usize) -> Result<(), Failure> {
+pub(super) fn flush(
+    server: &Server,
+    applier: &mut Applier<'_>,
+    in_flight: usize,
+) -> Result<(), Failure> {
     let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
     let refused = applier.flush(in_flight).map_err(unknown)?;
     match refused.iter().find(|refused| !refused.is_lasting()) {
@@ -138,7 +133,7 @@ fn flush(server: &Server, applier: &mut Applier<'_>, in_flight: usize) -> Result
     }
 }
 
-fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
+pub(super) fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
     for Refused { offset, error } in refused {
         if server.config.current().skip_unreadable == Switch::No {
             return Err(Failure::Differs(format!(
@@ -215,41 +210,22 @@ impl<'r> Follower<'r> {
         self.stream(input)
     }
 
-    /// Applies the snapshot.
+    /// Receives the snapshot, and then replaces the data by it.
     fn load(&mut self, input: &mut Input) -> Result<Applier<'r>, Failure> {
         let (server, master) = (self.round.server, self.master);
+        spool::recover(server)?;
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
         let bytes = if let Length::Bytes(bytes) = length { Some(bytes) } else { None };
-        tracing::info!(source = %master.address(), bytes, "loading the snapshot of a Redis");
-        self.has_had_snapshot = true;
-        self.round.begin_snapshot(master, bytes.unwrap_or(0))?;
+        tracing::info!(source = %master.address(), bytes, "receiving the snapshot of a Redis");
         input.get_mut().set_beat(Beat::Line);
-        let (mut applier, mut counted) =
-            (open_applier(server, &master.end, self.round.following.term)?, 0);
-        let mut snapshot = Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?;
-        while let Some(item) = snapshot.read()? {
-            let offset = snapshot.offset();
-            match command_for(item) {
-                Ok(command) => applier.add(&command, offset),
-                Err(error) => check(server, &[Refused { offset, error }])?,
-            }
-            if applier.is_full() {
-                flush(server, &mut applier, 1)?;
-                let added = offset - std::mem::replace(&mut counted, offset);
-                server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
-            }
-        }
-        applier.add(&cmd("SELECT").number(0), snapshot.offset());
-        drop(snapshot);
-        flush(server, &mut applier, 0)?;
-        if let Length::Until(end) = length {
-            let mut found = vec![0; end.len()];
-            input.read_exact(&mut found)?;
-            if found != end {
-                return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
-            }
-        }
+        let file = self.round.spool.receive(server, self.number, (input, length))?;
+        self.has_had_snapshot = true;
+        // The load goes on if the master has left.
+        let mut heartbeat = || _ = input.get_mut().send_beat();
+        self.round.begin_snapshot(master, &mut heartbeat)?;
+        let mut applier = open_applier(server, &master.end, self.round.following.term)?;
+        spool::load(server, file, &mut applier, heartbeat)?;
         self.round.end_snapshot(master)?;
         Ok(applier)
     }

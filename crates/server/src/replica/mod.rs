@@ -7,12 +7,12 @@
 //!              ◀─ each second: how much of the stream is durable here
 //! ```
 //!
-//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. A `mark`
-//! says what the server follows, so a restart goes on: a file in the directory, or a setting of the topology, on
-//! which the `supervisor` of each node acts.
+//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Snapshots
+//! wait in the `spool` until they are complete. A single server follows what its setting `replicaof` says. A cluster
+//! has a `mark` in its topology, on which the `supervisor` of each node acts.
 //!
 //! Invariants:
-//! - The old data is removed only when the snapshot arrives.
+//! - The old data is removed only when all snapshots are on the disk, and were checked.
 //! - No client reads a snapshot before all of it is durable here, also after a restart.
 
 mod cluster_mark;
@@ -24,6 +24,7 @@ mod mark;
 mod round;
 pub(crate) mod sentinels;
 mod shards;
+mod spool;
 pub(crate) mod supervisor;
 mod transport;
 
@@ -35,62 +36,44 @@ use std::thread::JoinHandle;
 
 use aryavarth::Term;
 
-use self::mark::Mark;
-pub(crate) use self::mark::{MarkError, Standing};
 use crate::clients::UnblockReply;
 use crate::config::Config;
 use crate::error::{CommandError, CommandResult, LOADING};
 use crate::server::Server;
 pub(crate) use crate::server::replica::{EndSignal, Following, LinkState, Master, Source};
 
-/// What a starting server must follow, and what its data is.
+/// What a starting single server must load and follow.
 pub(crate) struct Resumed {
-    source: Source,
-    pub standing: Standing,
+    source: Option<Source>,
+    is_loading: bool,
 }
 
-/// Reads what the server followed before it stopped, and the setting `replicaof`.
-///
-/// # Errors
-/// [`MarkError`].
-pub(crate) fn resumed(config: &Config, directory: &Path) -> Result<Option<Resumed>, MarkError> {
-    let option = config.redis.named("replicaof");
-    let (mark, wanted) = (Mark::read(directory)?, Source::parse(option));
-    Ok(match (mark, wanted) {
-        (Some(Mark { source, standing: Standing::Independent }), Some(wanted))
-            if source == wanted =>
-        {
-            tracing::warn!(
-                %source,
-                "`replicaof` ignored: `REPLICAOF NO ONE` has made this server independent of it"
-            );
-            None
-        }
-        (Some(Mark { standing: Standing::Independent, .. }) | None, wanted) => {
-            wanted.map(|source| Resumed { source, standing: Standing::Whole })
-        }
-        (Some(mark), wanted) => {
-            Some(Resumed { source: wanted.unwrap_or(mark.source), standing: mark.standing })
-        }
-    })
+/// `None` unless the setting `replicaof` names a source, or the load of a snapshot was interrupted.
+pub(crate) fn resumed(config: &Config, directory: &Path) -> Option<Resumed> {
+    let source = Source::parse(config.redis.named("replicaof"));
+    let is_loading = spool::is_committed(directory);
+    (source.is_some() || is_loading).then_some(Resumed { source, is_loading })
 }
 
 impl Resumed {
     /// Called before clients are served.
     pub fn prepare(&self, server: &Server) {
         server.replica.refuses_writes.store(true, Ordering::Relaxed);
-        if self.standing == Standing::Partial {
+        if self.is_loading {
             server.loading.begin(0);
         }
     }
 
     /// # Errors
-    /// If no thread can start.
+    /// If no thread can start, or a server without a source cannot complete its load.
     pub fn follow(self, server: &Arc<Server>) -> io::Result<()> {
-        if self.standing == Standing::Partial {
-            tracing::warn!(source = %self.source, "a snapshot was interrupted: it begins again");
+        let mut thread = server.replica.thread.lock();
+        if let Some(source) = self.source {
+            return start(server, &mut thread, source, None);
         }
-        start(server, &mut server.replica.thread.lock(), self.source, None)
+        spool::recover(server).map_err(io::Error::other)?;
+        accept_writes(server);
+        Ok(())
     }
 }
 
@@ -114,7 +97,7 @@ fn start(
 pub(crate) enum Order {
     /// The data is replaced when the snapshot of the source arrives.
     Follow(Source),
-    /// `NO ONE`: clients can write. An incomplete snapshot is removed.
+    /// `NO ONE`: clients can write. A snapshot that is still arriving is dropped.
     End,
     /// `KEEP DATA`: the same, but refused while a snapshot is incomplete.
     EndIfWhole,
@@ -125,7 +108,7 @@ const INCOMPLETE: CommandError = CommandError::text(
 );
 
 /// # Errors
-/// If the mark cannot be written, or the data of a Redis is being loaded from files.
+/// If a load cannot be completed, or the data of a Redis is being loaded from files.
 pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
     match (&server.cluster, order) {
         (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
@@ -136,46 +119,33 @@ pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
 
 fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
     let mut thread = server.replica.thread.lock();
-    let directory = server.config.current().dir.clone();
-    let mark = Mark::read(&directory).map_err(CommandError::because)?;
-    let before = server.replica.following();
-    if before.as_ref().is_some_and(|before| before.source == source) {
-        return Ok(());
+    match server.replica.following() {
+        Some(before) if before.source == source => return Ok(()),
+        None if server.loading.is_active() => return Err(LOADING),
+        _ => {}
     }
-    let standing = mark.map_or(Standing::Whole, |mark| mark.standing);
-    if server.loading.is_active() && standing != Standing::Partial {
-        return Err(LOADING);
-    }
-    let standing = if standing == Standing::Partial { standing } else { Standing::Whole };
-    let mark = Mark { source, standing };
-    mark.write(&directory).map_err(CommandError::because)?;
     server.replica.stop_locked(&mut thread);
-    refuse_writes(server, &mark.source);
-    start(server, &mut thread, mark.source, None).map_err(CommandError::because)
+    server.config.set_replicaof(&format!("{} {}", source.host, source.port));
+    refuse_writes(server, &source);
+    start(server, &mut thread, source, None).map_err(CommandError::because)
 }
 
 fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     let mut thread = server.replica.thread.lock();
     let Some(before) = server.replica.following() else { return Ok(()) };
-    let directory = server.config.current().dir.clone();
-    server.replica.stop_locked(&mut thread);
-    let mark = Mark::read(&directory).map_err(CommandError::because)?;
-    if mark.is_some_and(|mark| mark.standing == Standing::Partial) {
-        if matches!(order, Order::EndIfWhole) {
-            start(server, &mut thread, before.source.clone(), None)
-                .map_err(CommandError::because)?;
-            return Err(INCOMPLETE);
-        }
-        tracing::warn!(source = %before.source, "its snapshot was not complete: removed");
-        follow::remove_all(server, &EndSignal::default(), None).map_err(CommandError::because)?;
-        server.loading.end();
+    if matches!(order, Order::EndIfWhole) && before.link() == LinkState::Loading {
+        return Err(INCOMPLETE);
     }
-    let mark = Mark { source: before.source.clone(), standing: Standing::Independent };
-    mark.write(&directory).map_err(CommandError::because)?;
+    server.replica.stop_locked(&mut thread);
+    if let Err(error) = spool::recover(server) {
+        start(server, &mut thread, before.source.clone(), None).map_err(CommandError::because)?;
+        return Err(CommandError::because(error));
+    }
+    server.config.set_replicaof("");
     *server.replica.following.lock() = None;
     accept_writes(server);
     let offset = before.offset();
-    tracing::info!(source = %mark.source, offset, "independent: clients can write");
+    tracing::info!(source = %before.source, offset, "independent: clients can write");
     Ok(())
 }
 

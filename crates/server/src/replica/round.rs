@@ -5,17 +5,19 @@
 //!                              this thread: failovers of the source, the expiry clock
 //! ```
 //!
-//! The first snapshot of a round removes all data, and the last one lets clients read. So a cluster with one
-//! master that needs a new snapshot sends all of them again.
+//! The old data is removed once the snapshots of all masters have arrived. So a cluster with one master that
+//! needs a new snapshot sends all of them again.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::discovery::{Discovery, Masters};
 use super::follow::{Failure, Follower, PAUSE, remove_all};
-use super::mark::{Mark, Standing};
+use super::mark::Standing;
+use super::spool::{self, Spool};
 use super::{Following, Master, cluster_mark, expiry};
 use crate::clock;
 use crate::server::Server;
@@ -32,6 +34,9 @@ pub(super) struct Round<'s> {
     pub following: &'s Following,
     /// Number of masters.
     pub masters: usize,
+    pub spool: Spool,
+    /// Number of snapshots that are in the spool.
+    arrived: AtomicUsize,
     /// Number of snapshots that were not loaded yet. `None` before the first one begins.
     missing: Mutex<Option<usize>>,
 }
@@ -42,9 +47,13 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     // Jobs that began before may still write.
     server.jobs.writers().await_end();
     while !following.end.is_given() {
-        let outcome = discovery.masters(&server.config.current()).and_then(|masters| {
-            let (count, missing) = (masters.len(), Mutex::default());
-            Round { server, following, masters: count, missing }.follow(masters, &mut discovery)
+        let config = server.config.current();
+        let masters = spool::recover(server).and_then(|()| discovery.masters(&config));
+        let outcome = masters.and_then(|masters| {
+            let (spool, (arrived, missing)) = (Spool::new(&config.dir), Default::default());
+            let round =
+                Round { server, following, masters: masters.len(), spool, arrived, missing };
+            round.follow(masters, &mut discovery)
         });
         let Err(error) = outcome else { return };
         pause = match error {
@@ -114,23 +123,33 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Called when a snapshot arrives. The first one removes all data. `bytes` is its length, if that is known.
+    /// Called when a snapshot is in the spool. Waits for those of the other masters, and removes all data.
     ///
     /// # Errors
-    /// If the data cannot be removed.
-    pub fn begin_snapshot(&self, master: &Master, bytes: u64) -> Result<(), Failure> {
+    /// If the round ends first, or the data cannot be removed.
+    pub fn begin_snapshot(
+        &self,
+        master: &Master,
+        mut heartbeat: impl FnMut(),
+    ) -> Result<(), Failure> {
+        self.arrived.fetch_add(1, Ordering::Relaxed);
+        while self.arrived.load(Ordering::Relaxed) < self.masters {
+            heartbeat();
+            if master.end.pause(TICK) {
+                return Err(Failure::Outdated("a master of its cluster has sent no snapshot"));
+            }
+        }
         let (server, mut missing) = (self.server, self.missing.lock());
         if missing.is_none() || self.masters == 1 {
             self.mark(Standing::Partial)?;
-            if server.cluster.is_some() && master.end.pause(NEWS_DELAY) {
-                return Err(Failure::Outdated("this node no longer follows the source"));
+            if server.cluster.is_some() {
+                std::thread::sleep(NEWS_DELAY);
             }
             server.loading.begin(0);
             server.feed.restart("this server loads a snapshot");
             remove_all(server, &master.end, self.following.term)?;
             *missing = Some(self.masters);
         }
-        server.loading.add_total(bytes);
         Ok(())
     }
 
@@ -146,6 +165,7 @@ impl Round<'_> {
         }
         server.store.sync().map_err(|error| Failure::Broken(error.to_string()))?;
         self.mark(Standing::Whole)?;
+        self.spool.finish()?;
         let (keys, seconds) = (server.databases.key_count(), server.loading.seconds());
         tracing::info!(source = %self.following.source, keys, seconds, "snapshot loaded: following");
         match server.cluster {
@@ -157,14 +177,11 @@ impl Round<'_> {
     }
 
     fn mark(&self, standing: Standing) -> Result<(), Failure> {
-        let source = &self.following.source;
-        match &self.server.cluster {
-            Some(cluster) => cluster_mark::set_standing(cluster, self.following, standing)
+        match (&self.server.cluster, standing) {
+            (Some(cluster), _) => cluster_mark::set_standing(cluster, self.following, standing)
                 .map_err(|error| Failure::Broken(error.to_string())),
-            None => {
-                let directory = self.server.config.current().dir.clone();
-                Ok(Mark { source: source.clone(), standing }.write(&directory)?)
-            }
+            (None, Standing::Partial) => Ok(self.spool.commit()?),
+            (None, Standing::Whole) => Ok(()),
         }
     }
 }

@@ -124,7 +124,7 @@ impl Supervisor<'_> {
             super::refuse_writes(server, &shared.mark.source);
         }
         let outcome = match (term, shared.pace) {
-            (Some(term), Pace::Ending) => self.end(&shared, term),
+            (Some(term), Pace::Ending) => self.end(term),
             (Some(_), _) => self.report_pace(&shared),
             (None, Pace::CaughtUp) => {
                 expiry::advance_behind_others(&server.store);
@@ -176,7 +176,9 @@ impl Supervisor<'_> {
     }
 
     /// Makes the cluster independent. No thread follows the source any more.
-    fn end(&self, shared: &ClusterMark, term: Term) -> CommandResult {
+    fn end(&self, term: Term) -> CommandResult {
+        // That thread may have completed a load just before it ended.
+        let Some(shared) = &ClusterMark::of(self.cluster) else { return Ok(()) };
         if shared.mark.standing == Standing::Partial {
             tracing::warn!(source = %shared.mark.source, "its snapshot was not complete: removed");
             remove_all(self.server, &EndSignal::default(), Some(term))

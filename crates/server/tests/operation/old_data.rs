@@ -157,6 +157,35 @@ fn the_dump_file_is_loaded_if_the_append_only_file_is_off() {
 }
 
 #[test]
+fn no_key_expires_while_an_append_only_file_is_replayed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (past, far) = ("1700000000000", "4102444800000");
+    let mut log = redis::pipe();
+    log.cmd("SET").arg(&["s", "ann", "PXAT", past]).cmd("PEXPIREAT").arg(&["s", far]);
+    log.incr("n", 1).cmd("PEXPIREAT").arg(&["n", past]).incr("n", 1);
+    log.cmd("SET").arg(&["old", "1", "PXAT", past]).rename("old", "new").persist("new");
+    log.hset("h", "f", 1).cmd("HPEXPIREAT").arg(&["h", past, "FIELDS", "1", "f"]);
+    log.cmd("HPERSIST").arg(&["h", "FIELDS", "1", "f"]);
+    fs::write(directory.path().join("appendonly.aof"), log.get_packed_pipeline()).unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut client = client(&service);
+    let values: Vec<Option<String>> = client.mget(&["s", "n", "new"]).unwrap();
+    assert_eq!(values, [Some("ann".to_owned()), None, Some("1".to_owned())]);
+    assert_eq!(client.hget::<_, _, u8>("h", "f").unwrap(), 1);
+}
+
+#[test]
+fn a_file_runs_only_commands_that_change_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = redis::cmd("ACL").arg(&["SETUSER", "intruder", "on"]).get_packed_command();
+    fs::write(directory.path().join("appendonly.aof"), log).unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    eventually("the load fails", || service.server().is_ending());
+    let error = service.end().unwrap_err().to_string();
+    assert!(error.contains("'acl|setuser' changes no data"), "{error}");
+}
+
+#[test]
 fn an_append_only_file_has_the_same_data_as_the_dump_file() {
     let read = |names| {
         let directory = directory(names);
@@ -320,7 +349,7 @@ fn a_client_receives_a_snapshot() {
 
 /// The receiver reads nothing while the data changes, so the server has sent only the first database by then.
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_is_of_one_moment() {
     let service = Service::start(&[]);
     let mut connection = client(&service);
@@ -366,7 +395,7 @@ fn a_snapshot_is_of_one_moment() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_client_that_leaves_ends_its_snapshot() {
     let service = Service::start(&[]);
     let () = client(&service).set("long", "x".repeat(8 << 20)).unwrap();

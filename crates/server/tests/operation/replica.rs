@@ -144,46 +144,61 @@ fn a_redis_is_followed_until_its_clients_move_here() {
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
-fn a_snapshot_that_was_interrupted_is_never_served() {
+fn the_data_stays_if_the_source_dies_during_its_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     let (listener, port) = source();
-    run(&mut client(&service), &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let mut user = client(&service);
+    run(&mut user, "SET old 1").unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
     let (mut replica, _) = Replica::accept(&listener);
-    let (snapshot, mark) = (snapshot(), "x".repeat(40));
-    replica.send(format!("+FULLRESYNC {ID} 0\r\n$EOF:{mark}\r\n"));
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
     replica.send(&snapshot[..snapshot.len() - 20]);
-    eventually("the snapshot begins", || service.server().loading.is_active());
     drop(replica);
+    // The next attempt shows that the first one has ended.
+    let _next = Replica::accept(&listener);
+    assert_eq!(user.keys::<_, Vec<String>>("*").unwrap(), ["old"]);
     service.end().unwrap();
 
+    // The configuration names no source.
     let service = Service::start_in(directory.path()).unwrap();
-    let mut user = client(&service);
-    assert!(run(&mut user, "DBSIZE").unwrap_err().to_lowercase().contains("load"));
-    // It begins again by itself.
-    let (mut replica, position) = Replica::accept(&listener);
-    assert_eq!(position, "? -1");
-    replica.send(format!("+FULLRESYNC {ID} 0\r\n$EOF:{mark}\r\n"));
-    replica.send(&snapshot);
-    replica.send(&mark);
-    replica.await_offset(0);
-    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(11)");
-
-    // What a part of a snapshot has is removed if the server becomes independent.
-    drop(replica);
-    let (mut replica, _) = Replica::accept(&listener);
-    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
-    replica.send(&snapshot[..snapshot.len() / 2]);
-    eventually("the snapshot begins", || service.server().loading.is_active());
-    assert!(run(&mut user, "REPLICAOF KEEP DATA").unwrap_err().contains("snapshot"));
-    run(&mut user, "REPLICAOF NO ONE").unwrap();
-    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(0)");
-    run(&mut user, "SET a 1").unwrap();
+    assert_eq!(run(&mut client(&service), "INCR old").unwrap(), "int(2)");
 }
 
 #[test]
-#[ignore = "long; `.ci/run` runs it"]
+fn a_restart_completes_an_interrupted_load_without_the_source() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    run(&mut client(&service), "SET half 1").unwrap();
+    service.end().unwrap();
+    let spool = directory.path().join("snapshots-to-load");
+    std::fs::create_dir(&spool).unwrap();
+    std::fs::write(spool.join("0.rdb"), snapshot()).unwrap();
+
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut user = client(&service);
+    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(11)");
+    assert_eq!(run(&mut user, "INCR half").unwrap(), "int(1)");
+    assert!(!spool.exists());
+}
+
+#[test]
+fn a_server_that_follows_itself_keeps_its_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut user = client(&service);
+    run(&mut user, "SET old 1").unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {}", service.port)).unwrap();
+    let is_refused =
+        || run(&mut client(&service), "INFO replication").unwrap().contains("NOMASTERLINK");
+    eventually("the snapshot is refused", is_refused);
+    run(&mut user, "REPLICAOF NO ONE").unwrap();
+    assert_eq!(run(&mut user, "INCR old").unwrap(), "int(2)");
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
 fn a_refused_command_leads_to_a_new_snapshot() {
     let service = Service::start(&[("databases", "16")]);
     let (listener, port) = source();

@@ -58,7 +58,7 @@ impl RedisOptions {
         self.given.insert("save", "3600 1 300 100 60 10000".to_owned());
     }
 
-    pub(super) fn set(&mut self, option: &RedisOption, value: String) {
+    pub(crate) fn set(&mut self, option: &RedisOption, value: String) {
         self.given.insert(option.name, value);
     }
 

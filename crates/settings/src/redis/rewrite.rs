@@ -19,7 +19,12 @@ pub fn rewritten<'a>(
 ) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for name in changed {
-        put(&mut lines, name, vec![directive(name, config)]);
+        let new = match (name, config.redis.named(name)) {
+            ("replicaof", "") => Vec::new(),
+            ("replicaof", source) => vec![format!("replicaof {source}")],
+            _ => vec![directive(name, config)],
+        };
+        put(&mut lines, name, new);
     }
     if let Users::Replace(users) = users {
         put(&mut lines, "user", users.iter().map(|user| format!("user {user}")).collect());

@@ -16,6 +16,7 @@ use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::dump_files::{self, Content};
 use crate::error::{CommandError, CommandResult, clipped};
+use crate::replica::LinkState;
 use crate::replicas::{self, Request};
 use crate::resp::{Args, Reply};
 use crate::server::build::random_id;
@@ -140,6 +141,13 @@ fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
     let server = cx.server();
     if server.cluster.is_none() && !server.writes_dump_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
+    }
+    // As in Redis. So a server that is made a replica of itself, or part of a circle, keeps its data.
+    let link = server.replica.following().map(|following| following.link());
+    if link.is_some_and(|link| link != LinkState::Connected) {
+        return Err(CommandError::text(
+            "NOMASTERLINK Can't SYNC while not connected with my master",
+        ));
     }
     let request = match args.get(1).zip(args.get(2)) {
         None => Request::Everything,

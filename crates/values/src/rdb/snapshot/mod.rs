@@ -132,7 +132,7 @@ pub struct Snapshot<R> {
     has_checksum: bool,
     longest: usize,
     role: Role,
-    created_at: Option<u64>,
+    stream_database: u64,
     /// Number of keys with metadata of modules. They are reported together, as the last item.
     keys_with_metadata: u64,
     has_ended: bool,
@@ -158,14 +158,13 @@ impl<R: BufRead> Snapshot<R> {
         let header = input.array::<HEADER>()?;
         let (dialect, version) = dialect(&header).ok_or(SnapshotError::Foreign)?;
         let has_checksum = version >= FIRST_WITH_CHECKSUM;
-        let (role, created_at) = (Role::Alone, None);
         Ok(Snapshot {
             input,
             dialect,
             has_checksum,
             longest,
-            role,
-            created_at,
+            role: Role::Alone,
+            stream_database: 0,
             keys_with_metadata: 0,
             has_ended: false,
         })
@@ -185,9 +184,10 @@ impl<R: BufRead> Snapshot<R> {
         self.input.into_rest()
     }
 
-    /// When the snapshot was begun, in seconds since 1970. Known once the first item was read.
-    pub fn created_at(&self) -> Option<u64> {
-        self.created_at
+    /// The database of the commands that follow in a replication stream. A replica passes on the stream
+    /// of its primary, so it cannot begin with `SELECT`. Known once the first item was read.
+    pub fn stream_database(&self) -> u64 {
+        self.stream_database
     }
 
     /// Number of bytes that were read.
@@ -296,8 +296,9 @@ impl<R: BufRead> Snapshot<R> {
     /// Reads a setting. Unknown ones have no effect on the keys.
     fn setting(&mut self) -> Result<(), SnapshotError> {
         let (name, value) = (self.string()?, self.string()?);
-        if name == b"ctime" {
-            self.created_at = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
+        if name == b"repl-stream-db" {
+            let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
+            self.stream_database = number.unwrap_or(0);
         }
         let is_base = matches!(&name[..], b"aof-preamble" | b"aof-base") && value != b"0";
         let has_more = is_base && self.role == Role::Alone;
