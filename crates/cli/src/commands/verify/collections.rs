@@ -36,7 +36,12 @@ impl Inconsistent {
 
 /// Checks all large collections of a store whose files are intact. Changes no file.
 pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsistent>> {
-    let store = KvStore::open_with(directory, context.reading().access(StoreAccess::ReadOnly))?;
+    let store = match KvStore::open_with(directory, context.reading().access(StoreAccess::ReadOnly))
+    {
+        // KVS1 has no collections.
+        Err(aryavarth::Error::NotConverted { .. }) => return Ok(Vec::new()),
+        opened => opened?,
+    };
     let open = |it: &aryavarth::KeyspaceInfo| store.keyspace(&it.name, it.kind);
     let keyspaces = store.keyspaces().iter().map(open).collect::<aryavarth::Result<Vec<_>>>()?;
     let (elements, others): (Vec<Keyspace>, _) = keyspaces.into_iter().partition(|it| {
