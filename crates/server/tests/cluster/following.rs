@@ -97,7 +97,7 @@ fn a_sharded_cluster_follows_while_a_node_joins() {
 }
 
 #[test]
-fn no_node_serves_a_part_of_a_snapshot() {
+fn the_data_stays_until_a_snapshot_is_complete() {
     let mut cluster = start();
     let [leader, follower, _] = roles(&cluster);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -112,21 +112,14 @@ fn no_node_serves_a_part_of_a_snapshot() {
         connection.write_all(answer.as_bytes()).unwrap();
         connection
     });
-    let is_loading = |cluster: &Cluster, node| {
-        ask(&mut connect(cluster, node), "GET old").starts_with("LOADING")
-    };
-    await_that("a node serves", || (0..3).all(|node| is_loading(&cluster, node)));
+    let info = || ask(&mut connect(&cluster, leader), "INFO replication");
+    await_that("no snapshot arrives", || info().contains("master_sync_in_progress:1"));
+    assert_eq!(ask(&mut connect(&cluster, follower), "GET old"), "1");
     drop(listener);
     cluster.kill(leader);
     cluster.run(leader);
     cluster.await_whole();
-    assert!((0..3).all(|node| is_loading(&cluster, node)));
-    assert!(
-        ask(&mut connect(&cluster, follower), "REPLICAOF KEEP DATA")
-            .starts_with("TRYAGAIN A snapshot")
-    );
-    let steps = [("REPLICAOF NO ONE", "OK"), ("DBSIZE", "0"), ("SET new 1", "OK")];
+    let steps = [("REPLICAOF NO ONE", "OK"), ("GET old", "1"), ("SET new 1", "OK")];
     await_that("it has no leader", || ask(&mut connect(&cluster, follower), steps[0].0) == "OK");
-    await_that("it loads", || (0..3).all(|node| !is_loading(&cluster, node)));
     expect(&mut connect(&cluster, follower), &steps);
 }
