@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use aryavarth::{Effect, Error, WriteBatch};
 use aryavarth_topology::{Database, ELEMENTS, block};
@@ -93,8 +92,8 @@ impl Set {
     }
 
     /// Calls `show` with the operations that restore a database of a shard in an empty store, in
-    /// their order, and the number of bytes read. A key with a time to live keeps the time that was
-    /// left when the backup was made. The elements of large collections are not included, see
+    /// their order, and the number of bytes read. Keys keep their deadlines.
+    /// The elements of large collections are not included, see
     /// [`replay_elements`](Set::replay_elements).
     pub fn replay(
         &self,
@@ -229,12 +228,8 @@ fn new_backup() -> CommandLine {
 fn operation(key: &[u8], effect: Effect<'_>, time: u64) -> Operation {
     let key = key.to_vec();
     match effect {
-        Effect::Set { value, tag, expires_at: None } => {
-            Operation::Set { key, value: value.to_vec(), tag, expires_at: None }
-        }
-        Effect::Set { value, tag, expires_at: Some(at) } if at.0 > time => {
-            let lifetime = Duration::from_millis(at.0 - time);
-            Operation::SetFor { key, value: value.to_vec(), tag, lifetime }
+        Effect::Set { value, tag, expires_at } if expires_at.is_none_or(|at| at.0 > time) => {
+            Operation::Set { key, value: value.to_vec(), tag, expires_at }
         }
         // The key had expired. An older value may exist, so it is removed.
         Effect::Set { .. } | Effect::Remove => Operation::Remove { key },

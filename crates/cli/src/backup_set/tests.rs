@@ -54,7 +54,7 @@ fn damage(directory: &Path) -> usize {
 }
 
 #[test]
-fn what_was_written_is_read_back_with_the_lifetimes_that_were_left() {
+fn what_was_written_is_read_back_with_its_deadlines() {
     let directory = TempDir::new().unwrap();
     let manifest = write(directory.path());
     assert_eq!(damage(directory.path()), 0);
@@ -69,15 +69,14 @@ fn what_was_written_is_read_back_with_the_lifetimes_that_were_left() {
     .unwrap();
     let (key, value) =
         (|key: &str| key.as_bytes().to_vec(), |value: &str| value.as_bytes().to_vec());
-    let lifetime = std::time::Duration::from_millis(500);
     let expected = [
         Operation::set(key("key"), value("33")),
         Operation::Remove { key: key("gone") },
-        Operation::SetFor {
+        Operation::Set {
             key: key("soon"),
             value: value("x"),
             tag: aryavarth::ValueTag::PLAIN,
-            lifetime,
+            expires_at: Some(UnixMillis(1_500)),
         },
         Operation::Remove { key: key("late") },
     ];

@@ -15,8 +15,6 @@ mod jsonl;
 mod lines;
 mod tsv;
 
-use std::time::Duration;
-
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_values::rdb;
 use clap::ValueEnum;
@@ -128,14 +126,6 @@ pub enum Operation {
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
     },
-    /// Sets a value that expires some time after it is stored.
-    SetFor {
-        key: Vec<u8>,
-        value: Vec<u8>,
-        tag: ValueTag,
-        /// The time to live.
-        lifetime: Duration,
-    },
     Remove {
         key: Vec<u8>,
     },
@@ -155,7 +145,6 @@ impl Operation {
     pub fn key(&self) -> &[u8] {
         match self {
             Operation::Set { key, .. }
-            | Operation::SetFor { key, .. }
             | Operation::Remove { key }
             | Operation::Element { key, .. } => key,
         }
@@ -164,7 +153,7 @@ impl Operation {
     /// The new value; empty for a removal.
     pub fn value(&self) -> &[u8] {
         match self {
-            Operation::Set { value, .. } | Operation::SetFor { value, .. } => value,
+            Operation::Set { value, .. } => value,
             Operation::Element { value, .. } => value.as_deref().unwrap_or_default(),
             Operation::Remove { .. } => &[],
         }

@@ -1,7 +1,6 @@
 //! Writes batches to a server. Each batch is a transaction, and several are in flight.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use aryavarth::ValueTag;
 use aryavarth_resp::{Command, Value, cmd};
@@ -179,10 +178,6 @@ pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
             let at = expires_at.map_or(0, |at| at.0.clamp(1, i64::MAX as u64));
             cmd("RESTORE").arg(key).number(at).arg(payload).arg("REPLACE").arg("ABSTTL")
         }
-        Operation::SetFor { key, value, tag, lifetime } if *tag != ValueTag::PLAIN => {
-            let payload = payloads.seal(key, value, *tag);
-            cmd("RESTORE").arg(key).number(millis(*lifetime)).arg(payload).arg("REPLACE")
-        }
         Operation::Set { key, value, expires_at, .. } => {
             let set = cmd("SET").arg(key).arg(value);
             match expires_at {
@@ -191,20 +186,12 @@ pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
                 None => set,
             }
         }
-        Operation::SetFor { key, value, lifetime, .. } => {
-            cmd("SET").arg(key).arg(value).arg("PX").number(millis(*lifetime))
-        }
         Operation::Remove { key } => cmd("DEL").arg(key),
         Operation::Element { key, value } => {
             let payload = block::seal_element(key, value.as_deref());
             cmd("RESTORE").arg(key).number(0).arg(payload).arg("REPLACE")
         }
     }
-}
-
-/// A time to live in milliseconds. Redis refuses 0, and one whose end exceeds the range.
-fn millis(lifetime: Duration) -> u64 {
-    u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX).clamp(1, i64::MAX as u64 / 2)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
-use aryavarth::{Effect, Keyspace, UnixMillis, WriteBatch};
+use aryavarth::{Effect, Keyspace, WriteBatch};
 use aryavarth_topology::{Database, ELEMENTS};
 use aryavarth_values::{rdb, types};
 
@@ -50,7 +50,7 @@ impl Batch {
 
     /// The batch for the engine. Writes the elements of large collections before it.
     fn into_write_batch(self, directory: &Directory) -> aryavarth::Result<WriteBatch> {
-        let (now, mut batch) = (directory.store.now(), WriteBatch::new());
+        let mut batch = WriteBatch::new();
         for operation in self.operations {
             let (key, value, tag, expires_at) = match operation {
                 Operation::Remove { key } | Operation::Element { key, value: None } => {
@@ -62,10 +62,6 @@ impl Batch {
                     continue;
                 }
                 Operation::Set { key, value, tag, expires_at } => (key, value, tag, expires_at),
-                Operation::SetFor { key, value, tag, lifetime } => {
-                    let lifetime = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
-                    (key, value, tag, Some(UnixMillis(now.0.saturating_add(lifetime))))
-                }
             };
             // The server does not know keyspaces that the user has named.
             let root = match directory.is_named {
