@@ -104,8 +104,10 @@ fn the_data_stays_until_a_snapshot_is_complete() {
     let replica_of = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port());
     expect(&mut connect(&cluster, leader), &[("SET old 1", "OK"), (&replica_of, "OK")]);
     // The answers to `INFO`, and then to the greeting of a replica.
-    let greeting =
-        format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$999\r\nREDIS0010", "0".repeat(40));
+    let greeting = format!(
+        "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$999\r\nREDIS0010",
+        "0".repeat(40)
+    );
     let _connections = ["$0\r\n\r\n", &greeting].map(|answer| {
         let (mut connection, _) = listener.accept().unwrap();
         connection.read_exact(&mut [0]).unwrap();
