@@ -161,7 +161,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;
     if config.mode() == Mode::Replicated {
-        refuse_old_data(&config, &directory)?;
+        refuse_old_data(&config, sources, &directory)?;
     }
     if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
         if !config.redis.named("save").is_empty() {
@@ -181,7 +181,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     let found = if resumed.is_some() {
         None
     } else {
-        dump_files::find(&config, &directory).map_err(old_data)?
+        dump_files::find(&config, sources, &directory).map_err(old_data)?
     };
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
@@ -215,8 +215,10 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
 }
 
 /// Fails if the directory has the data of a Redis and no store: a node would start empty beside it.
-fn refuse_old_data(config: &Config, directory: &Path) -> Result<()> {
-    let Some(found) = dump_files::find(config, directory).map_err(old_data)? else { return Ok(()) };
+fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Result<()> {
+    let Some(found) = dump_files::find(config, sources, directory).map_err(old_data)? else {
+        return Ok(());
+    };
     found.abandon().map_err(old_data)?;
     Err(Error::OldData(format!(
         "{} has the data of a Redis, which only a single server loads. On the first node, start the server \

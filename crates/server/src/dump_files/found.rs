@@ -15,7 +15,7 @@ use aryavarth::{KvStore, SEGMENTS};
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::LoadError;
-use crate::config::Config;
+use crate::config::{Config, Sources};
 use crate::value::append_only::files_of_manifest;
 
 /// Its presence means that a load has begun and not ended.
@@ -87,7 +87,11 @@ impl Mark {
 ///
 /// # Errors
 /// [`LoadError`].
-pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, LoadError> {
+pub(crate) fn find(
+    config: &Config,
+    sources: &Sources,
+    directory: &Path,
+) -> Result<Option<Found>, LoadError> {
     let mark_path = directory.join(MARK);
     let failed = |path: &Path, source| LoadError::Io { path: path.to_owned(), source };
     let mut mark = None;
@@ -108,10 +112,12 @@ pub(crate) fn find(config: &Config, directory: &Path) -> Result<Option<Found>, L
     }
     let snapshot = directory.join(config.redis.named("dbfilename"));
     let append_only = append_only(config, directory)?;
+    // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
+    let is_on = config.redis.given("appendonly").map_or(sources.redis.is_none(), |it| it == "yes");
     let files = match (snapshot.is_file(), append_only.is_empty()) {
         (false, true) => Vec::new(),
         (true, true) => vec![snapshot],
-        (true, false) if config.redis.given("appendonly") != Some("yes") => {
+        (true, false) if !is_on => {
             let ignored = append_only[0].display();
             tracing::warn!(loaded = %snapshot.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
             vec![snapshot]

@@ -160,6 +160,12 @@ impl<'r> Follower<'r> {
             self.master.set_link(LinkState::Broken);
             match outcome {
                 _ if self.master.end.is_given() => return Ok(()),
+                // The next round completes the load, also without the source.
+                Err(Failure::Broken(error))
+                    if spool::is_committed(&self.round.server.config.current().dir) =>
+                {
+                    return Err(Failure::Differs(error));
+                }
                 Err(Failure::Broken(error)) => {
                     let (source, again_after) = (self.master.address(), PAUSE.as_secs());
                     tracing::warn!(%source, error, again_after, "source lost");

@@ -133,7 +133,8 @@ fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
 fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     let mut thread = server.replica.thread.lock();
     let Some(before) = server.replica.following() else { return Ok(()) };
-    if matches!(order, Order::EndIfWhole) && before.link() == LinkState::Loading {
+    let is_loading = before.least(|master| master.link != LinkState::Loading) == Some(false);
+    if matches!(order, Order::EndIfWhole) && is_loading {
         return Err(INCOMPLETE);
     }
     server.replica.stop_locked(&mut thread);
