@@ -127,12 +127,13 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         FinalSave::Never => false,
         FinalSave::IfConfigured => has_points(server) || keeps_append_only,
     };
-    if !is_wanted {
-        return Ok(());
-    }
     let is_current = server.checkpoints.count() > 0
         && unsaved_changes(server) == 0
         && Header::of(&dump_path(&config)).sequence == Some(server.store.last_version());
+    // After `SAVE`, a Redis can continue here although no save is wanted now.
+    if !is_wanted && (!is_current || keeps_append_only) {
+        return Ok(());
+    }
     if !is_current {
         server.checkpoints.begin_next();
         save(server, AtShutdown::Continue)?;
