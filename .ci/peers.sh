@@ -17,13 +17,18 @@ run_lifecycle() {
 
 # A number of seeds instead of a time, so that a faster machine runs the same scripts.
 lifecycle() {
-    # These events, and renamed commands, show faults that are not repaired yet. The full tier has them.
-    local failing=follow-dying-source,follow-itself,restart-while-following,follow-replica,be-followed-by-chain
-    failing+=,start-on-aof,lend-volume,backup-cluster,roll-back
-    local test=(run_lifecycle --without "$failing" --setting commands=standard)
-    "${test[@]}" --setting topology=single --seeds 0..8 --length 6
-    "${test[@]}" --setting topology=replicated --seeds 8..9 --length 4
-    "${test[@]}" --setting topology=sharded --seeds 9..10 --length 4
+    local following=follow-dying-source,follow-itself,restart-while-following
+    local replaying=follow-replica,start-on-aof,be-followed-by-chain
+    # Only the full tier has `roll-back`, which fails while FLUSHALL is renamed.
+    local others=(run_lifecycle --without "$following,$replaying,lend-volume,backup-cluster,roll-back" --setting commands=standard)
+    "${others[@]}" --setting topology=single --seeds 0..8 --length 6
+    "${others[@]}" --setting topology=replicated --seeds 8..9 --length 4
+    "${others[@]}" --setting topology=sharded --seeds 9..10 --length 4
+    run_lifecycle --event "$following" --setting topology=single --seeds 0..4 --length 2
+    run_lifecycle --event follow-itself,follow-dying-source --setting topology=replicated --seeds 0..2 --length 2
+    run_lifecycle --event "$replaying" --setting topology=single,commands=renamed --seeds 0..5 --length 3
+    run_lifecycle --event lend-volume --setting topology=single --seeds 0..4 --length 2
+    run_lifecycle --event backup-cluster --setting topology=sharded,commands=standard --seeds 0..1 --length 2
 }
 
 lifecycle_with_fresh_seeds() {
