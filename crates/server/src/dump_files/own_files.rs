@@ -134,7 +134,8 @@ pub(crate) fn take_back(config: &Config) -> io::Result<()> {
             );
             return Err(io::Error::other(text));
         }
-        let aside = config.dir.join(format!("{SEGMENTS}-before-redis-{}", clock::wall().as_secs()));
+        let aside =
+            config.dir.join(format!("{SEGMENTS}-before-redis-{}", clock::wall().as_millis()));
         fs::rename(&store, &aside)?;
         sync_directory(&aside)?;
         let store = aside.display();
