@@ -50,6 +50,13 @@ impl Limits {
     /// The limits before the login, which are sufficient for `HELLO` and `AUTH`.
     pub const UNAUTHENTICATED: Limits =
         Limits { arguments: 10, bulk: 16 << 10, inline: 16 << 10, caller: Caller::Unknown };
+    /// The limits of commands that a server has already accepted: the highest that it can have.
+    pub const REPLAYED: Limits = Limits {
+        arguments: i32::MAX as usize,
+        bulk: 2 << 30,
+        inline: 64 << 20,
+        caller: Caller::Known,
+    };
 }
 
 /// An invalid request. The server must close the connection, as the start of the next request is

@@ -378,6 +378,9 @@ impl Server {
         if session.login_state == LoginState::Needed {
             return Limits::UNAUTHENTICATED;
         }
+        if session.sender.is_trusted() {
+            return Limits::REPLAYED;
+        }
         let hot = self.config.hot();
         Limits {
             arguments: hot.max_arguments(),
@@ -387,15 +390,19 @@ impl Server {
         }
     }
 
+    /// `maxmemory-clients`, as far as it applies to the requests of `sender`.
+    fn clients_memory(&self, sender: Sender) -> Option<usize> {
+        if sender.is_trusted() { Some(usize::MAX) } else { self.config.hot().clients_memory() }
+    }
+
     /// Begins a reply that takes its memory from that of all clients.
-    pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol) -> Reply<'r> {
-        Reply::new(out, protocol)
-            .with_budget(self.memory.budget(self.config.hot().clients_memory()))
+    pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol, to: Sender) -> Reply<'r> {
+        Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
     /// Begins to charge a command with memory besides its reply, which all clients share.
-    pub fn charge(&self) -> Charge<'_> {
-        self.memory.charge(self.config.hot().clients_memory())
+    pub fn charge(&self, sender: Sender) -> Charge<'_> {
+        self.memory.charge(self.clients_memory(sender))
     }
 
     /// Maximum length of a reply. Those to other nodes must be complete.

@@ -64,7 +64,8 @@ pub enum Sender {
 }
 
 impl Sender {
-    /// Whether all permissions are granted.
+    /// Whether all permissions are granted, and no limit of clients applies. Such requests replay
+    /// writes that were acknowledged elsewhere, so a refusal would lose them.
     pub fn is_trusted(self) -> bool {
         matches!(self, Sender::Node | Sender::Server)
     }

@@ -351,14 +351,14 @@ impl Worker {
             self.connections.abandon(token);
             return 0;
         }
-        let mut received = 0;
+        let (mut received, sender) = (0, connection.session.sender);
+        let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
         if connection.input.is_empty() && connection.readable {
             let room = connection.read_size();
             let arrived = connection.read(&mut self.scratch[..room]);
             if let Arrived::Bytes(bytes) = arrived {
                 received = bytes;
-                let turn = Turn::new(&self.server, self.number, &self.cold_reads, &self.touched);
-                let used = evaluate(turn, connection, &mut self.ahead, &self.scratch[..bytes]);
+                let used = evaluate(turn(), connection, &mut self.ahead, &self.scratch[..bytes]);
                 connection.input.extend_from_slice(&self.scratch[used..bytes]);
             }
         } else {
@@ -370,8 +370,7 @@ impl Worker {
                 received = bytes;
             }
             let mut input = std::mem::take(&mut connection.input);
-            let turn = Turn::new(&self.server, self.number, &self.cold_reads, &self.touched);
-            let used = evaluate(turn, connection, &mut self.ahead, &input);
+            let used = evaluate(turn(), connection, &mut self.ahead, &input);
             if used == input.len() {
                 input = Vec::new();
             } else {
@@ -403,7 +402,8 @@ impl Worker {
         let connection = &mut connections.slab[token];
         let limit = server.config.hot().query_buffer_limit();
         let limit = if connection.is_unknown() { limit.min(MAX_UNKNOWN_INPUT) } else { limit };
-        if connection.input.len() + connection.session.memory() > limit {
+        let is_limited = !connection.session.sender.is_trusted();
+        if is_limited && connection.input.len() + connection.session.memory() > limit {
             tracing::warn!(client = connection.client().id.0, "closed: query buffer limit");
             server.clients.over_query_limit.fetch_add(1, Ordering::Relaxed);
             connection.session.closing = true;

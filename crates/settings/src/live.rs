@@ -25,18 +25,24 @@ use super::setting::{Reach, Secrecy, Setting};
 use super::table::{Config, SETTINGS};
 
 /// The settings of the running server.
-#[derive(Debug)]
 pub struct LiveConfig {
     hot: Hot,
     current: RwLock<Arc<Config>>,
+    /// What the next start reads, too.
+    pub(super) sources: Sources,
     /// The file for `CONFIG REWRITE`, if there is one.
     pub(super) file: Option<PathBuf>,
-    /// Whether the file has the format of Redis.
-    pub(super) is_of_redis: bool,
     /// Names of the settings that clients have changed. Locked during a change or a rewrite.
     pub(super) changed: Mutex<BTreeSet<&'static str>>,
     /// The origin of `requirepass` at the start, which is also that of the next start.
     password_given: Place,
+}
+
+impl fmt::Debug for LiveConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The sources can have passwords.
+        f.debug_struct("LiveConfig").field("current", &self.current).finish_non_exhaustive()
+    }
 }
 
 /// The changes of a `CONFIG SET`.
@@ -205,8 +211,7 @@ impl LiveConfig {
         let password_given = config.place_of("requirepass");
         let current = RwLock::new(Arc::new(config));
         let changed = Mutex::new(BTreeSet::new());
-        let is_of_redis = sources.redis.is_some();
-        LiveConfig { hot, current, file, is_of_redis, changed, password_given }
+        LiveConfig { hot, current, sources: sources.clone(), file, changed, password_given }
     }
 
     /// Whether the next start gets `requirepass` from a variable or an option instead of the file.

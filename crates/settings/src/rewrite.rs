@@ -4,6 +4,7 @@
 //! not written, as the next start gets them from there, and secrets in variables do not belong in a
 //! file.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -55,21 +56,54 @@ impl std::error::Error for RewriteError {}
 impl LiveConfig {
     /// Writes the changes of clients to the file. After an error, the file is unchanged.
     pub fn rewrite(&self, users: &Users) -> Result<(), RewriteError> {
-        let path = self.file.as_ref().ok_or(RewriteError::NoFile)?;
         // Locked until the end, as two rewrites at once would overwrite each other.
         let changed = self.changed.lock();
+        self.write(&changed, &self.current(), users)
+    }
+
+    /// Whether a start with the present file and options would follow a source.
+    pub fn follows_at_start(&self) -> bool {
+        Config::load(&self.sources).is_ok_and(|next| !next.redis.named("replicaof").is_empty())
+    }
+
+    /// Removes `replicaof` from the file, and nothing else.
+    ///
+    /// # Errors
+    /// Why the next start would still follow a source.
+    pub fn remove_saved_replicaof(&self) -> Result<(), String> {
+        let _changed = self.changed.lock();
+        if !self.follows_at_start() {
+            return Ok(());
+        }
+        let written = self.write(&["replicaof"].into(), &Config::default(), &Users::Keep);
+        match (written, &self.file) {
+            _ if !self.follows_at_start() => Ok(()),
+            (Err(RewriteError::Io(error)), Some(path)) => {
+                Err(format!("cannot remove it from {}: {error}", path.display()))
+            }
+            _ => Err("it is in an option, a variable or an included file".to_owned()),
+        }
+    }
+
+    /// Gives the settings `changed` in the file their values in `current`.
+    fn write(
+        &self,
+        changed: &BTreeSet<&'static str>,
+        current: &Config,
+        users: &Users,
+    ) -> Result<(), RewriteError> {
+        let path = self.file.as_ref().ok_or(RewriteError::NoFile)?;
         let text = disk::read_text(path).map_err(RewriteError::Io)?;
-        let current = self.current();
-        if self.is_of_redis {
-            let rewritten = redis::rewritten(&text, changed.iter().copied(), &current, users);
+        if self.sources.redis.is_some() {
+            let rewritten = redis::rewritten(&text, changed.iter().copied(), current, users);
             return disk::replace(path, rewritten.as_bytes()).map_err(RewriteError::Io);
         }
         let stands = standing(path, &text)?;
         let mut rewritten = text.clone();
-        for name in changed.iter() {
+        for name in changed {
             if let Some(setting) = Setting::find(name) {
-                if !(setting.same)(&stands, &current) {
-                    put(&mut rewritten, name, &(setting.literal)(&current));
+                if !(setting.same)(&stands, current) {
+                    put(&mut rewritten, name, &(setting.literal)(current));
                 }
             } else if let Some(option) = redis::option(name)
                 && stands.redis.get(option) != current.redis.get(option)

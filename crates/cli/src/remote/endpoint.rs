@@ -33,6 +33,14 @@ pub enum NamedBy {
     Url,
 }
 
+/// What happens to a single command whose connection the server closes before the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnClose {
+    Fail,
+    /// It is sent again on a new connection. For commands that do no harm if they run twice.
+    Repeat,
+}
+
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     /// `None` for the default user.
@@ -53,6 +61,7 @@ pub struct Endpoint {
     /// How to report nodes that do not answer.
     pub style: Style,
     pub named_by: NamedBy,
+    pub on_close: OnClose,
     /// The options for the login and for TLS, for command lines in hints.
     pub options: Vec<(&'static str, Option<OsString>)>,
 }
@@ -68,6 +77,7 @@ impl Endpoint {
             patience,
             style: Style::Text,
             named_by: NamedBy::Options,
+            on_close: OnClose::Fail,
             options: Vec::new(),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth_resp::{Command, ErrorReply, ReadError, ReplyDecoder, ReplyError, Value, cmd};
 
 use super::cluster::{Moves, NodeAddress, moved_to};
-use super::endpoint::{Endpoint, Login};
+use super::endpoint::{Endpoint, Login, OnClose};
 use super::replies::{refusal, unexpected};
 use super::wire::{ConnectError, Wire};
 use crate::exit::Exit;
@@ -14,6 +14,8 @@ use crate::failure::{Failure, Result};
 
 /// Size of the buffer for replies, in bytes.
 const READ_BUFFER: usize = 64 << 10;
+/// How often a command is repeated on a new connection.
+const REPETITIONS: usize = 5;
 
 /// The effect of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +54,8 @@ pub struct Link {
     endpoint: Endpoint,
     /// Whether the server has sent a valid reply.
     has_answered: bool,
+    /// Whether `READONLY` keeps it on its node.
+    is_pinned: bool,
 }
 
 impl Link {
@@ -65,7 +69,8 @@ impl Link {
         let endpoint = endpoint.clone();
         let wire = BufReader::with_capacity(READ_BUFFER, wire);
         let decoder = ReplyDecoder::default();
-        let mut link = Link { wire, decoder, name, patience, endpoint, has_answered: false };
+        let mut link =
+            Link { wire, decoder, name, patience, endpoint, has_answered: false, is_pinned: false };
         link.greet()?;
         Ok(link)
     }
@@ -109,6 +114,13 @@ impl Link {
             self.ask(&cmd("SELECT").number(database), Effect::Reads)?;
         }
         self.endpoint.address.database = Some(database);
+        Ok(())
+    }
+
+    /// Keeps a replicated server from passing this connection on to its leader.
+    pub fn pin(&mut self) -> Result<()> {
+        self.ask(&cmd("READONLY"), Effect::Reads)?;
+        self.is_pinned = true;
         Ok(())
     }
 
@@ -204,6 +216,29 @@ impl Link {
 
     /// Sends a command and returns its reply, which may be an error reply.
     pub fn try_ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
+        let mut outcome = self.ask_once(command, effect);
+        for _ in 0..REPETITIONS {
+            if outcome.is_ok() || self.endpoint.on_close == OnClose::Fail || !self.is_closed() {
+                break;
+            }
+            // The first failure stays, as it says whether the command may have had its effect.
+            if let Ok(reply) = self.reconnect().and_then(|()| self.ask_once(command, effect)) {
+                outcome = Ok(reply);
+            }
+        }
+        outcome
+    }
+
+    fn reconnect(&mut self) -> Result<()> {
+        let mut link = self.again()?;
+        if self.is_pinned {
+            link.pin()?;
+        }
+        *self = link;
+        Ok(())
+    }
+
+    fn ask_once(&mut self, command: &Command, effect: Effect) -> Result<Value> {
         self.send(&command.packed()).map_err(|broken| self.lost(&broken, Effect::Reads))?;
         self.reply(effect)
     }

@@ -33,7 +33,7 @@ pub use address::Address;
 pub use changes::Changes;
 pub use cluster::{Leaders, Moves, NodeAddress, at_each, moved_to};
 pub use databases::databases;
-pub use endpoint::{Endpoint, Login, warn_of_password};
+pub use endpoint::{Endpoint, Login, OnClose, warn_of_password};
 pub use info::Info;
 pub use ingest::RemoteIngest;
 pub use kind::ServerKind;

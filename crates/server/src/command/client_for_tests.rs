@@ -97,6 +97,6 @@ pub fn with_log<L: Log + 'static>(
     let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
     let client = server.clients.add(Origin::File("peer".into()), 0, 0);
     let session = Session::new(client, server.acl.default_login());
-    let turn = Turn::new(&server, 0, &cold_reads, &touched);
+    let turn = Turn::new(&server, 0, session.sender, &cold_reads, &touched);
     test(&mut Client { turn, session }, &log);
 }

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth::{EntryRef, Error, Keyspace, ScanPosition};
+use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 
 pub(crate) use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
 pub(crate) use self::random::show_random;
@@ -19,6 +19,7 @@ pub(crate) use self::scan::{Matches, Scan, Types, show_matching, show_page};
 pub(crate) use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::clients::Client;
 use crate::data::context::{Context, Mode};
+use crate::data::turn::is_hidden;
 use crate::error::{CommandError, CommandResult};
 use crate::server::Server;
 
@@ -36,12 +37,17 @@ struct Asker {
     mode: Mode,
     keyspace: Keyspace,
     client: Arc<Client>,
+    hidden_until: Option<UnixMillis>,
 }
 
 impl Asker {
     fn of(cx: &Context<'_, '_>) -> Asker {
-        let client = Arc::clone(&cx.session.client);
-        Asker { mode: cx.mode, keyspace: cx.keyspace().clone(), client }
+        let (client, hidden_until) = (Arc::clone(&cx.session.client), cx.turn.hidden_until());
+        Asker { mode: cx.mode, keyspace: cx.keyspace().clone(), client, hidden_until }
+    }
+
+    fn sees(&self, entry: &EntryRef<'_>) -> bool {
+        !is_hidden(entry.expires_at, self.hidden_until)
     }
 
     /// Ends a scan if the server is closing or the client has left. A transaction goes on, so that
@@ -72,7 +78,7 @@ fn each_entry(
         asker.check(server)?;
         let mut flow = ControlFlow::Continue(());
         let scanned = asker.keyspace.scan(at, step, |entry| {
-            if flow.is_continue() {
+            if flow.is_continue() && asker.sees(&entry) {
                 flow = show(entry);
             }
         })?;

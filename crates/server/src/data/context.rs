@@ -29,7 +29,7 @@ use super::set::SetAt;
 use super::sorted_set::SortedSetAt;
 use super::stream::StreamAt;
 use super::string::StringAt;
-use super::turn::{Source, Turn};
+use super::turn::{Source, Turn, is_hidden};
 use super::work::Work;
 use crate::acl::Opening;
 use crate::config::KeyEvents;
@@ -213,7 +213,7 @@ impl<'s> Context<'_, 's> {
 
     /// The time by which keys expire. It is the same throughout a command or a transaction.
     pub fn now(&self) -> UnixMillis {
-        self.turn.reader.now()
+        self.turn.now()
     }
 
     /// The time from which lifetimes are counted.
@@ -352,9 +352,13 @@ impl<'s> Context<'_, 's> {
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
+        let hidden_until = self.turn.hidden_until();
         let mut take = |mut entry: EntryRef<'_>| {
+            if is_hidden(entry.expires_at, hidden_until) {
+                return None;
+            }
             entry.expires_at = types::key_deadline(entry.tag, entry.value, entry.expires_at);
-            take(entry)
+            Some(take(entry))
         };
         if self.sees_uncommitted() {
             let Turn { reader, guard, keyspace, .. } = &mut *self.turn;
@@ -366,7 +370,7 @@ impl<'s> Context<'_, 's> {
                         if expires_at.is_none_or(|at| at > reader.now()) =>
                     {
                         let version = Sequence(0);
-                        Some(take(EntryRef { keyspace, key, value, tag, version, expires_at }))
+                        take(EntryRef { keyspace, key, value, tag, version, expires_at })
                     }
                     _ => None,
                 };
@@ -378,7 +382,7 @@ impl<'s> Context<'_, 's> {
             None => self.turn.reader.read(key, take),
             Some(snapshot) => snapshot.read_entry(self.turn.keyspace, key, take),
         };
-        found.map_err(|error| {
+        found.map(Option::flatten).map_err(|error| {
             if let Some(cluster) = &self.turn.server.cluster {
                 let is_repairable = self.turn.keyspace.number() == KeyspaceNumber::DEFAULT;
                 if error.is_corruption() && is_repairable {

@@ -51,7 +51,7 @@ pub(super) fn restore(
     if let Some(LargePart::Root(tag, bytes)) = part {
         return restore_root(cx, key, Value { bytes, tag, expires_at });
     }
-    let mut charge = cx.server().charge();
+    let mut charge = cx.server().charge(cx.session.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
     // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {

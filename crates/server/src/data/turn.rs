@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Keyspace, Reader, Snapshot, Term};
+use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 
@@ -17,6 +17,7 @@ use crate::clock;
 use crate::error::CommandError;
 use crate::net::{ColdReads, WorkerHandle};
 use crate::server::Server;
+use crate::session::Sender;
 use crate::stats::WorkerStats;
 use crate::write_path::{QueueGuard, QueueId, State, TouchedQueues};
 
@@ -31,9 +32,19 @@ pub(crate) enum Source {
     Follower,
 }
 
+/// The clock by which a command sees keys and fields as expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadClock {
+    /// The clock by which the store removes them.
+    Expiry,
+    /// For the clients of a replica, whose expiry clock waits for the source.
+    Running,
+}
+
 pub struct Turn<'s> {
     pub(crate) server: &'s Arc<Server>,
     pub(crate) reader: Reader<'s>,
+    pub(crate) clock: ReadClock,
     /// What a long command reads instead of the newest state.
     pub(crate) snapshot: Option<Snapshot>,
     /// The database of the current command.
@@ -86,12 +97,19 @@ pub struct Turn<'s> {
     pub(crate) opened: Vec<(Vec<u8>, crate::acl::Opening)>,
 }
 
+/// Whether a record that expires at `expires_at` is [hidden](Turn::hidden_until).
+#[inline]
+pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
+    until.zip(expires_at).is_some_and(|(until, deadline)| deadline <= until)
+}
+
 impl<'s> Turn<'s> {
-    /// Begins a turn on worker number `worker`. Adds the queues on whose batches replies depend to
-    /// `touched`. The caller must flush these.
+    /// Begins a turn on worker number `worker`, for requests of `sender`. Adds the queues on whose
+    /// batches replies depend to `touched`. The caller must flush these.
     pub fn new(
         server: &'s Arc<Server>,
         worker: usize,
+        sender: Sender,
         cold_reads: &'s ColdReads,
         touched: &'s TouchedQueues,
     ) -> Turn<'s> {
@@ -99,6 +117,10 @@ impl<'s> Turn<'s> {
         Turn {
             server,
             reader: server.store.reader(),
+            clock: match server.replica.refuses_writes_of(sender) {
+                true => ReadClock::Running,
+                false => ReadClock::Expiry,
+            },
             snapshot: None,
             database: Database::FIRST,
             keyspace: &server.store,
@@ -118,10 +140,10 @@ impl<'s> Turn<'s> {
             element_reads: ElementReads::UNLIMITED,
             known_ranks: KnownRanks::default(),
             known_start: KnownRank::default(),
-            copies: server.charge(),
+            copies: server.charge(sender),
             runs_script: false,
             published: Vec::new(),
-            held_back: server.charge(),
+            held_back: server.charge(sender),
             refused_write: None,
             change: None,
             #[cfg(test)]
@@ -140,6 +162,18 @@ impl<'s> Turn<'s> {
 
     pub fn server(&self) -> &'s Arc<Server> {
         self.server
+    }
+
+    /// The time by which the current command sees keys as expired.
+    #[inline]
+    pub(crate) fn now(&self) -> UnixMillis {
+        self.hidden_until().unwrap_or_else(|| self.reader.now())
+    }
+
+    /// The latest deadline that hides a key which the store still has. `None` if the store decides.
+    #[inline]
+    pub(crate) fn hidden_until(&self) -> Option<UnixMillis> {
+        (self.clock == ReadClock::Running).then(|| self.reader.beginning())
     }
 
     /// Selects the database of the next command. A write has locked its queue before, so that

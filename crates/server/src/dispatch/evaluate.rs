@@ -232,7 +232,7 @@ impl Turn<'_> {
         }
         if self.server.lacks_replicas()
             && spec.flags.contains(Flags::WRITE)
-            && session.sender != Sender::Server
+            && !session.sender.is_trusted()
         {
             self.reject(session, output, Some(spec), &NO_REPLICAS);
             return Err(Flow::Next);
@@ -339,8 +339,9 @@ impl Turn<'_> {
         let mut context =
             Context::new(self, session, spec.entry(), queue_id, (Mode::Single, visibility));
         let server = context.server();
-        let most = start.saturating_add(server.longest_reply(context.session.sender));
-        let mut reply = server.reply(output.buffer(), protocol).up_to(most);
+        let sender = context.session.sender;
+        let most = start.saturating_add(server.longest_reply(sender));
+        let mut reply = server.reply(output.buffer(), protocol, sender).up_to(most);
         let mut result = context.run(args, &mut reply);
         let is_cut = reply.is_cut();
         server.memory.hand_over(&reply);
@@ -478,7 +479,8 @@ impl Turn<'_> {
             if locks.are_held() && is_locked_out(locks, session, spec, args) {
                 let script_since = locks.script_since();
                 self.guard.release();
-                return script_since.map_or(Ok(WriteAccess::Locked), |it| self.wait_for_script(it));
+                let wait = |since| self.wait_for_script(since, session.sender);
+                return script_since.map_or(Ok(WriteAccess::Locked), wait);
             }
             if state.is_full() || is_congested {
                 // Batches can complete only while the queue is not locked.
@@ -498,10 +500,14 @@ impl Turn<'_> {
     }
 
     /// Whether to wait for a script that runs since then, or to refuse the command.
-    fn wait_for_script(&self, since: Duration) -> Result<WriteAccess, CommandError> {
+    fn wait_for_script(
+        &self,
+        since: Duration,
+        sender: Sender,
+    ) -> Result<WriteAccess, CommandError> {
         let longest = self.server.config.current().busy_reply_threshold.0;
         let took = clock::monotonic().saturating_sub(since).as_millis();
-        if longest == 0 || took < u128::from(longest.unsigned_abs()) {
+        if longest == 0 || sender.is_trusted() || took < u128::from(longest.unsigned_abs()) {
             return Ok(WriteAccess::LockedByScript);
         }
         let running = self.server.scripting.running.oldest();
@@ -520,7 +526,7 @@ impl Turn<'_> {
         if spec.flags.contains(Flags::NO_MULTI) {
             return self.reject(session, output, Some(spec), &IN_TRANSACTION);
         }
-        if limit != 0 && transaction.commands().len() >= limit {
+        if limit != 0 && transaction.commands().len() >= limit && !session.sender.is_trusted() {
             let error = CommandError::new(format!(
                 "ERR a transaction has at most {limit} commands (max-multi-commands)"
             ));

@@ -23,7 +23,7 @@ use crate::resp::{Args, Command as Words, Protocol, cmd};
 use crate::run::timing::kind_of;
 use crate::server::Server;
 use crate::server::leader_client::{ForwardedRequests, Harm, after_line, forward, forward_waiting};
-use crate::session::Session;
+use crate::session::{Sender, Session};
 use crate::spec::CommandId;
 use crate::spec::flags::Flags;
 
@@ -209,7 +209,7 @@ async fn gather(
     }
     let mut total = 0;
     let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
-    let (mut refused, mut done, mut charge) = (None, 0, server.charge());
+    let (mut refused, mut done, mut charge) = (None, 0, server.charge(Sender::Client));
     while let Some(answer) = asked.join_next().await {
         let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
         if reply.first() == Some(&b'-') {

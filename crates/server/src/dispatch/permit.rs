@@ -22,7 +22,8 @@ impl Turn<'_> {
     #[inline]
     pub(super) fn paused(&self, session: &Session, spec: &Command) -> Option<Duration> {
         let until = self.server.pause.until(|| session.may_write(spec))?;
-        let is_exempt = matches!(spec.id, CommandId::CLIENT_UNPAUSE | CommandId::CLIENT_PAUSE);
+        let is_exempt = session.sender.is_trusted()
+            || matches!(spec.id, CommandId::CLIENT_UNPAUSE | CommandId::CLIENT_PAUSE);
         (!is_exempt).then_some(until)
     }
 

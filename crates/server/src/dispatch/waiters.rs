@@ -230,7 +230,7 @@ impl Turn<'_> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = Context::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
-        let mut reply = server.reply(&mut bytes, waiter.protocol);
+        let mut reply = server.reply(&mut bytes, waiter.protocol, cx.session.sender);
         let mut result = match refusal {
             Some(error) => Err(error),
             None => cx.call(args, &mut reply),

@@ -3,6 +3,9 @@
 //! The source may have extended a lifetime with a command that has not arrived yet. A key that expired
 //! here meanwhile would be lost. So the expiry clock stands still during a snapshot, without a
 //! connection, and while the stream has a backlog. The source sends `DEL` for the keys that expire.
+//!
+//! That clock governs removal, and what the commands of the source see. Clients read by the running
+//! clock (`ReadClock`), so they see no key after its deadline.
 
 use aryavarth::{KvStore, UnixMillis};
 

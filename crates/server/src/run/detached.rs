@@ -103,7 +103,8 @@ impl Detached {
         session.receiver = self
             .tracking
             .map(|mode| Box::new(Receiver { tracking: Some(mode), ..Receiver::default() }));
-        let mut turn = Turn::new(server, server.stats.of_scripts(), &cold_reads, &touched);
+        let mut turn =
+            Turn::new(server, server.stats.of_scripts(), self.sender, &cold_reads, &touched);
         turn.guard = QueueGuard::holding(&server.write_queues, &private);
         turn.source = self.source;
         turn.snapshot = self.snapshot.clone();

@@ -26,7 +26,7 @@ use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
-use crate::session::{Sender, Session, Transaction};
+use crate::session::{Session, Transaction};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandId, Spec};
 use crate::value::integer;
@@ -85,7 +85,7 @@ pub(crate) fn run(
         return Err(READ_ONLY_REPLICA);
     }
     if cx.server().lacks_replicas()
-        && cx.session.sender != Sender::Server
+        && !cx.session.sender.is_trusted()
         && transaction.has(Flags::WRITE)
     {
         forget_watched(cx);

@@ -287,8 +287,9 @@ impl Recipient {
         mut unfinished: Option<Unfinished>,
     ) {
         let (mut bytes, mut may_retry) = (Vec::new(), false);
-        let mut reply =
-            server.reply(&mut bytes, self.protocol).up_to(server.longest_reply(self.sender));
+        let mut reply = server
+            .reply(&mut bytes, self.protocol, self.sender)
+            .up_to(server.longest_reply(self.sender));
         let mut outcome = job(server, &mut reply);
         let is_cut = reply.is_cut();
         // The worker counts the buffer as soon as it has it.

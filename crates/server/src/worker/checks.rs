@@ -32,6 +32,7 @@ impl Connections {
             let takes_too_much = connection.beyond_output_limit(&limits, now);
             let silent = !connection.output.is_held()
                 && !connection.is_listener()
+                && !connection.session.sender.is_trusted()
                 && timeout.is_some_and(|timeout| connection.client().idle() >= timeout);
             let unknown = connection.is_unknown()
                 && auth_timeout

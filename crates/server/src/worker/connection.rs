@@ -329,7 +329,7 @@ impl Connection {
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
         // The reply of a running job needs the connection.
-        if self.blocked_on == BlockedOn::Job {
+        if self.blocked_on == BlockedOn::Job || self.session.sender.is_trusted() {
             return None;
         }
         if over_for.is_some_and(|time| time >= limit.soft_time()) {
@@ -356,8 +356,11 @@ impl Connection {
         if self.is_unknown() { UNKNOWN_READ } else { READ }
     }
 
-    /// Memory of its buffers and its session, in bytes.
+    /// Memory of its buffers and its session that counts for `maxmemory-clients`, in bytes.
     pub fn memory(&self) -> usize {
+        if self.session.sender.is_trusted() {
+            return 0;
+        }
         self.input.capacity() + self.output.memory() + self.session.memory() + self.socket.memory()
     }
 

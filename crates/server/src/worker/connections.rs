@@ -148,7 +148,7 @@ impl Connections {
             connection.end("output buffer limit");
         }
         if connection.blocked_on == BlockedOn::Output
-            && connection.output.waiting() <= pause_above(&self.server) / 2
+            && connection.output.waiting() <= pause_above(&self.server, connection) / 2
         {
             self.resume(token);
         }

@@ -14,6 +14,7 @@ use crate::data::turn::Turn;
 use crate::dispatch::has_lost_keys;
 use crate::net::handle::JobDone;
 use crate::resp::{Command as Request, Reply};
+use crate::session::Sender;
 use crate::session::key_wait::KeyWait;
 use crate::write_path::QueueId;
 
@@ -99,7 +100,8 @@ impl Worker {
 
     /// Serves the commands that wait for keys that another thread has written.
     pub(super) fn serve_waiters(&mut self, queue_id: QueueId) {
-        let mut turn = Turn::new(&self.server, self.number, &self.cold_reads, &self.touched);
+        let mut turn =
+            Turn::new(&self.server, self.number, Sender::Client, &self.cold_reads, &self.touched);
         turn.queue(queue_id).waiters().resume();
         turn.serve_waiters();
     }

@@ -17,7 +17,11 @@ const AHEAD: usize = 16;
 pub(super) const MAX_UNSENT: u64 = 1 << 30;
 
 /// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
-pub(super) fn pause_above(server: &Server) -> usize {
+pub(super) fn pause_above(server: &Server, connection: &Connection) -> usize {
+    // A replay sends a whole batch before it reads a reply.
+    if connection.session.sender.is_trusted() {
+        return usize::MAX;
+    }
     let limit = server.config.hot().output_limit();
     let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
     usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
@@ -32,7 +36,7 @@ pub(super) fn evaluate(
 ) -> usize {
     let server = turn.server();
     turn.select(connection.session.database);
-    let (pause_above, start) = (pause_above(server), connection.output.end());
+    let (pause_above, start) = (pause_above(server, connection), connection.output.end());
     let mut used = 0;
     // Cleared once all requests are evaluated.
     connection.is_behind = true;

@@ -2,9 +2,10 @@
 //! of the Redis.
 
 use std::io::{Read, Write};
+use std::process::Stdio;
 
 use crate::client::{Client, Outcome};
-use crate::nodes::{Cluster, Single};
+use crate::nodes::{Cluster, Single, send_signal};
 use crate::replicated::{ask, await_that, connect, expect, roles, shown, start};
 
 struct Source {
@@ -60,6 +61,22 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
     assert_eq!(reply(&cluster, "SET new 1 PX 100"), "OK");
     await_that("its clock stands still", || reply(&cluster, "EXISTS new brief") == "0");
     assert!(source.ask("SET a 1").starts_with("NOREPLICAS"));
+}
+
+#[test]
+fn a_move_goes_on_when_the_new_server_elects_a_leader() {
+    let (source, cluster) = (Source::start(), start());
+    let [leader, next, _] = roles(&cluster);
+    let mut command = cluster.command(leader, &["migrate", source.site.address(0)]);
+    let moving = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let info = || ask(&mut connect(&cluster, leader), "INFO replication");
+    await_that("it follows nothing", || info().contains("aryavarth_source"));
+    send_signal(&moving.id().to_string(), "-STOP");
+    let (code, said) = cluster.operate(leader, &["transfer", cluster.address(next)]);
+    send_signal(&moving.id().to_string(), "-CONT");
+    assert_eq!(code, Some(0), "{said}");
+    let output = moving.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

@@ -75,6 +75,40 @@ fn no_acknowledged_write_is_lost_in_a_move() {
 }
 
 #[test]
+fn no_restart_after_a_move_follows_the_old_server() {
+    let sites = Cluster::plan(2, None);
+    let (_old, file) = (sites.start_single(OLD, &[]), sites.store(NEW).with_extension("toml"));
+    let link = file.with_extension("link");
+    std::fs::write(&file, format!("replicaof = \"{}\"\n", sites.address(OLD).replace(':', " ")))
+        .unwrap();
+    // The server does not replace a symbolic link.
+    std::os::unix::fs::symlink(&file, &link).unwrap();
+    let start = || sites.start_single(NEW, &["--config", link.to_str().unwrap()]);
+    let ask = |server, words: &[&str]| {
+        Connection::open(sites.address(server))
+            .unwrap()
+            .patient(TIMEOUT)
+            .unwrap()
+            .ask(words)
+            .unwrap()
+    };
+    let new = start();
+    assert!(
+        sites.command(NEW, &["migrate", sites.address(OLD)]).output().unwrap().status.success()
+    );
+    let finish = || sites.command(NEW, &["migrate", "finish"]).output().unwrap();
+    let refusal = String::from_utf8(finish().stderr).unwrap();
+    assert!(refusal.contains("replicaof: cannot remove it from"), "{refusal}");
+    assert!(matches!(ask(OLD, &["INCR", "count"]), Reply::Number(1)));
+    std::fs::rename(&file, &link).unwrap();
+    assert!(finish().status.success());
+    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Number(2)));
+    drop(new);
+    let _new = start();
+    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Number(3)));
+}
+
+#[test]
 fn a_move_that_would_lose_keys_is_refused_before_it_begins() {
     let servers = Servers::start();
     let url = servers.url("");

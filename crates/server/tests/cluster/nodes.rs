@@ -46,7 +46,7 @@ impl Drop for Single {
     }
 }
 
-fn send_signal(process: &str, signal: &str) {
+pub fn send_signal(process: &str, signal: &str) {
     assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 

@@ -15,6 +15,7 @@ mod old_data;
 #[path = "../support/ports.rs"]
 mod ports;
 mod releases;
+mod replay_limits;
 mod replica;
 mod saving;
 mod service;

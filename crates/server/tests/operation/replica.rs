@@ -248,5 +248,52 @@ fn a_key_does_not_expire_before_the_command_that_extends_its_life_has_arrived() 
     replica.send(&stream);
     replica.await_offset(stream.len());
     assert_eq!(user.exists::<_, u8>(&["set", "restored", "later"]).unwrap(), 3);
-    eventually("the clock stands still", || !user.exists::<_, bool>("expires").unwrap());
+    assert!(!user.exists::<_, bool>("expires").unwrap());
+    let has_kept = || service.server().store.contains("expires").unwrap();
+    eventually("the clock stands still", || !has_kept());
+}
+
+#[test]
+fn a_replica_without_a_source_hides_expired_keys_and_keeps_them() {
+    let service = Service::start(&[]);
+    let (listener, port) = source();
+    let mut user = client(&service);
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let deadline = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() + 50).to_string();
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot);
+    let mut stream = redis::pipe();
+    stream.cmd("SELECT").arg(5).cmd("SET").arg(&["brief", "1", "PXAT", &deadline]);
+    stream.sadd("large", Vec::from_iter(0..20_000)).cmd("PEXPIREAT").arg(&["large", &deadline]);
+    stream.hset_multiple("hash", &[("brief", 1), ("stays", 2)]);
+    stream.cmd("HPEXPIREAT").arg(&["hash", &deadline, "FIELDS", "1", "brief"]);
+    let stream = stream.get_packed_pipeline();
+    replica.send(&stream);
+    replica.await_offset(stream.len());
+    drop(replica);
+    let (mut replica, _) = Replica::accept(&listener);
+    std::thread::sleep(Duration::from_millis(60));
+    run(&mut user, "SELECT 5").unwrap();
+    for (read, same) in [
+        ("GET brief", "GET missing"),
+        ("PTTL brief", "PTTL missing"),
+        ("SCARD large", "SCARD missing"),
+        ("SMEMBERS large", "SMEMBERS missing"),
+        ("HVALS hash", "HMGET hash stays"),
+        ("KEYS *", "KEYS hash"),
+        ("SCAN 0 COUNT 1000", "SCAN 0 COUNT 1000 MATCH hash"),
+        ("RANDOMKEY", "ECHO hash"),
+        ("EVAL_RO return(redis.call('GET','brief')) 0", "GET missing"),
+    ] {
+        assert_eq!(run(&mut user, read), run(&mut user, same), "{read}");
+    }
+    let mut rest = redis::pipe();
+    rest.persist("brief").persist("large").cmd("HPERSIST").arg(&["hash", "FIELDS", "1", "brief"]);
+    let rest = rest.get_packed_pipeline();
+    replica.send([b"+CONTINUE\r\n", &rest[..]].concat());
+    replica.await_offset(stream.len() + rest.len());
+    assert_eq!(user.exists::<_, u8>(&["brief", "large"]).unwrap(), 2);
+    assert_eq!(user.hlen::<_, u8>("hash").unwrap(), 2);
 }

@@ -86,13 +86,10 @@ pub(super) fn run(
     if arguments.writers_stopped {
         await_last_writes(&mut source, &mut target, &AtomicBool::new(false))?;
         data_limit::check(&mut target, migrate)?;
+        end_following(&mut target)?;
     } else {
-        stop_writes(&mut source, &mut target, migrate, output)?;
+        switch(&mut source, &mut target, migrate, output)?;
     }
-    // Unlike `NO ONE`, this is refused if a new snapshot has just begun.
-    let end = cmd("REPLICAOF").arg("KEEP").arg("DATA");
-    let advice = "the old server may refuse writes now: repeat this command";
-    target.link.ask(&end, Effect::Writes).map_err(|failure| failure.after_part(advice))?;
     target.await_independence()?;
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
     // `--allow-loss` holds for one move. The move is complete even if a node does not answer.
@@ -162,8 +159,15 @@ fn check_quiet(source: &mut Source) -> Result<()> {
     Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "CLIENT LIST shows its clients"))
 }
 
-/// Makes the source refuse writes, and waits for the last ones. Undoes that if it fails.
-fn stop_writes(
+/// Unlike `NO ONE`, this is refused if a new snapshot has just begun, or if the next start of the
+/// target would load one.
+fn end_following(target: &mut Target) -> Result<()> {
+    target.link.ask(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), Effect::Writes).map(drop)
+}
+
+/// Makes the source refuse writes, waits for the last ones, and makes the target independent. The
+/// source accepts writes again if the target certainly does not.
+fn switch(
     source: &mut Source,
     target: &mut Target,
     migrate: &Migrate,
@@ -185,10 +189,21 @@ fn stop_writes(
         source.masters.iter_mut().try_for_each(|it| Requirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
     // The last writes may have taken the data over the limit.
-    let outcome = outcome.and_then(|()| data_limit::check(target, migrate));
+    let mut outcome = outcome.and_then(|()| data_limit::check(target, migrate));
+    if outcome.is_ok() {
+        let Err(failure) = end_following(target) else { return Ok(()) };
+        // A cluster may have noted an order for which it reports an error.
+        let is_refused = target.mode.is_none() && !failure.is(Exit::OutcomeUnknown);
+        if !is_refused || !matches!(target.replication(), Ok(Some(_))) {
+            return Err(
+                failure.after_part("the old server may refuse writes now: repeat this command")
+            );
+        }
+        outcome = Err(failure);
+    }
     for (Master { link, .. }, before) in source.masters.iter().zip(before) {
         // The first connection may be broken, or have a reply on its way.
-        if outcome.is_err() && link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
+        if link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
             let text = format!("{} may refuse writes: check its {REQUIRED_REPLICAS}", link.name());
             warn(output.style(), Exit::OutcomeUnknown, &text);
         }
@@ -216,7 +231,8 @@ fn await_last_writes(
     }
     let ends = source.positions()?;
     while clock.monotonic() < deadline && !interrupted.load(Ordering::Relaxed) {
-        if target.lag(&ends)? == 0 {
+        let info = target.replication()?.ok_or_else(|| target.follows_nothing())?;
+        if info.get("master_link_status") == Some("up") && target.lag(&info, &ends)? == 0 {
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);

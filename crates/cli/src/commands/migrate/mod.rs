@@ -97,8 +97,8 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
     target.link.ask(&replica_of, Effect::Writes).map(drop)
 }
 
-/// Returns when the target has loaded the snapshot.
-fn await_snapshot(target: &mut Target) -> Result<()> {
+/// Returns `INFO replication` of the target when it has loaded the snapshot.
+fn await_snapshot(target: &mut Target) -> Result<Info> {
     let (mut progress, clock) = (Progress::new("loading", Unit::Bytes), OsDisk::new());
     let mut failing_since = None;
     loop {
@@ -114,7 +114,7 @@ fn await_snapshot(target: &mut Target) -> Result<()> {
             continue;
         };
         if info.get("master_link_status") == Some("up") {
-            return Ok(());
+            return Ok(info);
         }
         if let Some(read) = info.number("master_sync_read_bytes") {
             progress.update(read, info.number("master_sync_total_bytes").filter(|it| *it > 0));
@@ -132,9 +132,10 @@ fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
     let (mut wanted, mut most) = (source.positions()?, 0);
     loop {
         std::thread::sleep(POLL_INTERVAL);
-        await_snapshot(target)?;
-        let (missing, newest) = (target.lag(&wanted)?, source.positions()?);
-        let lag = target.lag(&newest)?;
+        // After an election, the target loads another snapshot.
+        let info = await_snapshot(target)?;
+        let (missing, newest) = (target.lag(&info, &wanted)?, source.positions()?);
+        let lag = target.lag(&info, &newest)?;
         if missing == 0 {
             return Ok(lag);
         }

@@ -9,7 +9,9 @@ use crate::commands::{Context, address, cluster};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{Address, Effect, Endpoint, Info, Leaders, Link, NodeAddress, ServerKind};
+use crate::remote::{
+    Address, Effect, Endpoint, Info, Leaders, Link, NodeAddress, OnClose, ServerKind,
+};
 
 /// How often and how long to wait for a node of the target to begin to follow.
 const ATTEMPTS: usize = 100;
@@ -171,7 +173,8 @@ fn master_of_sentinel<'i>(info: &'i Info, wanted: Option<&str>) -> Result<(&'i s
 
 impl Target {
     pub fn connect(endpoint: &Endpoint) -> Result<Target> {
-        let mut link = endpoint.connect()?;
+        // A replicated server closes the connections of its clients when it elects a leader.
+        let mut link = Endpoint { on_close: OnClose::Repeat, ..endpoint.clone() }.connect()?;
         let info = Info::ask(&mut link, "default")?;
         let status = match ServerKind::from_info(&info) {
             ServerKind::Standalone => None,
@@ -223,7 +226,7 @@ impl Target {
         let at_node = |node| {
             let mut link = self.link.beside(node)?;
             if self.mode == Some(Mode::Replicated) {
-                link.ask(&cmd("READONLY"), Effect::Reads)?;
+                link.pin()?;
             }
             visit(&mut link)
         };
@@ -238,7 +241,7 @@ impl Target {
         let links = self.nodes.iter().filter_map(|node| self.link.beside(node).ok());
         let pin = |mut link: Link| {
             if self.mode == Some(Mode::Replicated) {
-                link.ask(&cmd("READONLY"), Effect::Reads)?;
+                link.pin()?;
             }
             Ok(link)
         };
@@ -273,12 +276,9 @@ impl Target {
         info.get("aryavarth_master0").and_then(address_in).ok_or_else(|| self.has_no_link(&info))
     }
 
-    /// Number of bytes before these positions that it has not applied yet.
-    pub fn lag(&mut self, positions: &[Position]) -> Result<u64> {
-        let info = self.replication()?.ok_or_else(|| self.follows_nothing())?;
-        if info.get("master_link_status") != Some("up") {
-            return Err(self.has_no_link(&info));
-        }
+    /// Number of bytes before these positions that it has not applied yet. `info` is its
+    /// `INFO replication` with a link that is up.
+    pub fn lag(&self, info: &Info, positions: &[Position]) -> Result<u64> {
         let lag = |position: &Position| {
             let masters = info.fields().filter(|(name, _)| name.starts_with("aryavarth_master"));
             let mut masters = masters.map(|(_, master)| master);

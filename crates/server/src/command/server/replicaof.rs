@@ -1,10 +1,13 @@
 //! `REPLICAOF`: follows a Redis until its clients move here.
 
+use std::sync::Arc;
+
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult};
 use crate::replica::{self, Order, Source};
 use crate::resp::{Args, Reply};
+use crate::server::Server;
 use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -48,11 +51,32 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         false => Order::Follow(parse(&args)?),
     };
     if cx.mode == Mode::Transaction {
-        cx.turn.reader.interrupted(|| replica::replica_of(server, order))?;
+        cx.turn.reader.interrupted(|| obey(server, order))?;
         reply.ok();
         return Ok(());
     }
-    cx.offload_ok(reply, move |server| replica::replica_of(server, order))
+    cx.offload_ok(reply, move |server| obey(server, order))
+}
+
+/// A start with a saved `replicaof` replaces the data of a single server. `KEEP DATA` prevents that.
+/// `NO ONE` leaves the file alone, as in Redis.
+fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
+    let is_single = server.cluster.is_none();
+    if is_single && matches!(order, Order::EndIfWhole) {
+        server.config.remove_saved_replicaof().map_err(|why| {
+            CommandError::because(format!(
+                "The next start would replace the data, because of the setting replicaof: {why}. \
+                 Remove it there. For an option or a variable, send REPLICAOF NO ONE instead, and \
+                 remove it before the next start"
+            ))
+        })?;
+    }
+    let is_end = matches!(order, Order::End);
+    replica::replica_of(server, order)?;
+    if is_single && is_end && server.config.follows_at_start() {
+        tracing::warn!("the next start follows again: remove replicaof, or send CONFIG REWRITE");
+    }
+    Ok(())
 }
 
 fn parse(args: &Args<'_>) -> Result<Source, CommandError> {

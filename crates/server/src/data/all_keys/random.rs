@@ -4,8 +4,6 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use aryavarth::Keyspace;
-
 use super::count::uncommitted_keys;
 use super::{Asker, each_entry};
 use crate::data::context::Context;
@@ -24,10 +22,10 @@ const TRIES: usize = 100;
 pub(crate) fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     let scope = Scope::of(cx.server(), cx.session.reads);
     if cx.is_spread() {
-        let (view, asker, keyspace) = (View::of(cx), Asker::of(cx), cx.keyspace().clone());
+        let (view, asker) = (View::of(cx), Asker::of(cx));
         return cx.offload(reply, move |server, reply| {
             view.await_commit(server)?;
-            reply.bulk_or_null(committed_key(server, &keyspace, &asker, &scope)?.as_deref());
+            reply.bulk_or_null(committed_key(server, &asker, &scope)?.as_deref());
             Ok(())
         });
     }
@@ -64,13 +62,13 @@ pub(crate) fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> Co
 /// A random committed key.
 fn committed_key(
     server: &Arc<Server>,
-    keyspace: &Keyspace,
     asker: &Asker,
     scope: &Scope,
 ) -> Result<Option<Vec<u8>>, CommandError> {
+    let keyspace = &asker.keyspace;
     for _ in 0..TRIES {
         let Some(key) = keyspace.random_key(random)? else { break };
-        if scope.has(&key) && keyspace.contains(&key)? {
+        if scope.has(&key) && keyspace.reader().read(&key, |it| asker.sees(&it))? == Some(true) {
             return Ok(Some(key));
         }
     }

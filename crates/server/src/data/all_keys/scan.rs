@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use aryavarth::{Keyspace, ScanPosition, ValueTag};
+use aryavarth::{ScanPosition, ValueTag};
 
 use super::{Asker, each_entry, each_key_of_snapshot};
 use crate::data::context::{Context, Mode};
@@ -51,8 +51,9 @@ pub(crate) fn show_matching(
                 found.add().bulk(key);
             }
         };
-        // A transaction needs no snapshot: it keeps other writers out.
-        let is_complete = asker.mode == Mode::Single && each_key_of_snapshot(server, &asker, add)?;
+        // A transaction needs no snapshot: it keeps other writers out. A snapshot lists hidden keys.
+        let wants_snapshot = asker.mode == Mode::Single && asker.hidden_until.is_none();
+        let is_complete = wants_snapshot && each_key_of_snapshot(server, &asker, add)?;
         if !is_complete {
             found = CountedItems::new(reply);
             view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add().bulk(key));
@@ -104,21 +105,20 @@ pub(crate) fn show_page(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (view, scope) = (View::of(cx), Scope::of(cx.server(), cx.session.reads));
-    let keyspace = cx.keyspace();
-    let is_short = asked.count <= AT_ONCE && keyspace.len() <= LARGE_STORE;
+    let asker = Asker::of(cx);
+    let is_short = asked.count <= AT_ONCE && asker.keyspace.len() <= LARGE_STORE;
     if is_short && !view.has_to_wait() {
-        return Ok(go_over((cx.server(), keyspace), &view, &scope, &asked, reply)?);
+        return Ok(go_over((cx.server(), &asker), &view, &scope, &asked, reply)?);
     }
-    let keyspace = keyspace.clone();
     cx.offload(reply, move |server, reply| {
         view.await_commit(server)?;
-        Ok(go_over((server, &keyspace), &view, &scope, &asked, reply)?)
+        Ok(go_over((server, &asker), &view, &scope, &asked, reply)?)
     })
 }
 
 /// Serves one call. Writes nothing if it fails.
 fn go_over(
-    (server, keyspace): (&Server, &Keyspace),
+    (server, asker): (&Server, &Asker),
     view: &View,
     scope: &Scope,
     asked: &Scan,
@@ -132,13 +132,13 @@ fn go_over(
         let shown = view.tagged(now).filter(|(key, tag)| accept(key, *tag));
         shown.for_each(|(key, _)| found.add().bulk(key));
     }
-    let scanned = keyspace.scan(asked.from, asked.count, |entry| {
+    let scanned = asker.keyspace.scan(asked.from, asked.count, |entry| {
         let is_there = match view.fate(entry.key, now) {
             None => true,
             // Shown above, in the first call.
             Some(is_there) => is_there && !is_first,
         };
-        if is_there && accept(entry.key, entry.tag) {
+        if is_there && asker.sees(&entry) && accept(entry.key, entry.tag) {
             found.add().bulk(entry.key);
         }
     })?;

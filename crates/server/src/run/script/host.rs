@@ -156,7 +156,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(READ_ONLY_REPLICA);
         }
         if writes && !self.has_written {
-            if self.cx.server().lacks_replicas() && self.cx.session.sender != Sender::Server {
+            if self.cx.server().lacks_replicas() && !self.cx.session.sender.is_trusted() {
                 return Err(NO_REPLICAS);
             }
             let grows = spec.flags.contains(Flags::DENYOOM);
@@ -251,7 +251,10 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
         cx.time_part(spec, args, |cx| {
             // The script needs the whole reply, however long it is.
-            let sender = std::mem::replace(&mut cx.session.sender, Sender::ForwardingNode);
+            let sender = cx.session.sender;
+            if sender == Sender::Client {
+                cx.session.sender = Sender::ForwardingNode;
+            }
             cx.turn.runs_script = true;
             let result = cx.run_part((spec, handler), first_own, args, reply);
             cx.turn.runs_script = false;
