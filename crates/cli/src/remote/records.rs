@@ -10,7 +10,6 @@
 //! otherwise be combined with a new expiry. A transaction would have the same effect, but some
 //! users may read and not run transactions.
 
-use aryavarth::ValueTag;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_values::{rdb, types};
@@ -206,16 +205,21 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
     Ok(match kind {
         Kind::String => Item::Record(Record::string(key, value, expires_at)),
         Kind::Other(kind) => match restore(&value) {
-            Some((tag, value)) => {
-                Item::Record(Record { key, value, tag, version: None, expires_at })
+            Some(object) if object.producer_ids().is_some() => {
+                Item::Unreadable { key, kind: "stream with idempotent producers".to_owned() }
             }
-            None => Item::Unreadable { key, kind },
+            object => match object.and_then(types::pack) {
+                Some((tag, value)) => {
+                    Item::Record(Record { key, value, tag, version: None, expires_at })
+                }
+                None => Item::Unreadable { key, kind },
+            },
         },
     })
 }
 
-/// The tag and the stored bytes for a payload. `None` if the type is unknown.
-fn restore(payload: &[u8]) -> Option<(ValueTag, Vec<u8>)> {
+/// The value of a payload. `None` if the type is unknown.
+fn restore(payload: &[u8]) -> Option<rdb::Object> {
     // Compressed strings become longer. The length of the result is checked later.
-    types::pack(rdb::decode_any_version(payload, 2 * MAX_VALUE_LENGTH).ok()?)
+    rdb::decode_any_version(payload, 2 * MAX_VALUE_LENGTH).ok()
 }

@@ -12,7 +12,7 @@ use super::key::IfTaken;
 use super::write::Event;
 use crate::acl::Opening;
 use crate::clients::memory::Charge;
-use crate::config::KeyEvents;
+use crate::config::{KeyEvents, Switch};
 use crate::error::{CommandError, CommandResult};
 use crate::value::elements::{CollectionId, ElementRef, MainParts, Part, read_owner};
 use crate::value::rdb::{self, DumpError};
@@ -96,6 +96,15 @@ fn decode(
         }
         let (mut object, clock) =
             (decoded.map_err(CommandError::because)?, cx.server().store.clock());
+        if let Some(ids) = object.producer_ids() {
+            let lost = rdb::Unsupported::Producers { streams: 1, ids };
+            if cx.server().config.current().skip_unreadable == Switch::No {
+                return Err(CommandError::because(format!(
+                    "this server cannot keep {lost}; to restore the stream without it, set skip-unreadable"
+                )));
+            }
+            tracing::warn!("skipped by RESTORE: {lost}");
+        }
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
         return Ok(types::pack(object));
     }

@@ -4,6 +4,7 @@
 //! - `NAME.acl`: `ACL SAVE`. The user `all` is allowed each command and category by name, and `none`
 //!   is denied each.
 //! - `arrays.rdb`: 1,000 strings, three arrays and a vector set.
+//! - `producers.rdb`: the stream `s` with two ids of producers, `tuned` after `XCFGSET`, and `plain`.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -95,4 +96,29 @@ fn a_skipped_command_does_not_discard_its_transaction() {
     let service = Service::start_with_redis_options(directory.path(), &options);
     eventually("the data is loaded", || !service.server().loading.is_active());
     ask(&mut service.connect(), "EXISTS a b\r\n", ":2\r\n");
+}
+
+#[test]
+fn idempotent_producers_stop_the_start_or_cost_no_entry() {
+    let mut commands = Vec::new();
+    // The second command is a duplicate.
+    for line in ["XADD s IDMP p i 1-0 a 1", "XADD s IDMP p i * a 1", "XADD s IDMPAUTO q 2-0 a 2"] {
+        let words: Vec<&str> = line.split(' ').collect();
+        commands.extend(redis::cmd(words[0]).arg(&words[1..]).get_packed_command());
+    }
+    for (name, file, reason) in [
+        ("dump.rdb", fs::read(fixture("producers.rdb")).unwrap(), "(streams: 2, ids: 2)"),
+        ("appendonly.aof", commands, "idempotent producers"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(name), file).unwrap();
+        let service = Service::start_in(directory.path()).unwrap();
+        eventually("the server stops", || service.server().is_ending());
+        let error = service.end().unwrap_err().to_string();
+        assert!(error.contains(reason) && error.contains("SKIP_UNREADABLE"), "{error}");
+        let service =
+            Service::start_with_redis_options(directory.path(), &[&["skip-unreadable", "yes"]]);
+        eventually("the data is loaded", || !service.server().loading.is_active());
+        ask(&mut service.connect(), "XLEN s\r\n", ":2\r\n");
+    }
 }

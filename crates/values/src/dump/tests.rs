@@ -66,6 +66,7 @@ fn large_values() -> Vec<Object> {
             last_id: EntryId::new(400, 0),
             max_deleted_id: EntryId::new(400, 0),
             entries_added: 301,
+            producer_ids: None,
             groups: vec![group],
         }),
     ]

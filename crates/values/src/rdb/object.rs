@@ -28,6 +28,11 @@ impl Object {
         }
     }
 
+    /// See [`Stream::producer_ids`].
+    pub fn producer_ids(&self) -> Option<u64> {
+        if let Object::Stream(stream) = self { stream.producer_ids } else { None }
+    }
+
     /// Converts the deadlines of the fields of a hash to another clock.
     pub fn convert_field_deadlines(&mut self, convert: impl Fn(u64) -> u64) {
         if let Object::Hash(fields) = self {
@@ -68,6 +73,9 @@ pub struct Stream {
     /// Number of entries that were ever added.
     pub entries_added: u64,
     pub groups: Vec<Group>,
+    /// Number of ids of idempotent producers, if the stream has used that feature of Redis 8.6. They cannot be
+    /// stored or written, so each reader of values of Redis must report them.
+    pub producer_ids: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

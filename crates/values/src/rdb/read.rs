@@ -118,9 +118,9 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
         }
         kind::STREAM_1 => Object::Stream(stream::read(reader, Layout::First)?),
         kind::STREAM_2 => Object::Stream(stream::read(reader, Layout::Second)?),
-        // Redis 8.6 adds the ids of idempotent producers behind the groups. They are ignored.
-        kind::STREAM_3 | kind::STREAM_4 => Object::Stream(stream::read(reader, Layout::Third)?),
-        kind::STREAM_5 => Object::Stream(stream::read(reader, Layout::Fourth)?),
+        kind::STREAM_3 => Object::Stream(stream::read(reader, Layout::Third)?),
+        kind::STREAM_4 => Object::Stream(stream::read(reader, Layout::Fourth)?),
+        kind::STREAM_5 => Object::Stream(stream::read(reader, Layout::Fifth)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
         _ => return None,
     };

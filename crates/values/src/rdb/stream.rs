@@ -25,9 +25,14 @@ pub(super) enum Layout {
     Second,
     /// Redis 7.2.
     Third,
-    /// Redis 8.8.
+    /// Redis 8.6.
     Fourth,
+    /// Redis 8.8.
+    Fifth,
 }
+
+/// The defaults of `XCFGSET`: seconds for which an id of a producer is kept, and their number.
+const PRODUCER_DEFAULTS: (u64, u64) = (100, 100);
 
 pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
     let mut entries = StreamEntries::default();
@@ -52,7 +57,26 @@ pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
         let group = group(reader, &stream, layout)?;
         stream.groups.push(group);
     }
+    if layout >= Layout::Fourth {
+        let settings = (reader.length()?, reader.length()?);
+        let ids = count_producer_ids(reader)?;
+        stream.producer_ids = (ids > 0 || settings != PRODUCER_DEFAULTS).then_some(ids);
+    }
     Some(stream)
+}
+
+/// Each producer has a name, and pairs of its own id and that of an entry.
+fn count_producer_ids(reader: &mut Reader<'_>) -> Option<u64> {
+    let mut ids = 0;
+    for _ in 0..reader.count()? {
+        reader.string()?;
+        for _ in 0..reader.count()? {
+            reader.string()?;
+            read_id(reader)?;
+            ids += 1;
+        }
+    }
+    Some(ids)
 }
 
 /// An id of 16 bytes, big-endian.
@@ -97,7 +121,9 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     for number in 0..reader.count()? {
         let (name, seen_at) = (reader.string()?.into_owned(), reader.u64()?);
         let active_at = match layout {
-            Layout::Third | Layout::Fourth => Some(reader.u64()?).filter(|at| *at != u64::MAX),
+            Layout::Third | Layout::Fourth | Layout::Fifth => {
+                Some(reader.u64()?).filter(|at| *at != u64::MAX)
+            }
             _ => Some(seen_at),
         };
         consumers.push(Consumer { name, seen_at, active_at });
@@ -105,7 +131,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     }
     // Entries that `XNACK` has released have no consumer. They get one with an empty name, as `XPENDING` of
     // Redis shows them. Their time of delivery is 0, so others can claim them at once.
-    if layout == Layout::Fourth {
+    if layout == Layout::Fifth {
         let place = consumers.iter().position(|consumer| consumer.name.is_empty());
         if assign(reader, place.unwrap_or(consumers.len()))? > 0 && place.is_none() {
             consumers.push(Consumer { name: Vec::new(), seen_at: 0, active_at: None });

@@ -17,6 +17,7 @@ impl Exchange for Stream<'static> {
             last_id: outer(self.last_id),
             max_deleted_id: outer(self.max_deleted_id),
             entries_added: self.entries_added,
+            producer_ids: None,
             groups: groups.into_iter().map(|(name, group)| outer_group(name, group)).collect(),
         })
     }

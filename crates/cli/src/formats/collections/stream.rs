@@ -113,6 +113,7 @@ impl JsonStream {
             last_id: self.last_id.0,
             max_deleted_id: self.max_deleted_id.0,
             entries_added: self.entries_added,
+            producer_ids: None,
             groups: self.groups.into_iter().map(JsonGroup::into_group).collect(),
         }
     }

@@ -4,6 +4,7 @@ use super::deletion::POLICY;
 use super::trim_options::{Options, Trimmer};
 use super::{time_of_day, write_entries, write_id};
 use crate::command::definition::Command;
+use crate::config::Switch;
 use crate::data::context::Context;
 use crate::data::stream::{EntryRange, NewEntry};
 use crate::error::{CommandError, CommandResult, whole};
@@ -11,6 +12,8 @@ use crate::resp::{Args, Reply};
 use crate::spec::arg::{self, Argument};
 use crate::value::list::End;
 use crate::value::stream::{NewId, StreamId};
+
+const NO_PRODUCERS: &str = "ERR this server cannot keep the ids of idempotent producers (IDMP)";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd)
@@ -139,9 +142,18 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if options.id == NewId::Given(StreamId::MIN) {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let Options { id, trim, policy, missing, .. } = options;
+    let Options { id, trim, policy, missing, producer, .. } = options;
+    // Redis passes on a new entry with its id, and a duplicate with `*`, as a client sends it.
+    let keeps_entry = || {
+        matches!(id, NewId::Given(_)) && cx.server().config.current().skip_unreadable == Switch::Yes
+    };
+    if producer.is_some() && !keeps_entry() {
+        return Err(CommandError::text(NO_PRODUCERS));
+    }
     let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy, missing };
     match cx.stream(&args[1]).add(&entry)? {
+        // The entry is kept. The error makes the load count the lost id.
+        Some(_) if producer.is_some() => reply.error(NO_PRODUCERS),
         Some(id) => write_id(reply, id),
         None => reply.null(),
     }

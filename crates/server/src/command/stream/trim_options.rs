@@ -34,6 +34,8 @@ pub(super) struct Options {
     pub trim: Option<Trim>,
     pub policy: DeletionPolicy,
     pub missing: Missing,
+    /// The name of an idempotent producer, by its number among the arguments.
+    pub producer: Option<usize>,
     /// The id for `XADD`.
     pub id: NewId,
     /// The number of the first field.
@@ -45,7 +47,7 @@ impl Options {
         let (mut threshold, mut limit) = (None, None);
         let mut is_exact = true;
         let (mut policy, mut missing) = (None, Missing::Create);
-        let mut id = None;
+        let (mut id, mut producer) = (None, None);
         let mut at = 2;
         while at < args.len() && id.is_none() {
             let following = args.len() - at - 1;
@@ -79,6 +81,9 @@ impl Options {
                 return Err(CommandError::Syntax);
             } else if args.is(at, "NOMKSTREAM") {
                 missing = Missing::Leave;
+            } else if following > 1 && (args.is(at, "IDMP") || args.is(at, "IDMPAUTO")) {
+                producer = Some(at + 1);
+                at += 1 + usize::from(args.is(at, "IDMP"));
             } else {
                 id = Some(NewId::parse(&args[at]).map_err(CommandError::because)?);
             }
@@ -98,7 +103,7 @@ impl Options {
         };
         // Without an id there are no fields either, which the caller refuses.
         let id = id.unwrap_or(NewId::Automatic);
-        Ok(Options { trim, policy: policy.unwrap_or_default(), missing, id, fields: at })
+        Ok(Options { trim, policy: policy.unwrap_or_default(), missing, producer, id, fields: at })
     }
 }
 

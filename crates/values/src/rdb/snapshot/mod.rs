@@ -133,8 +133,10 @@ pub struct Snapshot<R> {
     longest: usize,
     role: Role,
     stream_database: u64,
-    /// Number of keys with metadata of modules. They are reported together, as the last item.
+    /// Number of keys with metadata of modules. They are reported together, at the end.
     keys_with_metadata: u64,
+    /// Number of streams with idempotent producers, and of their ids. They are reported in the same way.
+    producers: (u64, u64),
     has_ended: bool,
 }
 
@@ -166,6 +168,7 @@ impl<R: BufRead> Snapshot<R> {
             role: Role::Alone,
             stream_database: 0,
             keys_with_metadata: 0,
+            producers: (0, 0),
             has_ended: false,
         })
     }
@@ -201,18 +204,16 @@ impl<R: BufRead> Snapshot<R> {
     /// [`SnapshotError`]. Nothing can be read after it.
     pub fn read(&mut self) -> Result<Option<Item>, SnapshotError> {
         if self.has_ended {
-            return self.finish().map(|()| None);
+            return self.read_end();
         }
         let mut expires_at = None;
         loop {
             let offset = self.input.offset();
             match self.input.byte()? {
-                opcode::END if self.keys_with_metadata > 0 => {
+                opcode::END => {
                     self.has_ended = true;
-                    let metadata = Unsupported::KeyMetadata(self.keys_with_metadata);
-                    return Ok(Some(Item::Unsupported(metadata)));
+                    return self.read_end();
                 }
-                opcode::END => return self.finish().map(|()| None),
                 opcode::DATABASE => return Ok(Some(Item::Database(self.input.length()?))),
                 opcode::LIBRARY => return Ok(Some(Item::Library(self.string()?))),
                 opcode::SECONDS => {
@@ -257,6 +258,17 @@ impl<R: BufRead> Snapshot<R> {
         }
     }
 
+    /// Reports each sum of unsupported data, and then checks the checksum.
+    fn read_end(&mut self) -> Result<Option<Item>, SnapshotError> {
+        if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
+            return Ok(Some(Item::Unsupported(Unsupported::KeyMetadata(keys))));
+        }
+        if let (streams @ 1.., ids) = std::mem::take(&mut self.producers) {
+            return Ok(Some(Item::Unsupported(Unsupported::Producers { streams, ids })));
+        }
+        self.finish().map(|()| None)
+    }
+
     fn entry(&mut self, number: u8, offset: u64) -> Result<(Vec<u8>, Value), SnapshotError> {
         if number == OF_MODULE {
             let key = self.string()?;
@@ -281,7 +293,11 @@ impl<R: BufRead> Snapshot<R> {
         let Some(bytes) = self.input.kept() else { return Ok(Value::TooLong) };
         // Compressed strings become longer.
         let mut reader = Reader::new(bytes, self.longest.saturating_mul(2));
-        Ok(read::object(kind, &mut reader).map_or(Value::Malformed, Value::Object))
+        let object = read::object(kind, &mut reader);
+        if let Some(ids) = object.as_ref().and_then(Object::producer_ids) {
+            self.producers = (self.producers.0 + 1, self.producers.1 + ids);
+        }
+        Ok(object.map_or(Value::Malformed, Value::Object))
     }
 
     fn string(&mut self) -> Result<Vec<u8>, SnapshotError> {

@@ -14,6 +14,8 @@ pub enum Unsupported {
     ModuleData(String),
     /// What modules have attached to this number of keys.
     KeyMetadata(u64),
+    /// The state of idempotent producers. The entries of these streams are not affected.
+    Producers { streams: u64, ids: u64 },
     /// A node of a Valkey cluster was receiving slots.
     SlotImport,
 }
@@ -35,6 +37,9 @@ impl fmt::Display for Unsupported {
             Unsupported::ModuleData(name) => write!(f, "the data of the module type {name}"),
             Unsupported::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
             Unsupported::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),
+            Unsupported::Producers { streams, ids } => {
+                write!(f, "the state of idempotent producers (streams: {streams}, ids: {ids})")
+            }
             Unsupported::SlotImport => {
                 f.write_str("an unfinished import of slots, whose keys may be incomplete")
             }
