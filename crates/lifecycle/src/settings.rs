@@ -106,6 +106,10 @@ impl Configuration {
     pub fn lines(&self) -> Vec<String> {
         let rows = SETTINGS.iter().zip(&self.0);
         let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
+        if self.has("topology=sharded") {
+            // A sharded cluster refuses this setting.
+            lines.retain(|line| !line.starts_with("save "));
+        }
         if self.has("commands=renamed") {
             lines.extend(RENAMED_COMMANDS.map(|it| format!("rename-command {it} {RENAMED}{it}")));
         }

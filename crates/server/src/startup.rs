@@ -160,14 +160,12 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;
-    if config.mode() == Mode::Replicated {
+    if config.cluster == Switch::Yes {
         refuse_old_data(&config, sources, &directory)?;
     }
     if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
-        if !config.redis.named("save").is_empty() {
-            tracing::warn!("`save` writes no dump file in a sharded cluster: set `backup-to`");
-        }
-        return launch(disk, config, sources, start, |_| ());
+        let prepare = |server: &Server| own_files::retire(&server.config.current());
+        return launch(disk, config, sources, start, prepare);
     }
     schedule::inherit_save_points(&mut config);
     if config.cluster == Switch::Yes {
@@ -220,9 +218,16 @@ fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Resu
         return Ok(());
     };
     found.abandon().map_err(old_data)?;
+    let advice = match config.mode() {
+        Mode::Replicated => {
+            "On the first node, start the server once without `replicated`; on other nodes, move the files away"
+        }
+        _ => {
+            "Move the files to another directory, and copy their keys with `aryavarth import` or `migrate`"
+        }
+    };
     Err(Error::OldData(format!(
-        "{} has the data of a Redis, which only a single server loads. On the first node, start the server \
-         once without `replicated`; on other nodes, move the files away",
+        "{} has the data of a Redis, which only a single server loads. {advice}",
         directory.display()
     )))
 }

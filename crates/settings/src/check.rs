@@ -121,6 +121,16 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
                 advice: "set `databases` to 16 or less",
             },
         ),
+        (
+            config.cluster == Switch::Yes
+                && config.replicated == Switch::No
+                && !config.redis.named("save").is_empty(),
+            Mismatch {
+                setting: "save",
+                what: "a sharded cluster writes no dump file",
+                advice: "remove `save`, and set `backup-to` for backups",
+            },
+        ),
     ];
     rules.into_iter().filter_map(|(broken, mismatch)| broken.then_some(mismatch)).collect()
 }

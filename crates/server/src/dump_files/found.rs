@@ -8,18 +8,18 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::LoadError;
+use super::own_files::is_own;
 use crate::config::{Config, Sources};
 use crate::value::append_only::files_of_manifest;
 
 /// Its presence means that a load has begun and not ended.
-const MARK: &str = "loading-redis-data";
+pub(super) const MARK: &str = "loading-redis-data";
 /// The content of the mark, for people who find it.
 const EXPLANATION: &str = "A server is loading the data of a Redis from this directory, or was interrupted. The next \
                            start begins again with an empty store, and removes this file at the end.\n";
@@ -100,13 +100,6 @@ pub(crate) fn find(
         tracing::warn!("an earlier load of Redis' data was interrupted: it begins again");
         remove_store(directory)?;
     } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
-        if let Some(file) = newer_than_store(config, directory) {
-            tracing::warn!(
-                file = %file.display(),
-                "a file of Redis is newer than the store, and is NOT loaded. To use it instead of the store, stop the \
-                 server and move the folder `{SEGMENTS}` away"
-            );
-        }
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
@@ -117,6 +110,10 @@ pub(crate) fn find(
     let files = match (snapshot.is_file(), append_only.is_empty()) {
         (false, true) => Vec::new(),
         (true, true) => vec![snapshot],
+        // A Redis without `appendonly` has continued after a shutdown of this server.
+        (true, false) if !is_own(&snapshot) && append_only.iter().all(|file| is_own(file)) => {
+            vec![snapshot]
+        }
         (true, false) if !is_on => {
             let ignored = append_only[0].display();
             tracing::warn!(loaded = %snapshot.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
@@ -132,17 +129,6 @@ pub(crate) fn find(
         (false, Some(mark)) => Ok(Some(Found { files, mark })),
         (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)? })),
     }
-}
-
-/// A file of Redis that was written after the store, as when a Redis has run here in between.
-fn newer_than_store(config: &Config, directory: &Path) -> Option<PathBuf> {
-    let folder = KvStore::folder(&OsDisk::new(), directory).ok()??;
-    let stored = fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
-    let last_use = newest(&stored.collect::<Vec<_>>());
-    let mut files = append_only(config, directory).unwrap_or_default();
-    files.push(directory.join(config.redis.named("dbfilename")));
-    files.retain(|file| !super::own_files::is_own(file));
-    files.into_iter().find(|file| newest(std::slice::from_ref(file)) > last_use)
 }
 
 /// Removes the store that an interrupted load has created, but no files of another program.
@@ -180,12 +166,6 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
         }
         Err(source) => Err(LoadError::Io { path: manifest, source }),
     }
-}
-
-/// The time of the last write to any of the files.
-fn newest(files: &[PathBuf]) -> SystemTime {
-    let times = files.iter().filter_map(|path| fs::metadata(path).ok()?.modified().ok());
-    times.max().unwrap_or(UNIX_EPOCH)
 }
 
 /// Makes the names in the directory of `file` durable.

@@ -88,6 +88,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     }
     server.store.clock().set(0);
     server.store.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
+    super::divergence::note_files(&server.config.current());
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
     let seconds = server.loading.seconds();

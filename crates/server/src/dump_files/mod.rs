@@ -14,6 +14,7 @@
 //!   a start that finds it begins again with an empty store.
 
 mod applier;
+mod divergence;
 mod dump;
 mod found;
 mod load;

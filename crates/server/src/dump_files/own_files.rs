@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use aryavarth::{SEGMENTS, Sequence};
 use aryavarth_topology::Mode;
 
+use super::divergence;
 use super::found::sync_directory;
 use super::save::dump_path;
 use crate::clock;
@@ -31,7 +32,7 @@ const ORIGINALS: &str = "redis-originals";
 /// Exists from a shutdown that has left all data in the files for Redis, until the next start.
 const HANDOVER: &str = "handed-over-to-redis";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
-                             next start of Aryavarth loads them. To keep its own store instead, remove this file.\n";
+                             next start of Aryavarth loads them. To keep its own store instead, move them away.\n";
 /// The setting that marks a dump file of this server.
 const MARK: &str = "aryavarth-saved";
 /// Number of bytes at the start of a dump file that contain the mark.
@@ -87,9 +88,22 @@ pub(crate) fn is_own(path: &Path) -> bool {
         || Header::of(path).sequence.is_some()
 }
 
+/// The dump file and the append-only files that exist, without the manifest.
+fn data_files(config: &Config) -> Vec<PathBuf> {
+    let append_only = AppendOnly::of(config);
+    let mut files = append_only.files().unwrap_or_default();
+    files.extend([append_only.before_redis_7, dump_path(config)]);
+    files.retain(|file| file.is_file());
+    files
+}
+
+/// The files with data that another program wrote.
+pub(super) fn foreign_files(config: &Config) -> Vec<PathBuf> {
+    data_files(config).into_iter().filter(|file| !is_own(file)).collect()
+}
+
 pub(super) fn lineage(config: &Config) -> Lineage {
-    let mut files = AppendOnly::of(config).files().unwrap_or_default();
-    files.push(dump_path(config));
+    let files = data_files(config);
     let is_valkey = files.iter().any(|file| Header::of(file).lineage == Lineage::Valkey);
     if is_valkey { Lineage::Valkey } else { Lineage::Redis }
 }
@@ -117,20 +131,18 @@ pub(super) fn hand_over(config: &Config) -> io::Result<()> {
 /// Moves the store aside if a Redis has continued with its data, so that the files of that Redis are loaded.
 ///
 /// # Errors
-/// If the directory cannot be changed.
+/// If the directory cannot be changed, or a Redis has continued without all data of the store.
 pub(crate) fn take_back(config: &Config) -> io::Result<()> {
     let (note, store) = (config.dir.join(HANDOVER), config.dir.join(SEGMENTS));
     if !note.exists() {
-        return Ok(());
+        return divergence::refuse(config);
     }
-    let mut files = AppendOnly::of(config).files().unwrap_or_default();
-    files.push(dump_path(config));
-    if store.exists() && files.iter().any(|file| file.exists() && !is_own(file)) {
+    if store.exists() && !foreign_files(config).is_empty() {
         if config.cluster == Switch::Yes {
             let text = format!(
                 "a Redis has changed the data since this store was used: start a single server here once, or \
-                 remove {} to keep the store",
-                note.display()
+                 move the files of Redis in {} to another directory to keep the store",
+                config.dir.display()
             );
             return Err(io::Error::other(text));
         }
@@ -147,11 +159,27 @@ pub(crate) fn take_back(config: &Config) -> io::Result<()> {
 
 /// Makes a Redis refuse the append-only files. Called before the first write of a client.
 pub(crate) fn mark_outdated(config: &Config) {
+    divergence::note_files(config);
     if keeps_append_only(config)
         && let Err(error) = AppendOnly::of(config).mark_outdated(config)
     {
         tracing::warn!(%error, "append-only files not marked as outdated: a Redis would load them");
     }
+}
+
+/// Moves all files for a Redis aside, as a node of a sharded cluster would never update them.
+pub(crate) fn retire(config: &Config) {
+    let mut files = data_files(config);
+    files.extend(Some(AppendOnly::of(config).manifest).filter(|file| file.is_file()));
+    if !files.is_empty() {
+        match keep(config, &files).and_then(|_| files.iter().try_for_each(fs::remove_file)) {
+            Ok(()) => tracing::warn!(
+                "files of Redis moved to `{ORIGINALS}`: a sharded cluster writes none; set `backup-to`"
+            ),
+            Err(error) => tracing::error!(%error, "outdated files of Redis not moved aside"),
+        }
+    }
+    divergence::note_files(config);
 }
 
 /// Replaces the append-only files by the dump file, which must have all writes.
@@ -257,7 +285,7 @@ fn link(file: &Path, copy: &Path) -> io::Result<()> {
     })
 }
 
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let unfinished = path.with_extension("unfinished");
     let mut file = File::create(&unfinished)?;
     file.write_all(text.as_bytes())?;

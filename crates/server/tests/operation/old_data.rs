@@ -7,7 +7,6 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use redis::{Commands, Connection};
@@ -88,26 +87,31 @@ fn a_dump_file_is_loaded_once_and_stays_as_it_is() {
     assert_eq!(now.unwrap(), before.unwrap());
 }
 
-/// As after a Redis has run in the directory again.
+/// As after a Redis has continued from a file that lacked writes.
 #[test]
-fn a_file_that_is_newer_than_the_store_is_reported() {
+fn diverged_histories_stop_the_start() {
     let directory = directory(DUMP);
-    drop(client(&Service::start_with_redis_options(directory.path(), &[&["save", ""]])));
-    let is_reported = |written| {
-        fs::File::open(directory.path().join("dump.rdb")).unwrap().set_modified(written).unwrap();
-        let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
-        server.args(["--port", "0", "--admin-address", "", "--unixsocket"]);
-        server.arg(directory.path().join("socket")).arg("--dir").arg(directory.path());
-        let mut server = server.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(server.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let line = log.find(|line| line.contains("NOT loaded") || line.contains("serving"));
-        server.kill().unwrap();
-        server.wait().unwrap();
-        line.unwrap().contains("dump.rdb")
-    };
+    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let start = || Service::start_with_redis_options(path, &[&["save", ""]]);
+    let service = start();
+    let () = client(&service).set("here", 1).unwrap();
+    drop(service);
+    // A copy of the volume changes only the time.
     let hour = Duration::from_secs(3600);
-    assert!(!is_reported(SystemTime::now() - hour));
-    assert!(is_reported(SystemTime::now() + hour));
+    fs::File::open(&file).unwrap().set_modified(SystemTime::now() + hour).unwrap();
+    drop(start());
+    fs::write(&file, b"REDIS0010\0\x05there\x012\xff\0\0\0\0\0\0\0\0").unwrap();
+    fs::File::open(&file).unwrap().set_modified(SystemTime::now() - hour).unwrap();
+    let error = Service::start_in(path).err().unwrap().to_string();
+    assert!(error.contains("diverged") && error.contains("dump.rdb"), "{error}");
+    let read = |service: Service| -> (bool, bool) {
+        redis::pipe().exists("here").exists("there").query(&mut client(&service)).unwrap()
+    };
+    fs::rename(&file, path.join("aside.rdb")).unwrap();
+    assert_eq!(read(start()), (true, false));
+    fs::rename(path.join("aside.rdb"), &file).unwrap();
+    fs::remove_dir_all(path.join("segments")).unwrap();
+    assert_eq!(read(start()), (false, true));
 }
 
 #[test]

@@ -116,3 +116,17 @@ fn what_a_redis_has_written_in_between_is_loaded() {
     let service = Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]]);
     assert_eq!(client(&service).mget::<_, (u8, u8)>(&["here", "there"]).unwrap(), (1, 2));
 }
+
+#[test]
+fn a_sharded_cluster_refuses_save_and_the_files_of_a_redis() {
+    use aryavarth_server::config::{Config, RedisArguments, Sources};
+    let directory = directory(DUMP);
+    let flags = [("cluster", "yes"), ("dir", directory.path().to_str().unwrap())];
+    let flags = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let mut sources = Sources { flags, ..Sources::default() };
+    let error = aryavarth_server::start(Config::load(&sources).unwrap(), &sources).err().unwrap();
+    assert!(error.to_string().contains("has the data of a Redis"), "{error}");
+    let options = vec![["save", "60", "1"].map(String::from).to_vec()];
+    sources.redis = Some(RedisArguments { options, ..RedisArguments::default() });
+    assert!(Config::load(&sources).err().unwrap().to_string().contains("writes no dump file"));
+}
