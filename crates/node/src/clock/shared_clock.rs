@@ -96,6 +96,8 @@ pub struct SharedClock {
     is_wrong: AtomicBool,
     /// Since when a shard has waited for the clock.
     waiting: Mutex<Option<Instant>>,
+    /// Since when only heartbeats say that the clock must be set back.
+    doubting: Mutex<Option<Instant>>,
 }
 
 /// The result of [`SharedClock::compare`].
@@ -114,6 +116,7 @@ impl SharedClock {
             majority_deviation: Mutex::default(),
             is_wrong: AtomicBool::new(false),
             waiting: Mutex::default(),
+            doubting: Mutex::default(),
         }
     }
 
@@ -231,7 +234,7 @@ impl SharedClock {
                 (waited > PATIENCE).then(|| guessed.iter().min().copied()).flatten()
             }),
         };
-        let Some(correction) = correction else { return };
+        let Some(correction) = correction.filter(|it| !self.doubts(*it, seen)) else { return };
         self.correct(correction);
         if correction.unsigned_abs() > CLOCK_TOLERANCE {
             tracing::warn!(
@@ -239,6 +242,15 @@ impl SharedClock {
                 "using the time of the other nodes: this machine's clock differs"
             );
         }
+    }
+
+    /// Whether to wait for responses. A late heartbeat makes a clock look behind. Such errors would
+    /// add up with each start of the cluster, and postpone all deadlines.
+    fn doubts(&self, correction: i64, seen: &[Seen]) -> bool {
+        let is_late = |seen: &Seen| seen.error.is_none() && seen.ahead == correction;
+        correction < -(DRIFT as i64)
+            && seen.iter().any(is_late)
+            && self.doubting.lock().get_or_insert_with(Instant::now).elapsed() < PATIENCE
     }
 
     /// Corrects the clock, if a majority of the set clocks agrees.
@@ -305,5 +317,29 @@ impl std::fmt::Display for Offset {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let side = if self.0 < 0 { "behind" } else { "ahead of" };
         write!(f, "{:.1} s {side} the other nodes", self.0.unsigned_abs() as f64 / 1000.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth::disk::sim::SimDisk;
+    use aryavarth::{Options, Timekeeper};
+
+    use super::*;
+
+    #[test]
+    fn a_late_heartbeat_does_not_set_a_starting_clock_back() {
+        let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+        let store = KvStore::open_with("/node", options.timekeeper(Timekeeper::Cluster)).unwrap();
+        let (clock, members) = (SharedClock::new(store), [1, 2, 3].map(NodeId));
+        let reading = clock.reading();
+        clock.note_heartbeat(members[1], ClockReading { time: reading.time - 700, ..reading });
+        clock.compare(&members, Demand::Waiting);
+        clock.note_answer(members[1], reading, Duration::ZERO);
+        clock.compare(&members, Demand::Waiting);
+        assert!(clock.is_set());
+        assert_eq!(clock.reading().deviation, 0);
     }
 }

@@ -14,7 +14,7 @@ use aryavarth::WriteBatch;
 use aryavarth_archive::{Error, Result};
 use aryavarth_topology::CHANGES;
 
-use crate::server::{Server, topology_settings};
+use crate::server::{Server, consumers, topology_settings};
 use crate::write_path::QueueId;
 
 /// The key in the keyspace of changes. Its value is `ID GENERATION`.
@@ -52,8 +52,8 @@ pub(super) fn store(server: &Server, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
     let queue = server.write_queues.of(QueueId::FIRST);
-    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
-    server.await_commit(proposed).map_err(failed)?;
+    let state = queue.lock_when(|state| !state.locks().cover_all());
+    consumers::commit_bookkeeping(server, state, |state| state.propose(batch)).map_err(failed)?;
     server.store.sync().map_err(failed)
 }
 

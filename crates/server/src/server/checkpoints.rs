@@ -28,6 +28,8 @@ pub struct Checkpoints {
     saved: AtomicU64,
     /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
     unlogged: AtomicU64,
+    /// The writes after the first sequence, up to the second one, have changed no data of clients.
+    unchanged: Mutex<(u64, u64)>,
     under_way: Mutex<bool>,
     ended: Condvar,
     failed: AtomicBool,
@@ -93,9 +95,17 @@ impl Checkpoints {
         self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
     }
 
+    /// The writes after `before`, up to `last`, are the server's own. Backups cause some in each round.
+    pub fn note_no_changes(&self, before: Sequence, last: Sequence) {
+        let mut unchanged = self.unchanged.lock();
+        *unchanged = (if unchanged.1 == before.0 { unchanged.0 } else { before.0 }, last.0);
+    }
+
     /// Number of changes that the dump file lacks. That of another store may have a higher sequence.
     pub fn changes_until(&self, last: Sequence) -> u64 {
-        last.0.abs_diff(self.saved.load(Ordering::Relaxed)).saturating_add(self.unlogged_changes())
+        let (saved, (from, to)) = (self.saved.load(Ordering::Relaxed), *self.unchanged.lock());
+        let saved = if (from..to).contains(&saved) { to.min(last.0) } else { saved };
+        last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
     }
 
     pub fn is_under_way(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The thread that serves the consumers of the [change stream](crate::changes). It reads for one after the
 //! other, and keeps those that wait. It also describes the expiry of keys.
 
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::changes::{ChangeStream, Page, Query, ReadError, Start};
 use crate::clock;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
-use crate::write_path::QueueId;
+use crate::write_path::{BatchId, QueueId, State};
 
 /// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
 const TICK: Duration = Duration::from_millis(100);
@@ -148,10 +149,29 @@ pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, Comm
     if state.gathered().0 > 0 {
         state.propose_gathered();
     }
-    state.stage_head();
-    let batch = state.open_batch();
-    state.propose_gathered();
+    commit_bookkeeping(server, state, |state| {
+        state.stage_head();
+        let batch = state.open_batch();
+        state.propose_gathered();
+        batch
+    })?;
+    Ok(true)
+}
+
+/// Commits the batch of `propose`, which has no data of clients, and so needs no new dump file.
+pub(crate) fn commit_bookkeeping(
+    server: &Server,
+    mut state: impl DerefMut<Target = State>,
+    propose: impl FnOnce(&mut State) -> BatchId,
+) -> Result<(), CommandError> {
+    let before = state.is_quiet().then(|| server.store.last_version());
+    let (batch, next) = (propose(&mut state), state.open_batch());
     drop(state);
     server.await_commit(batch)?;
-    Ok(true)
+    let state = server.write_queues.of(batch.queue_id).lock();
+    let was_alone = state.is_quiet() && state.open_batch() == next && !server.is_sharded();
+    if let Some(before) = before.filter(|_| was_alone) {
+        server.checkpoints.note_no_changes(before, server.store.last_version());
+    }
+    Ok(())
 }

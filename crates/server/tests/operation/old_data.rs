@@ -179,6 +179,26 @@ fn no_key_expires_while_an_append_only_file_is_replayed() {
 }
 
 #[test]
+fn a_rewritten_file_keeps_the_pending_ids_of_deleted_entries() {
+    let (directory, mut log) = (tempfile::tempdir().unwrap(), Vec::new());
+    for line in [
+        "XADD s 1-2 a b",
+        "XGROUP CREATE s g 1-2",
+        "XCLAIM s g c 0 1-0 TIME 5 RETRYCOUNT 1 JUSTID FORCE",
+        "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 JUSTID FORCE",
+        // Redis logs this when it drops such an id.
+        "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 FORCE JUSTID LASTID 1-2",
+    ] {
+        log.extend(redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).get_packed_command());
+    }
+    fs::write(directory.path().join("appendonly.aof"), log).unwrap();
+    let service = Service::start_in(directory.path()).unwrap();
+    let pending = redis::cmd("XPENDING").arg(&["s", "g"]).query(&mut client(&service));
+    let (count, first, _, _): (u8, String, String, redis::Value) = pending.unwrap();
+    assert_eq!((count, &first[..]), (1, "1-0"));
+}
+
+#[test]
 fn a_file_runs_only_commands_that_change_data() {
     let directory = tempfile::tempdir().unwrap();
     let log = redis::cmd("ACL").arg(&["SETUSER", "intruder", "on"]).get_packed_command();

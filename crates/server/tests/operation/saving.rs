@@ -45,6 +45,26 @@ fn a_point_writes_the_dump_file_and_flushall_empties_it() {
 }
 
 #[test]
+fn the_rounds_of_a_backup_are_no_changes() {
+    let (directory, backups) = (directory(&[]), directory(&[]));
+    let url = format!("file://{}", backups.path().display());
+    let options: [&[&str]; 3] =
+        [&["save", "9000", "1"], &["backup-to", &url], &["backup-lag", "500ms"]];
+    let service = Service::start_with_redis_options(directory.path(), &options);
+    let (mut client, store) = (client(&service), &service.server().store);
+    eventually("rounds pass without a change", || {
+        redis::cmd("SAVE").exec(&mut client).unwrap();
+        let saved = store.last_version();
+        eventually("some rounds", || store.last_version().0 >= saved.0 + 8);
+        info(&mut client, "rdb_changes_since_last_save") == "0"
+    });
+    let () = client.set("key", 1).unwrap();
+    let written = store.last_version();
+    eventually("two rounds", || store.last_version().0 >= written.0 + 2);
+    assert_ne!(info(&mut client, "rdb_changes_since_last_save"), "0");
+}
+
+#[test]
 fn a_failed_save_is_visible() {
     let directory = directory(&[]);
     fs::create_dir(directory.path().join("dump.rdb.tmp")).unwrap();

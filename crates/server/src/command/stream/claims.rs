@@ -69,7 +69,13 @@ fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &Claim) {
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
     let (now, mut claimed) = (cx.beginning(), CountedItems::new(reply));
-    let claim = || parse_claim(&args[4], args.from(5 + ids.len()), now);
+    // Only a rewritten append-only file has these options in this order. It lists all pending ids.
+    let is_rewritten = args.len() == 12 && args.is(10, "JUSTID") && args.is(11, "FORCE");
+    let keeps_deleted = is_rewritten && cx.session.sender.is_trusted();
+    let claim = || {
+        let claim = parse_claim(&args[4], args.from(5 + ids.len()), now)?;
+        Ok(Claim { keeps_deleted, ..claim })
+    };
     cx.stream(&args[1]).group(&args[2]).claim(&args[3], &ids, claim, |entry, claim| {
         write_claimed(&mut claimed.add(), entry, claim);
     })?;

@@ -14,6 +14,8 @@ pub(crate) struct Claim {
     pub min_idle: i64,
     /// Also claims entries that are not pending.
     pub is_forced: bool,
+    /// Also makes ids pending whose entries were deleted.
+    pub keeps_deleted: bool,
     /// Whether the consumer gets the fields. Only that counts as a delivery.
     pub is_delivery: bool,
     pub delivered_at: i64,
@@ -27,7 +29,16 @@ impl Claim {
     /// Delivers entries that have been idle for `min_idle`.
     pub fn new(min_idle: i64, now: i64) -> Claim {
         let (is_forced, is_delivery, last_id) = (false, true, StreamId::MIN);
-        Claim { min_idle, is_forced, is_delivery, delivered_at: now, deliveries: None, last_id }
+        let (keeps_deleted, delivered_at) = (false, now);
+        Claim {
+            min_idle,
+            is_forced,
+            keeps_deleted,
+            is_delivery,
+            delivered_at,
+            deliveries: None,
+            last_id,
+        }
     }
 }
 
@@ -130,6 +141,12 @@ impl Claimant {
     ) -> Attempt {
         let (group, consumer, delivered_at) = (&mut self.group, self.consumer, claim.delivered_at);
         let Some(entry) = self.found.value.entry(id) else {
+            if claim.keeps_deleted {
+                let deliveries = claim.deliveries.unwrap_or(1);
+                group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
+                self.is_changed = true;
+                return Attempt::Unchanged;
+            }
             let was_pending = group.pending.remove(&id).is_some();
             self.is_changed |= was_pending;
             return if was_pending { Attempt::Gone } else { Attempt::Unchanged };
