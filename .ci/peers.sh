@@ -17,18 +17,10 @@ run_lifecycle() {
 
 # A number of seeds instead of a time, so that a faster machine runs the same scripts.
 lifecycle() {
-    # Only the full tier has these, as they can show a fault that is not repaired yet: a replica without a source stops
-    # its expiry clock, and so shows keys after their deadline.
-    local following=follow-dying-source,follow-itself,restart-while-following
-    local replaying=follow-replica,start-on-aof,be-followed-by-chain
-    # Only the full tier has `roll-back`, which fails while FLUSHALL is renamed.
-    local others=(run_lifecycle --without "$following,$replaying,lend-volume,backup-cluster,roll-back" --setting commands=standard)
-    "${others[@]}" --setting topology=single --seeds 0..8 --length 6
-    "${others[@]}" --setting topology=replicated --seeds 8..9 --length 4
-    "${others[@]}" --setting topology=sharded --seeds 9..10 --length 4
-    run_lifecycle --event "$replaying" --setting topology=single,commands=renamed --seeds 0..5 --length 3
-    run_lifecycle --event lend-volume --setting topology=single --seeds 0..4 --length 2
-    run_lifecycle --event backup-cluster --setting topology=sharded,commands=standard --seeds 0..1 --length 2
+    run_lifecycle --setting topology=single --seeds 0..16 --length 6 --jobs 2
+    run_lifecycle --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
+    run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
+    run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
 }
 
 lifecycle_with_fresh_seeds() {

@@ -12,7 +12,7 @@ pub type Words = Vec<Vec<u8>>;
 
 /// Codes of errors that pass by themselves.
 const TRANSIENT: [&str; 6] =
-    ["LOADING", "MASTERDOWN", "TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "UNCERTAIN"];
+    ["LOADING", "MASTERDOWN", "TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "UNKNOWN"];
 
 pub struct Client(BufReader<TcpStream>);
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
-use crate::events::{EVENTS, Event, WRITE};
+use crate::events::{EVENTS, Event, WRITE, find};
 use crate::generator::Generator;
 use crate::script::{Script, Step};
 use crate::settings::{Configuration, SETTINGS, is_possible};
@@ -64,6 +64,11 @@ impl Coverage {
         }
     }
 
+    /// The number of pairs that are not covered.
+    pub fn missing(&self) -> usize {
+        self.missing.len()
+    }
+
     pub fn is_complete(&self) -> bool {
         self.missing.is_empty()
     }
@@ -105,7 +110,17 @@ impl Coverage {
         let mut random = Rng::with_seed(seed);
         let outlines =
             (0..candidates).filter_map(|_| self.outline(&mut random, demands, candidates));
-        let (configuration, events) = outlines.max_by_key(|it| self.gain(&it.0, &it.1))?;
+        let (configuration, mut events) = outlines.max_by_key(|it| self.gain(&it.0, &it.1))?;
+        if candidates > 1 {
+            // An event that adds no pair only takes time.
+            let gain = self.gain(&configuration, &events);
+            for at in (0..events.len()).rev() {
+                let shorter = [&events[..at], &events[at + 1..]].concat();
+                if !shorter.is_empty() && self.gain(&configuration, &shorter) == gain {
+                    events = shorter;
+                }
+            }
+        }
         let mut generator = Generator::new(&mut random, &configuration);
         let mut steps = vec![Step { event: &WRITE, lines: generator.first_pipeline() }];
         steps.extend(events.into_iter().map(|event| Step { event, lines: generator.pipeline() }));
@@ -118,18 +133,26 @@ impl Coverage {
         demands: &Demands,
         candidates: usize,
     ) -> Option<(Configuration, Vec<&'static Event>)> {
+        // A steered outline has a missing pair for sure, so the last pairs need few runs.
+        let goal = (candidates > 1).then(|| random.choice(&self.missing)).flatten();
+        let goal: Vec<&str> = goal.into_iter().flat_map(|it| [&it.0[..], &it.1]).collect();
+        let first: Vec<&'static Event> = goal.iter().filter_map(|it| find(it).ok()).collect();
         let (configuration, allowed) = (0..1000).find_map(|_| {
             let mut configuration = Configuration::random(random);
+            let mut settings = goal.iter().filter(|it| it.contains('='));
+            settings.try_for_each(|it| configuration.set(it)).ok()?;
+            first.iter().all(|event| event.is_possible_with(&configuration)).then_some(())?;
             demands.settings.iter().try_for_each(|it| configuration.set(it)).ok()?;
             let mut allowed = demands.events.clone();
             allowed.retain(|event| event.is_possible_with(&configuration));
             (!allowed.is_empty()).then_some((configuration, allowed))
         })?;
         let settings: Vec<String> = configuration.assignments().collect();
-        let mut events: Vec<&'static Event> = Vec::new();
-        for _ in 0..demands.length {
+        let mut events = first;
+        for _ in events.len()..demands.length {
             let earlier = settings.iter().map(|it| &it[..]).chain(events.iter().map(|it| it.name));
             let earlier: BTreeSet<&str> = earlier.collect();
+            let covered = pairs(&configuration, &events);
             let gain = |event: &&Event| {
                 let is_missing =
                     |first: &&&str| self.missing.contains(&(first.to_string(), event.name.into()));
@@ -137,11 +160,10 @@ impl Coverage {
                 // An event also prepares the pairs that begin with it.
                 let start = (event.name.to_owned(), String::new());
                 let opens = self.missing.range(start..).next().is_some_and(|it| it.0 == event.name);
-                if is_new {
-                    2 * earlier.iter().filter(is_missing).count() + usize::from(opens)
-                } else {
-                    1
-                }
+                let covers = |first: &&&str| {
+                    is_missing(first) && !covered.contains(&(first.to_string(), event.name.into()))
+                };
+                2 * earlier.iter().filter(covers).count() + usize::from(opens && is_new)
             };
             let drawn = (0..candidates).map(|_| allowed[random.usize(..allowed.len())]);
             let best = drawn.max_by_key(gain);
@@ -179,11 +201,14 @@ mod tests {
         let demands = Demands { events: EVENTS.iter().collect(), settings: Vec::new(), length: 12 };
         let mut coverage = Coverage::new();
         assert!(coverage.impossible.contains(&("topology=single".into(), "failover".into())));
-        for seed in 0..200 {
+        let mut events = 0;
+        for seed in 0..100 {
             let script = coverage.draw(seed, &demands, 12).unwrap();
             assert!(script.is_possible());
             coverage.add(&script);
+            events += script.steps.len() - 1;
             if coverage.is_complete() {
+                println!("{} runs with {events} events", seed + 1);
                 return;
             }
         }

@@ -5,6 +5,7 @@
 
 mod backups;
 mod following;
+mod interruption;
 mod memory;
 mod migration;
 mod operation;
@@ -37,6 +38,7 @@ pub static WRITE: Event = event("write", &[], |world, lines| world.write(lines))
 pub static EVENTS: &[Event] = &[
     event("restart", &[], operation::restart),
     event("kill", &[], operation::kill),
+    event("kill-during-writes", &[], interruption::kill_during_writes),
     event("failover", CLUSTER, operation::failover),
     event("compact", SINGLE, operation::compact),
     event("change-settings", &[], operation::change_settings),
@@ -51,6 +53,7 @@ pub static EVENTS: &[Event] = &[
     event("follow-dying-source", &[], following::follow_dying_source),
     event("follow-itself", &[], following::follow_itself),
     event("restart-while-following", &[], following::restart_while_following),
+    event("kill-while-loading", SINGLE, interruption::kill_while_loading),
     event("be-followed", UNSHARDED, following::be_followed),
     event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain),
     event("migrate", &[], migration::from_redis),

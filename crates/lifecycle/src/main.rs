@@ -98,6 +98,8 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 /// What the jobs share.
 struct Progress {
     coverage: Coverage,
+    /// Also has the runs that have only begun, so that two jobs do not aim at the same pairs.
+    planned: Coverage,
     seeds: Range<u64>,
     passed: usize,
     failed: usize,
@@ -136,7 +138,13 @@ impl Test {
         }
         options.setting.iter().try_for_each(|it| Configuration::default().set(it))?;
         let seeds = options.seeds.clone().unwrap_or(fastrand::u64(1 << 20..1 << 40)..u64::MAX);
-        let progress = Progress { coverage: Coverage::new(), seeds, passed: 0, failed: 0 };
+        let progress = Progress {
+            coverage: Coverage::new(),
+            planned: Coverage::new(),
+            seeds,
+            passed: 0,
+            failed: 0,
+        };
         Ok(Test { options, programs, progress: Mutex::new(progress) })
     }
 
@@ -184,20 +192,18 @@ impl Test {
             options.minutes.unwrap_or(if options.seeds.is_some() { f64::MAX } else { 1.0 });
         loop {
             let mut progress = self.progress();
-            let steers = options.all_pairs && !progress.coverage.is_complete();
+            let steers = options.all_pairs && !progress.planned.is_complete();
             let is_late = begun.elapsed().as_secs_f64() / 60.0 > minutes;
             if progress.failed >= options.max_failures || (is_late && !steers) {
                 return Ok(());
             }
             let Some(seed) = progress.seeds.next() else { return Ok(()) };
-            let script =
-                progress.coverage.draw(seed, &demands, if steers { CANDIDATES } else { 1 });
+            let script = progress.planned.draw(seed, &demands, if steers { CANDIDATES } else { 1 });
+            let script = script.ok_or("these events are impossible with these settings")?;
+            progress.planned.add(&script);
             drop(progress);
             let name = format!("seed {seed}{}", if steers { " (steered)" } else { "" });
-            self.run_script(
-                &name,
-                &script.ok_or("these events are impossible with these settings")?,
-            );
+            self.run_script(&name, &script);
         }
     }
 
@@ -206,8 +212,12 @@ impl Test {
         let Some(report) = run::run(&self.programs, script) else {
             println!("{name}: ok in {} s; {}", begun.elapsed().as_secs(), script.configuration);
             let mut progress = self.progress();
+            let was_missing = progress.coverage.missing();
             progress.coverage.add(script);
             progress.passed += 1;
+            if self.options.all_pairs && was_missing > 0 {
+                println!("  {} pairs are missing", progress.coverage.missing());
+            }
             return;
         };
         self.progress().failed += 1;

@@ -12,7 +12,7 @@ use crate::settings::SETTINGS;
 use crate::world::{Programs, World};
 
 /// A script that is disturbed so often has a fault.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 5;
 
 pub struct Report {
     /// The number of steps that have begun.

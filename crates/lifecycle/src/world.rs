@@ -79,7 +79,12 @@ impl<'a> World<'a> {
 
     /// Runs our command line, which must succeed.
     pub fn command_line(&self, arguments: &[&str]) -> Result<String> {
-        process::run(&self.programs.ours.join("aryavarth"), arguments)
+        process::run(&self.programs.ours.join("aryavarth"), arguments).map_err(|failure| {
+            // A command may refuse to go on after an election that no event asked for.
+            let may_elect = self.configuration.has("topology!=single");
+            let is_passing = may_elect && failure.to_string().contains("try again");
+            if is_passing { failure.transient() } else { failure }
+        })
     }
 
     /// A Redis that is not started yet.

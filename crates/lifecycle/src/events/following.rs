@@ -8,7 +8,7 @@ use crate::script::halves;
 use crate::site::Endpoint;
 use crate::world::{World, await_link};
 
-fn begin_following(world: &World<'_>, source: &Server) -> Result {
+pub(super) fn begin_following(world: &World<'_>, source: &Server) -> Result {
     // The source lacks this key, so the snapshot must remove it.
     call(world.site.port(), "SET replaced 1")?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
@@ -16,7 +16,7 @@ fn begin_following(world: &World<'_>, source: &Server) -> Result {
 }
 
 /// Waits until a replica has the snapshot of `source`. It writes nothing to the source's stream.
-fn await_online(source: &Server) -> Result {
+pub(super) fn await_online(source: &Server) -> Result {
     eventually("a snapshot to be sent", || Ok(info(source.port, "slave0")?.contains("online")))
 }
 

@@ -4,7 +4,7 @@ use aryavarth_resp::Value;
 
 use crate::client::{Client, call, text, words, words_with};
 use crate::contents::Name;
-use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::failure::{Result, eventually, fault};
 use crate::process::{Server, address, free_port};
 use crate::script::halves;
 use crate::site::{Endpoint, Site};
@@ -14,13 +14,8 @@ fn url(port: u16) -> String {
     format!("redis://{}", address(port))
 }
 
-/// An election closes the connection of `migrate`, which an operator then repeats.
 fn catch_up(world: &World<'_>, site: &Site, port: u16) -> Result<String> {
-    retry("`migrate`", || {
-        let outcome = world.command_line(&["migrate", &url(port), "--to", &site.address()]);
-        let is_closed = |failure: &Failure| failure.to_string().contains("closed the connection");
-        outcome.map_err(|failure| if is_closed(&failure) { failure.transient() } else { failure })
-    })
+    world.command_line(&["migrate", &url(port), "--to", &site.address()])
 }
 
 /// A new site that follows the server at `port`.

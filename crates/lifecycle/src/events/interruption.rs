@@ -1,0 +1,91 @@
+//! Events in which our processes are killed in the middle of their work.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use aryavarth_resp::Value;
+
+use super::following::{await_online, begin_following};
+use crate::client::{Client, call, text, words};
+use crate::contents::Contents;
+use crate::failure::{Result, eventually, fault, linger};
+use crate::site::Endpoint;
+use crate::world::World;
+
+/// The list and the counter of each writer begin with one of these.
+const WRITERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
+
+/// Each acknowledged transaction must survive. The one in flight is whole or absent.
+pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.write(&WRITERS.map(|name| format!("UNLINK {name}-list {name}-count")))?;
+    let (port, total) = (world.site.port(), AtomicUsize::new(0));
+    let acknowledged = std::thread::scope(|scope| {
+        let writers = WRITERS.map(|name| scope.spawn(|| write_until_failure(port, name, &total)));
+        let waited = eventually("acknowledged writes", || {
+            let have_ended = writers.iter().all(|writer| writer.is_finished());
+            Ok(have_ended || total.load(Ordering::Relaxed) > 20 + lines.len())
+        });
+        world.site.kill();
+        let counts = writers.map(|writer| writer.join().expect("a writer does not panic"));
+        waited.map(|()| counts)
+    })?;
+    world.site.start()?;
+    // A new leader decides on the writes in flight before it accepts others.
+    world.site.await_writable()?;
+    for (name, acknowledged) in WRITERS.into_iter().zip(acknowledged) {
+        let found = text(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
+        if !(acknowledged..=acknowledged + 1).contains(&found) {
+            return fault(format!("{name}: {acknowledged} writes acknowledged, and {found} found"));
+        }
+        let commands = (0..found).flat_map(|number| transaction(name, number));
+        Client::connect(world.model.port)?.one_by_one(&commands.collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+fn transaction(name: &str, number: usize) -> [Vec<Vec<u8>>; 4] {
+    ["MULTI", &format!("RPUSH {name}-list {number}"), &format!("INCR {name}-count"), "EXEC"]
+        .map(words)
+}
+
+/// Returns the number of acknowledged transactions.
+fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
+    let Ok(mut client) = Client::connect(port) else { return 0 };
+    let is_acknowledged = |number: &usize| {
+        let replies = client.pipeline(&transaction(name, *number));
+        total.fetch_add(1, Ordering::Relaxed);
+        replies.is_ok_and(|it| matches!(it[3].elements(), [Value::Integer(_), Value::Integer(_)]))
+    };
+    (0..).take_while(is_acknowledged).count()
+}
+
+/// The source and our site die while the site loads a snapshot. All data is then old, or all is new.
+pub fn kill_while_loading(world: &mut World<'_>, lines: &[String]) -> Result {
+    let old = world.wanted()?;
+    let mut peer = world.peer()?;
+    world.write_to(&Endpoint::of(&peer), lines)?;
+    // These make the load long, and differ from the old data in each shard.
+    let keys = || (0..240).map(|at| format!("{{{}}}ballast{at}", ["a", "b", "c"][at % 3]));
+    let each = |line: &str| keys().map(|key| line.replace('?', &key)).collect::<Vec<_>>();
+    world.write_to(&Endpoint::of(&peer), &each("SADD ? @members:0:150"))?;
+    let new = world.wanted()?;
+    call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
+    await_online(&peer)?;
+    linger([0, 20, 60, 150, 400, 900][lines.len() % 6]);
+    world.site.kill();
+    peer.kill();
+    world.site.start()?;
+    world.site.promote()?;
+    let found = Contents::read(&world.site.endpoint(), &old)?;
+    if found.keys.keys().any(|(_, key)| key.windows(7).any(|it| it == b"ballast")) {
+        world.require_same("our new data", &new, &found)?;
+        return world.write(&each("UNLINK ?"));
+    }
+    world.require_same("our old data", &old, &found)?;
+    let removals: Vec<_> = each("UNLINK ?").iter().map(|line| words(line)).collect();
+    Client::connect(world.model.port)?.one_by_one(&removals)?;
+    let peer = world.peer()?;
+    begin_following(world, &peer)?;
+    world.await_replica(&Endpoint::of(&peer), &world.site.endpoint())?;
+    world.site.promote()
+}
