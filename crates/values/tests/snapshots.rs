@@ -35,7 +35,7 @@ fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
             Item::Database(number) => database = number,
             Item::Entry(entry) => {
                 let key = String::from_utf8(entry.key.clone()).unwrap();
-                found.insert((database, key), entry);
+                found.insert((database, key), *entry);
             }
             Item::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
             Item::Unsupported(data) => panic!("{data}"),
@@ -129,7 +129,7 @@ fn values(header: &[u8], items: &[u8]) -> Vec<Value> {
     let items = read(&file(header, items), LONGEST).unwrap().into_iter();
     let mut entries: Vec<Entry> = items
         .map(|item| match item {
-            Item::Entry(entry) => entry,
+            Item::Entry(entry) => *entry,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -205,7 +205,9 @@ fn an_import_of_slots_is_named_and_passed_over() {
 fn long_and_malformed_values_are_passed_over() {
     let long = [&b"\0\x01k\x7f\xff"[..], &[b'x'; 0x3fff]].concat();
     let items = read(&file(b"REDIS0009", &long), 100).unwrap();
-    assert!(matches!(&items[0], Item::Entry(Entry { value: Value::TooLong, .. })));
+    assert!(
+        matches!(&items[0], Item::Entry(it) if matches!(**it, Entry { value: Value::TooLong, .. }))
+    );
     assert_eq!(items.len(), 2);
     for malformed in [&b"\x01\x01k\0"[..], b"\x10\x01k\x01a", b"\x02\x01k\x02\x01a\x01a"] {
         assert_eq!(values(b"REDIS0009", malformed), [Value::Malformed]);
@@ -215,8 +217,10 @@ fn long_and_malformed_values_are_passed_over() {
 #[test]
 fn old_deadlines_are_in_seconds() {
     let items = read(&file(b"REDIS0006", b"\xfd\x02\0\0\0\0\x01k\x01v"), LONGEST).unwrap();
-    assert!(matches!(&items[0], Item::Entry(Entry { expires_at: Some(2000), .. })));
-    assert!(matches!(&items[1], Item::Entry(Entry { expires_at: None, .. })));
+    assert!(
+        matches!(&items[0], Item::Entry(it) if matches!(**it, Entry { expires_at: Some(2000), .. }))
+    );
+    assert!(matches!(&items[1], Item::Entry(it) if matches!(**it, Entry { expires_at: None, .. })));
 }
 
 /// As Redis 2.4 writes them, with a zipmap.
@@ -228,7 +232,7 @@ fn old_files_have_no_checksum() {
     let expected = [(b"h", hash), (b"k", Object::String(b"v".to_vec()))];
     let expected = expected.map(|(key, object)| {
         let (key, value) = (key.to_vec(), Value::Object(object));
-        Item::Entry(Entry { key, value, expires_at: None })
+        Item::Entry(Box::new(Entry { key, value, expires_at: None }))
     });
     assert_eq!(items, [&[Item::Database(0)][..], &expected].concat());
     // Corrupt versions of files with a checksum.

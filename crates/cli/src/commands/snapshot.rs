@@ -144,7 +144,9 @@ impl Loader<'_, '_> {
                 Item::Library(code) => {
                     self.skipped.store_library(&code, self.filler, self.style)?;
                 }
-                Item::Entry(entry) if is_wanted && self.matches(&entry.key) => self.store(entry)?,
+                Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
+                    self.store(*entry)?
+                }
                 Item::Entry(_) => {}
                 Item::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
             }

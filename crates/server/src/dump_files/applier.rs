@@ -144,7 +144,7 @@ pub(crate) fn command_for(item: Item) -> Result<Command, String> {
     match item {
         Item::Database(number) => Ok(cmd("SELECT").number(number)),
         Item::Library(code) => Ok(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)),
-        Item::Entry(entry) => restore(entry),
+        Item::Entry(entry) => restore(*entry),
         Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
     }
 }

@@ -85,7 +85,7 @@ pub enum Item {
     Database(u64),
     /// The code of a library of functions.
     Library(Vec<u8>),
-    Entry(Entry),
+    Entry(Box<Entry>),
     Unsupported(Unsupported),
 }
 
@@ -252,7 +252,7 @@ impl<R: BufRead> Snapshot<R> {
                 }
                 number => {
                     let (key, value) = self.entry(number, offset)?;
-                    return Ok(Some(Item::Entry(Entry { key, value, expires_at })));
+                    return Ok(Some(Item::Entry(Box::new(Entry { key, value, expires_at }))));
                 }
             }
         }
