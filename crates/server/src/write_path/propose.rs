@@ -151,7 +151,7 @@ impl State {
         }
         let (operations, shard) = (batch.len(), self.queue_id.shard());
         if let Some(recorder) = self.observed.recorder.get() {
-            let in_flight = head_in_flight(&self.in_flight);
+            let in_flight = head_in_flight(&self.in_flight, shard);
             recorder.record(shard, in_flight, &mut batch, &notes);
             if batch.len() > operations
                 && batch.operation(batch.len() - 1).keyspace != CHANGES.number
@@ -207,11 +207,13 @@ impl State {
 }
 
 /// The newest effect in flight on the head of the change stream. At most one value follows a head in its batch.
-fn head_in_flight(in_flight: &VecDeque<InFlight>) -> Option<Effect<'_>> {
+fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effect<'_>> {
     in_flight.iter().rev().find_map(|flying| {
         let batch = &flying.proposed.batch;
         let mut last = (0..batch.len()).rev().take(2).map(|number| batch.operation(number));
-        last.find(|it| it.keyspace == CHANGES.number).map(|it| it.effect)
+        // The keyspace also has other keys, such as the history of backups.
+        last.find(|it| it.keyspace == CHANGES.number && it.key == changes_head(shard))
+            .map(|it| it.effect)
     })
 }
 

@@ -79,6 +79,26 @@ impl Bucket {
 }
 
 #[test]
+fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let _server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    let end = SystemTime::now() + Duration::from_secs(3);
+    std::thread::scope(|scope| {
+        for mut client in [(); 4].map(|()| connect(&site, 0)) {
+            scope.spawn(move || {
+                while SystemTime::now() < end {
+                    expect(&mut client, &[("SET key 1", "OK")]);
+                }
+            });
+        }
+    });
+    bucket.moment();
+    let spans = &bucket.histories()[0]["restorable"];
+    assert_eq!(spans.as_array().unwrap().len(), 1, "{spans}");
+}
+
+#[test]
 fn fields_of_hashes_are_restored_with_their_deadlines() {
     let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
     let _server = site.start_single(0, bucket.settings(&[]));
