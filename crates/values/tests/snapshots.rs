@@ -14,6 +14,8 @@ const UNCOMPRESSED: &[u8] = include_bytes!("snapshots/uncompressed.rdb");
 /// With the times since the keys were used.
 const IDLE: &[u8] = include_bytes!("snapshots/idle.rdb");
 
+const ONE_PRODUCER: Item = Item::Unsupported(Unsupported::Producers { streams: 1, ids: 1 });
+
 const LONGEST: usize = 1 << 20;
 /// 2100-01-01.
 const FAR: u64 = 4_102_444_800_000;
@@ -29,8 +31,12 @@ fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, SnapshotError> {
 
 /// The keys of all databases, by database and name.
 fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
+    entries_of(read(bytes, LONGEST).unwrap())
+}
+
+fn entries_of(items: Vec<Item>) -> BTreeMap<(u64, String), Entry> {
     let (mut database, mut found) = (u64::MAX, BTreeMap::new());
-    for item in read(bytes, LONGEST).unwrap() {
+    for item in items {
         match item {
             Item::Database(number) => database = number,
             Item::Entry(entry) => {
@@ -126,8 +132,12 @@ fn file(header: &[u8], items: &[u8]) -> Vec<u8> {
 
 /// The values of a file, whose last key must be found.
 fn values(header: &[u8], items: &[u8]) -> Vec<Value> {
-    let items = read(&file(header, items), LONGEST).unwrap().into_iter();
+    values_of(read(&file(header, items), LONGEST).unwrap())
+}
+
+fn values_of(items: Vec<Item>) -> Vec<Value> {
     let mut entries: Vec<Entry> = items
+        .into_iter()
         .map(|item| match item {
             Item::Entry(entry) => *entry,
             other => panic!("{other:?}"),
@@ -158,7 +168,12 @@ fn values_of_other_releases_end_where_they_should() {
         (25, [&moment[..], listpack].concat()),
         (26, [&stream[..], producers].concat()),
     ] {
-        let found = values(b"REDIS0013", &[&[number, 1, b'k'][..], &value].concat());
+        let file = file(b"REDIS0013", &[&[number, 1, b'k'][..], &value].concat());
+        let mut items = read(&file, LONGEST).unwrap();
+        if number == 26 {
+            assert_eq!(items.pop(), Some(ONE_PRODUCER));
+        }
+        let found = values_of(items);
         assert!(matches!(&found[..], [Value::Object(_)]), "{number}: {found:?}");
     }
     // Valkey 9 has fields that expire, too. Their deadline is behind the value, and -1 is none.
@@ -294,7 +309,9 @@ proptest! {
 
 #[test]
 fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
-    let found = entries(include_bytes!("snapshots/redis-8.8.rdb"));
+    let mut items = read(include_bytes!("snapshots/redis-8.8.rdb"), LONGEST).unwrap();
+    assert_eq!(items.pop(), Some(ONE_PRODUCER));
+    let found = entries_of(items);
     assert_eq!(found.len(), 2);
     let Value::Object(Object::Stream(stream)) = &found[&(0, "s".to_owned())].value else {
         panic!("no stream");
