@@ -47,7 +47,8 @@ pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};
 pub use redis::{
-    NO_SENTINEL, RedisArguments, RedisCall, RedisOption, RedisOptions, option as redis_option,
+    HANDOVER, NO_SENTINEL, RedisArguments, RedisCall, RedisOption, RedisOptions,
+    option as redis_option,
 };
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};

@@ -33,6 +33,7 @@ use crate::remote::{
     Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, Times, at_each, bytes,
     databases, size, visit_records,
 };
+use crate::spelling::named;
 use crate::store::{Flow, Record};
 
 /// How long to copy changed keys, after all keys were copied once.
@@ -290,6 +291,15 @@ impl Copy<'_, '_> {
                 let set = Operation::Set { key, value, tag, expires_at };
                 self.skipped.store(set, self.filler)?;
             }
+            Item::WithoutProducers(record) => {
+                let key = named(&record.key);
+                let lost = format!("the idempotent producers of {key}");
+                // A stream that changes is read several times.
+                if !self.skipped.other_data.contains(&lost) {
+                    self.skipped.other_data.push(lost);
+                }
+                self.store(Item::Record(record))?;
+            }
             Item::Unreadable { kind, .. } => *self.skipped.types.entry(kind).or_default() += 1,
             Item::Vanished(_) => self.skipped.vanished += 1,
         }
@@ -343,11 +353,15 @@ impl Copy<'_, '_> {
     /// Gives a key of the target its new state.
     fn store_change(&mut self, item: Item) -> Result<()> {
         let key = match &item {
-            Item::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
+            Item::Record(record) | Item::WithoutProducers(record)
+                if record.value.len() <= MAX_VALUE_LENGTH =>
+            {
                 self.rewritten += 1;
                 return self.store(item);
             }
-            Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => {
+            Item::Record(Record { key, .. })
+            | Item::WithoutProducers(Record { key, .. })
+            | Item::Unreadable { key, .. } => {
                 let key = key.clone();
                 self.store(item)?;
                 key

@@ -99,6 +99,7 @@ fn write_lines(
         Ok(Flow::Continue)
     })?;
     (lost.keyspaces, lost.unknown_types) = (unread.keyspaces, unread.unknown_types);
+    lost.producers = unread.producers;
     Ok(written)
 }
 

@@ -142,6 +142,7 @@ impl Context {
         self.refuse_to_write_alone(&store)?;
         if self.may_write() {
             interrupt_changes(&store)?;
+            crate::files::end_handover(directory)?;
         }
         self.select(store)
     }

@@ -23,11 +23,18 @@ pub struct RemoteStore {
     chosen: Option<u64>,
     /// Initialized at the first use.
     times: Option<Times>,
+    /// Number of streams that `list` has read without the state of their idempotent producers.
+    pub lost_producers: u64,
 }
 
 impl RemoteStore {
     pub fn new(link: Link) -> RemoteStore {
-        RemoteStore { chosen: link.endpoint().address.database, link, times: None }
+        RemoteStore {
+            chosen: link.endpoint().address.database,
+            link,
+            times: None,
+            lost_producers: 0,
+        }
     }
 
     /// The databases with keys, or the one that the user has chosen.
@@ -82,7 +89,7 @@ impl RemoteStore {
         let (times, mut found, mut unreadable) = (self.times()?, None, None);
         visit_records(&mut self.link, vec![key.to_vec()], Some(times), &mut |item| {
             match item {
-                Item::Record(record) => found = Some(record),
+                Item::Record(record) | Item::WithoutProducers(record) => found = Some(record),
                 Item::Unreadable { kind, .. } => unreadable = Some(kind),
                 Item::Vanished(_) => {}
             }
@@ -192,6 +199,10 @@ impl RemoteStore {
                 let flow = if query.detail.has_values() {
                     visit_records(link, keys, times, &mut |item| match item {
                         Item::Record(record) => each(record),
+                        Item::WithoutProducers(record) => {
+                            self.lost_producers += 1;
+                            each(record)
+                        }
                         Item::Unreadable { .. } => {
                             left_out += 1;
                             Ok(Flow::Continue)

@@ -26,11 +26,9 @@ use super::divergence;
 use super::found::sync_directory;
 use super::save::dump_path;
 use crate::clock;
-use crate::config::{Config, Switch};
+use crate::config::{Config, HANDOVER, Switch};
 
 const ORIGINALS: &str = "redis-originals";
-/// Exists from a shutdown that has left all data in the files for Redis, until the next start.
-const HANDOVER: &str = "handed-over-to-redis";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
                              next start of Aryavarth loads them. To keep its own store instead, move them away.\n";
 /// The setting that marks a dump file of this server.

@@ -26,6 +26,10 @@ pub use load::load;
 pub use options::{GROUPS, RedisOption, VALKEY_NAMES, name_in_redis, option, options};
 pub use rewrite::rewritten;
 
+/// A file in `dir`. It exists while the files for a Redis have all data of the store: from a shutdown until the
+/// next start, or the next write of the command line.
+pub const HANDOVER: &str = "handed-over-to-redis";
+
 /// The options of Redis that were given, and have no setting of their own here.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RedisOptions {

@@ -17,6 +17,8 @@ pub struct Losses {
     /// Keyspaces that no server shows as a database.
     pub keyspaces: u64,
     pub unknown_types: u64,
+    /// Streams of a Redis with idempotent producers.
+    pub producers: u64,
     /// Whether the server has refused to show its functions, or the copy of a node lacks them.
     pub unread_libraries: bool,
     /// In `rdb-7.0`, or if the first ones were set during the export of a server.
@@ -35,6 +37,7 @@ impl Losses {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [
             (self.keyspaces, "", "other keyspace", " (--keyspace exports one)"),
+            (self.producers, "the idempotent producers of ", "stream", ""),
             (self.unknown_types, "", "key", " of unknown types"),
             (
                 self.field_deadlines,

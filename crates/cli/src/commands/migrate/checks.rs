@@ -45,6 +45,7 @@ pub(super) fn run(
         seen: 0,
         total,
         refused: 0,
+        with_producers: 0,
         examples: Vec::new(),
     };
     for Master { link, info } in &mut source.masters {
@@ -54,10 +55,14 @@ pub(super) fn run(
         }
     }
     let (refused, examples) = (search.refused, search.examples.join("; "));
+    let producers = (search.with_producers > 0).then(|| {
+        format!("the idempotent producers of {}", counted(search.with_producers, "stream"))
+    });
     drop(search);
     losses::warn_of_settings(source, target, style)?;
     let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
-    let lost = [keys, losses::search_indexes(source)?, losses::users(source, target, style)?];
+    let lost =
+        [keys, producers, losses::search_indexes(source)?, losses::users(source, target, style)?];
     let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
     if !lost.is_empty() {
         let text = format!("cannot be taken over: {lost}");
@@ -115,6 +120,8 @@ struct KeySearch {
     seen: u64,
     total: u64,
     refused: u64,
+    /// Number of streams with idempotent producers.
+    with_producers: u64,
     examples: Vec<String>,
 }
 
@@ -125,9 +132,11 @@ impl KeySearch {
         let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
         let may_have_other_types = !matches!(modules, Value::Array(list) if list.is_empty())
             || !matches!(arrays, Value::Error(error) if error.to_string().contains("nknown"));
+        let may_have_producers = losses::knows_producers(link)?;
+        let needs_types = may_have_other_types || may_have_producers;
         let mut pages = Pages::of(Selection::default());
         while let Some(keys) = pages.next(link)? {
-            let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
+            let mut types = if needs_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), TYPES[0].to_owned());
             for (key, type_name) in keys.iter().zip(types) {
                 if !TYPES.contains(&type_name.as_str()) {
@@ -140,6 +149,8 @@ impl KeySearch {
                     self.refuse(database, key, "is empty");
                 } else if key.len() as u64 > self.longest_key {
                     self.refuse(database, key, "is longer than max-key-length");
+                } else if may_have_producers && type_name == "stream" {
+                    self.with_producers += u64::from(losses::has_producers(link, key)?);
                 }
             }
             self.seen += keys.len() as u64;

@@ -12,6 +12,9 @@ use crate::remote::{Effect, Link};
 pub(super) const EXAMPLES: usize = 5;
 /// Settings on which applications rely.
 const SETTINGS: [&str; 3] = ["maxmemory", "maxmemory-policy", "notify-keyspace-events"];
+/// What `XINFO STREAM` shows of a stream without idempotent producers.
+const UNUSED_PRODUCERS: [(&str, i64); 3] =
+    [("iids-tracked", 0), ("idmp-duration", 100), ("idmp-maxsize", 100)];
 
 /// Describes the search indexes of the source. `None` if it has none.
 pub(super) fn search_indexes(source: &mut Source) -> Result<Option<String>> {
@@ -22,6 +25,24 @@ pub(super) fn search_indexes(source: &mut Source) -> Result<Option<String>> {
     Ok(describe(indexes, |count| match count {
         1 => "1 search index".to_owned(),
         _ => format!("{count} search indexes"),
+    }))
+}
+
+/// Whether streams of the source can have idempotent producers, as since Redis 8.6.
+pub(super) fn knows_producers(link: &mut Link) -> Result<bool> {
+    let reply = link.try_ask(&cmd("COMMAND").arg("INFO").arg("xcfgset"), Effect::Reads)?;
+    Ok(matches!(reply, Value::Array(found) if matches!(found[..], [Value::Array(_)])))
+}
+
+/// Whether a stream has ids of idempotent producers, or settings for them.
+pub(super) fn has_producers(link: &mut Link, key: &[u8]) -> Result<bool> {
+    let reply = link.try_ask(&cmd("XINFO").arg("STREAM").arg(key), Effect::Reads)?;
+    let Value::Array(fields) = reply else { return Ok(false) };
+    Ok(fields.chunks_exact(2).any(|field| match field {
+        [Value::Bulk(name), Value::Integer(value)] => {
+            UNUSED_PRODUCERS.iter().any(|(it, unused)| it.as_bytes() == name && value != unused)
+        }
+        _ => false,
     }))
 }
 
