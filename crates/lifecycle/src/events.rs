@@ -53,7 +53,7 @@ pub static EVENTS: &[Event] = &[
     event("follow-dying-source", &[], following::follow_dying_source),
     event("follow-itself", &[], following::follow_itself),
     event("restart-while-following", &[], following::restart_while_following),
-    event("kill-while-loading", SINGLE, interruption::kill_while_loading),
+    event("kill-while-loading", &[], interruption::kill_while_loading),
     event("be-followed", UNSHARDED, following::be_followed),
     event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain),
     event("migrate", &[], migration::from_redis),

@@ -46,8 +46,8 @@ pub enum Origin {
     File(PathBuf),
     /// Another node forwards the requests, after checking the client.
     Node(NodeId),
-    /// The server itself, which loads and saves files.
-    Server,
+    /// The server itself, which loads data. The session begins in this database.
+    Server(Database),
 }
 
 impl Origin {
@@ -55,7 +55,7 @@ impl Origin {
     pub fn is_local(&self) -> bool {
         match self {
             Origin::Network { peer, .. } => peer.ip().to_canonical().is_loopback(),
-            Origin::File(_) | Origin::Node(_) | Origin::Server => true,
+            Origin::File(_) | Origin::Node(_) | Origin::Server(_) => true,
         }
     }
 
@@ -63,7 +63,9 @@ impl Origin {
     pub fn address(&self) -> IpAddr {
         match self {
             Origin::Network { peer, .. } => peer.ip(),
-            Origin::File(_) | Origin::Node(_) | Origin::Server => IpAddr::V4(Ipv4Addr::LOCALHOST),
+            Origin::File(_) | Origin::Node(_) | Origin::Server(_) => {
+                IpAddr::V4(Ipv4Addr::LOCALHOST)
+            }
         }
     }
 
@@ -73,7 +75,7 @@ impl Origin {
             Origin::Network { peer, .. } => peer.to_string(),
             Origin::File(path) => format!("{}:0", path.display()),
             Origin::Node(node) => format!("node-{node}:0"),
-            Origin::Server => "server:0".to_owned(),
+            Origin::Server(_) => "server:0".to_owned(),
         }
     }
 
@@ -83,7 +85,7 @@ impl Origin {
             Origin::Network { local, .. } => local.to_string(),
             Origin::File(path) => format!("{}:0", path.display()),
             Origin::Node(node) => format!("node-{node}:0"),
-            Origin::Server => "server:0".to_owned(),
+            Origin::Server(_) => "server:0".to_owned(),
         }
     }
 }

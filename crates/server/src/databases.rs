@@ -6,28 +6,36 @@
 //!  …
 //! ```
 //!
+//! Each database has a [staged](Database::staged) twin, for `crate::replacement`. A single server creates its keyspace
+//! when it is needed.
+//!
 //! # Invariants
 //! - In a cluster, each database has the keyspace with its own number, because log entries contain
 //!   that number. The same holds for the keyspace `elements`.
 
 mod renamed;
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use aryavarth::{Keyspace, KeyspaceNumber, KvStore};
-use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS};
+use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
 
 use crate::cluster::NodeError;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 const MISPLACED: &str = "SWAPDB or an application has changed the keyspaces of this store: export \
                          the keys, and import them into a new node";
+
+const INTERRUPTED: &str = "the server was stopped while its data was being replaced";
 
 #[derive(Debug)]
 pub struct Databases {
     keyspaces: Box<[Keyspace]>,
     /// For each database, the index of its keyspace.
     places: Box<[AtomicU16]>,
+    /// For each database, the keyspace of its staged twin.
+    staged: Box<[OnceLock<Keyspace>]>,
     /// The keyspace with the elements of the large collections of all databases.
     elements: Keyspace,
     /// Number of databases that clients can select.
@@ -69,6 +77,13 @@ impl Databases {
         if databases.elements.number() != ELEMENTS.number {
             return Err(misplaced().into());
         }
+        let staged = databases.all().map(Database::staged);
+        let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();
+        let staged = store.numbered_keyspaces(&staged, Keyspace::hashed())?;
+        if store.replicated_shards().is_empty() && staged.iter().any(|it| !it.is_empty()) {
+            return Err(Error::OldData(format!("{INTERRUPTED}: start it once as a single server")));
+        }
+        databases.all().try_for_each(|database| databases.open_staged(store, database))?;
         if store.replicated_shards().is_empty() && !databases.elements.is_empty() {
             // A single server has used the store that founds this cluster.
             renamed::copy_to_slots(store, &databases.elements, &databases.keyspaces)?;
@@ -80,7 +95,50 @@ impl Databases {
         let places = (0..).zip(&keyspaces).map(|(place, _)| AtomicU16::new(place)).collect();
         let kind = Keyspace::ordered();
         let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
-        Ok(Databases { keyspaces: keyspaces.into(), places, elements, count })
+        let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
+        let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
+        for known in store.keyspaces().into_iter().filter(|it| it.len > 0) {
+            let Some(database) = Database::staged_with_name(&known.name) else { continue };
+            if usize::from(database.unstaged().0) >= databases.places.len() {
+                let database = database.unstaged();
+                return Err(Error::OldData(format!(
+                    "{INTERRUPTED}, and the new data has database {database}: raise `databases`"
+                )));
+            }
+            databases.open_staged(store, database)?;
+            databases.open_staged(store, Database::FIRST)?;
+        }
+        Ok(databases)
+    }
+
+    /// Opens the staged twin of a database, and creates its keyspace if necessary.
+    ///
+    /// # Errors
+    /// If the store cannot create a keyspace.
+    pub fn open_staged(&self, store: &KvStore, database: Database) -> aryavarth::Result<()> {
+        let (number, name) =
+            (database.staged().keyspace_number(), database.staged().keyspace_name());
+        let keyspace = store.numbered_keyspace(number, &name, Keyspace::hashed())?;
+        self.staged[usize::from(database.unstaged().0)].get_or_init(|| keyspace);
+        Ok(())
+    }
+
+    /// The keyspace of the staged twin of a database, if it is open.
+    pub fn staged(&self, database: Database) -> Option<&Keyspace> {
+        self.staged.get(usize::from(database.unstaged().0))?.get()
+    }
+
+    /// The staged databases that may have keys.
+    pub fn all_staged(&self) -> Vec<Database> {
+        self.all().filter(|it| self.staged(*it).is_some()).map(Database::staged).collect()
+    }
+
+    /// The keyspace with this number, if it is that of a database or of its staged twin.
+    pub fn numbered(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
+        match is_staged(number) {
+            true => self.staged(Database(number.0)),
+            false => Some(self.keyspace(self.of_keyspace(number)?)),
+        }
     }
 
     /// The elements of the large collections of all databases.
@@ -108,8 +166,12 @@ impl Databases {
     /// The keyspace of a database.
     #[inline]
     pub fn keyspace(&self, database: Database) -> &Keyspace {
-        let place = self.places[usize::from(database.0)].load(Ordering::Acquire);
-        &self.keyspaces[usize::from(place)]
+        match self.places.get(usize::from(database.0)) {
+            Some(place) => &self.keyspaces[usize::from(place.load(Ordering::Acquire))],
+            None => {
+                self.staged(database).expect("a staged database is opened before it is selected")
+            }
+        }
     }
 
     /// The database with this keyspace.
@@ -173,6 +235,6 @@ mod tests {
         assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [0, 0, 0]);
         assert_eq!(store.keyspaces().len(), 5);
         assert_eq!(keys(&Databases::open_in_cluster(&store, 3).unwrap()), [0; 16]);
-        assert_eq!(store.keyspaces().len(), 18);
+        assert_eq!(store.keyspaces().len(), 34);
     }
 }

@@ -34,6 +34,8 @@ mod metrics;
 pub mod net;
 mod notify;
 mod os;
+mod replacement;
+mod replay;
 mod replica;
 mod replicas;
 pub mod restore;

@@ -80,7 +80,7 @@ use crate::clock;
 use crate::cluster::{Clustered, NodeError};
 use crate::config::{LiveConfig, Switch};
 use crate::databases::Databases;
-use crate::error::CommandError;
+use crate::error::{CommandError, READ_ONLY_REPLICA};
 use crate::feed::Feed;
 use crate::logging::Logging;
 use crate::metrics::LogMetrics;
@@ -442,6 +442,22 @@ impl Server {
     }
 
     // --- who may write ---
+
+    /// Checks whether a session may write. The writes of a source or a restore come from this server or another node.
+    ///
+    /// # Errors
+    /// If the server is a replica, or its data is being replaced.
+    #[inline]
+    pub(crate) fn check_writable(&self, sender: Sender) -> std::result::Result<(), CommandError> {
+        match (self.replica.refuses_writes(), self.loading.is_replacing()) {
+            (false, false) => Ok(()),
+            _ if sender.is_trusted() => Ok(()),
+            (true, _) => Err(READ_ONLY_REPLICA),
+            (false, true) => Err(CommandError::text(
+                "READONLY The data is being replaced by a restore; nothing was written",
+            )),
+        }
+    }
 
     /// Prepares a locked queue for a write of the server itself. In a cluster, only the leader of
     /// the queue's shard may write to it. Returns whether this node does now.

@@ -3,6 +3,7 @@
 pub mod fieldsets;
 pub mod handover;
 pub mod key_wait;
+pub mod staging;
 mod transaction;
 pub mod waiting;
 pub mod watched_keys;
@@ -154,6 +155,8 @@ pub struct Session {
     pub fieldsets: Fieldsets,
     /// The backup that the client reads by `CLUSTER BACKUP`.
     pub backup: Option<SharedBackup>,
+    /// The replacement that the client has begun by `REPLACEDATA`.
+    pub staging: Option<Arc<staging::Staging>>,
     /// How often the next command was retried because its keys were not in memory.
     pub fetches: u8,
     /// Whether its last requests have found a large collection, so that the next ones may, too.
@@ -207,6 +210,7 @@ impl Session {
             receiver: None,
             fieldsets: Fieldsets::default(),
             backup: None,
+            staging: None,
             fetches: 0,
             uses_elements: false,
             read_at: None,

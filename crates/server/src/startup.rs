@@ -32,6 +32,7 @@ use crate::net::Message;
 use crate::net::listener::{Encryption, Listener};
 use crate::os::process;
 use crate::os::service_manager::{Progress, notify};
+use crate::replacement;
 use crate::replica;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
@@ -174,9 +175,9 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
         running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
         return Ok(running);
     }
-    let resumed = replica::resumed(&config, &directory);
+    let source = replica::Source::parse(config.redis.named("replicaof"));
     // The data of a replica comes from its source.
-    let found = if resumed.is_some() {
+    let found = if source.is_some() {
         None
     } else {
         dump_files::find(&config, sources, &directory).map_err(old_data)?
@@ -187,14 +188,12 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
         } else {
             own_files::mark_outdated(&server.config.current());
         }
-        if let Some(resumed) = &resumed {
-            resumed.prepare(server);
-        }
+        server.replica.refuses_writes.store(source.is_some(), std::sync::atomic::Ordering::Relaxed);
     })?;
     let server = Arc::clone(&running.server);
     running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
-    if let Some(resumed) = resumed {
-        resumed.follow(&server).map_err(Error::io("resume as a replica"))?;
+    if let Some(source) = source {
+        replica::resume(&server, source).map_err(Error::io("resume as a replica"))?;
     }
     if let Some(found) = found {
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
@@ -289,6 +288,9 @@ fn launch(
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.set_addresses(ports);
+    replacement::supervisor::resume(&server).map_err(|error| {
+        Error::OldData(format!("cannot complete the replacement of the data: {error}"))
+    })?;
     prepare(&server);
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
@@ -301,6 +303,7 @@ fn launch(
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
     jobs.push(removed_collections::start(&server).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server).map_err(Error::io("start a thread"))?);
+    jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     if server.cluster.is_some() {
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     }

@@ -16,6 +16,15 @@ pub const ELEMENTS: FixedKeyspace =
 pub const CHANGES: FixedKeyspace =
     FixedKeyspace { number: KeyspaceNumber((1 << 14) - 2), name: "changes" };
 
+/// The bit in the numbers of staged databases and of their keyspaces.
+const STAGED: u16 = 1 << 15;
+
+/// Whether a keyspace is that of a [staged](Database::staged) database.
+#[inline]
+pub fn is_staged(keyspace: KeyspaceNumber) -> bool {
+    Database(keyspace.0).is_staged()
+}
+
 /// A keyspace with the same number and name in every store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedKeyspace {
@@ -33,10 +42,37 @@ impl Database {
     /// The database that a client uses until it selects another one.
     pub const FIRST: Database = Database(0);
 
+    /// The twin of this database, in which new data is loaded beside the old. No client can select it.
+    pub fn staged(self) -> Database {
+        Database(self.0 | STAGED)
+    }
+
+    /// The database of which this is the [staged](Database::staged) twin, or else this one.
+    pub fn unstaged(self) -> Database {
+        Database(self.0 & !STAGED)
+    }
+
+    #[inline]
+    pub fn is_staged(self) -> bool {
+        self.0 & STAGED != 0
+    }
+
+    /// The database that `SELECT` of `number` chooses in this one. A staged database is never left.
+    pub fn select(self, number: Database) -> Database {
+        Database(number.0 | self.0 & STAGED)
+    }
+
+    /// The staged database that has the keyspace with this name.
+    pub fn staged_with_name(name: &str) -> Option<Database> {
+        let database = Database(name.strip_prefix("staged-db")?.parse().ok()?).staged();
+        (database.keyspace_name() == name).then_some(database)
+    }
+
     /// The name of its keyspace.
     pub fn keyspace_name(self) -> String {
         match self {
             Database::FIRST => "default".to_owned(),
+            _ if self.is_staged() => format!("staged-db{}", self.unstaged()),
             Database(number) => format!("db{number}"),
         }
     }

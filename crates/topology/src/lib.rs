@@ -73,8 +73,10 @@ mod placement;
 mod position;
 mod reconcile;
 mod redis_view;
+pub mod replacement;
 pub mod reserved;
 mod shard_map;
+mod shard_slots;
 mod shards;
 pub mod shared;
 mod slot;
@@ -87,7 +89,7 @@ mod value_type;
 mod version;
 
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
-pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace};
+pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace, is_staged};
 pub use encoding::VERSION;
 pub use error::{Error, Result};
 pub use mode::Mode;
@@ -103,6 +105,7 @@ pub use reconcile::{
 };
 pub use redis_view::{Endpoint, Outage, RedisView, ShardEntry, SlotsEntry};
 pub use shard_map::{ShardMap, Sharding};
+pub use shard_slots::ShardSlots;
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
 pub use slot::{Slot, crc16, hash_tag};
 pub use start::Start;

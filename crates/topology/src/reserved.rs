@@ -11,6 +11,10 @@ pub const FUNCTIONS: &[u8] = b"\0aryavarth\0functions";
 pub const FUNCTIONS_SETTING: &str = "functions";
 /// The setting of the topology with the Redis that a cluster follows.
 pub const REPLICA_OF_SETTING: &str = "replica-of";
+/// The state of a replacement of all data on a single server. It is in the staged twin of database 0.
+pub const REPLACEMENT: &[u8] = b"\0aryavarth\0replacement";
+/// The setting of the topology with that state in a cluster.
+pub const REPLACEMENT_SETTING: &str = "replacement";
 /// The setting of the topology with the [cluster-wide settings and users](crate::shared).
 pub const SHARED_SETTING: &str = "shared";
 

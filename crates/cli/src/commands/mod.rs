@@ -43,7 +43,9 @@ use crate::output::{Output, Style};
 use crate::remote::{
     Address, ClusterIngest, Endpoint, NodeAddress, RemoteIngest, RemoteStore, warn_of_password,
 };
-use crate::store::{Directory, Ingest, Store, interrupt_changes, is_of_cluster};
+use crate::store::{
+    Directory, Ingest, Store, interrupt_changes, is_of_cluster, refuse_half_replaced,
+};
 
 pub enum Location {
     Directory(PathBuf),
@@ -149,6 +151,10 @@ impl Context {
 
     /// Uses the keyspace that the user named. Fails with [`Exit::NotFound`] if there is none.
     pub fn select(&self, store: KvStore) -> Result<Directory> {
+        // One keyspace can be read, so that the data can be rescued if no server starts.
+        if self.keyspace.is_none() || self.may_write() {
+            refuse_half_replaced(&store)?;
+        }
         Directory::new(store, self.keyspace.as_deref())
     }
 

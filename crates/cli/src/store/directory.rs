@@ -1,8 +1,9 @@
 //! A store in a directory, and the keyspace that the command uses.
 
 use aryavarth::{Keyspace, KeyspaceInfo, KvStore};
-use aryavarth_topology::reserved::{FUNCTIONS, changes_head};
-use aryavarth_topology::{CHANGES, ShardId};
+use aryavarth_topology::replacement::Phase;
+use aryavarth_topology::reserved::{FUNCTIONS, REPLACEMENT, REPLACEMENT_SETTING, changes_head};
+use aryavarth_topology::{CHANGES, Database, ShardId, Topology};
 use aryavarth_values::rdb;
 
 use super::large_collections::LargeCollections;
@@ -44,9 +45,10 @@ impl Directory {
         Ok(self.store.set(FUNCTIONS, payload)?)
     }
 
-    /// All keyspaces but those that a server creates for large collections and for changes.
+    /// All keyspaces but those that a server creates for large collections, changes and staged data.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         let all = self.store.keyspaces().into_iter();
+        let all = all.filter(|it| Database::staged_with_name(&it.name).is_none());
         let is_of_changes = |name: &str| name == CHANGES.name && changes(&self.store).is_some();
         all.filter(|it| !self.large_collections.are_in(&it.name) && !is_of_changes(&it.name))
             .collect()
@@ -67,6 +69,32 @@ pub fn interrupt_changes(store: &KvStore) -> Result<()> {
         keyspace.remove(changes_head(ShardId(1)))?;
     }
     Ok(())
+}
+
+/// The topology as a node of a cluster knew it last. `None` if the directory has no copy of it.
+#[allow(clippy::disallowed_methods, reason = "the file is no part of the store")]
+pub fn saved_topology(store: &KvStore) -> Option<Topology> {
+    Topology::decode(&std::fs::read(store.directory().join("cluster.topology")).ok()?).ok()
+}
+
+/// Fails if a server was stopped after it had begun to remove its old data, and before the new data was in place.
+pub fn refuse_half_replaced(store: &KvStore) -> Result<()> {
+    let name = Database::FIRST.staged().keyspace_name();
+    let Some(known) = store.keyspaces().into_iter().find(|it| it.name == name) else {
+        return Ok(());
+    };
+    let mark = match saved_topology(store) {
+        Some(topology) => topology.settings().get(REPLACEMENT_SETTING).cloned().map(Vec::from),
+        None => store.keyspace(&name, known.kind)?.get(REPLACEMENT)?,
+    };
+    if !mark.as_deref().and_then(Phase::of_mark).is_some_and(Phase::is_committed) {
+        return Ok(());
+    }
+    let text = format!(
+        "The server of {} was stopped while it replaced its data: start it, and it completes the replacement",
+        store.directory().display()
+    );
+    Err(Failure::new(Exit::Refused, text))
 }
 
 pub fn no_keyspace(name: &str) -> Failure {

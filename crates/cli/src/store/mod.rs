@@ -17,7 +17,9 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_values::types;
 
-pub use directory::{Directory, interrupt_changes, no_keyspace};
+pub use directory::{
+    Directory, interrupt_changes, no_keyspace, refuse_half_replaced, saved_topology,
+};
 pub use ingest::{Batch, Ingest, Outcome, Refused};
 use large_collections::refuse;
 pub use large_collections::{LargeCollections, dump_failure};

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
 use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, split};
-use aryavarth_topology::{CHANGES, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone};
+use aryavarth_topology::{
+    CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -183,6 +185,7 @@ impl HeartbeatSender {
         let own = own.filter(|key| is_here(key)).count() + usize::from(is_here(TOPOLOGY));
         let keyspaces = store.keyspaces().into_iter();
         let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
+        let keyspaces = keyspaces.filter(|it| Database::staged_with_name(&it.name).is_none());
         let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
         keys.saturating_sub(own as u64)
     }

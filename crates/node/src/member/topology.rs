@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::{Basis, EntryIndex, Error, Group, Roster};
-use aryavarth_topology::reserved::{FUNCTIONS_SETTING, SHARED_SETTING};
+use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
 use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Topology};
 use tokio::time::Instant;
 
@@ -127,6 +127,11 @@ impl Member {
                 // The code of functions is the users'.
                 Change::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "functions changed");
+                }
+                Change::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
+                    let phase =
+                        value.as_ref().and_then(|it| it.split(' ').next()).unwrap_or("ended");
+                    tracing::info!(epoch = topology.epoch().0, phase, "replacement of the data");
                 }
                 // The value has digests of passwords.
                 Change::SetSetting { name, .. } if name == SHARED_SETTING => {

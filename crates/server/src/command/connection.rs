@@ -309,7 +309,7 @@ fn quit(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
 /// `SELECT index`
 fn select(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let database = databases::parse(cx.server(), &args[1])?;
-    cx.session.select(database);
+    cx.session.select(cx.session.database.select(database));
     reply.ok();
     Ok(())
 }

@@ -21,7 +21,7 @@ use super::list::{items, lpos, moves};
 use super::scripting::functions;
 use super::server::{
     acl, changes, config, databases, debug, flush, followers, info, introspection, latency,
-    lifecycle, memory, modules, monitor, replicaof, size, slowlog, sync,
+    lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
 };
 use super::string::{compare, counters, lcs, substrings, whole};
 use super::{
@@ -109,6 +109,7 @@ const FAMILIES: &[Family] = &[
     family("server", "", latency::COMMANDS),
     family("server", "", modules::COMMANDS),
     family("server", "", followers::COMMANDS),
+    family("server", "", replace_data::COMMANDS),
     family("server", "", replicaof::COMMANDS),
     family("server", "", monitor::COMMANDS),
     family("server", "", lifecycle::COMMANDS),

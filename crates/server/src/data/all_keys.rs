@@ -3,6 +3,7 @@
 mod count;
 mod random;
 mod remove;
+mod rewrite;
 mod scan;
 mod slot;
 
@@ -14,7 +15,8 @@ use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 
 pub(crate) use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
 pub(crate) use self::random::show_random;
-pub(crate) use self::remove::{remove, remove_in_transaction, remove_of_shards};
+pub(crate) use self::remove::{remove, remove_in_transaction, remove_led, remove_of_shards};
+pub(crate) use self::rewrite::{Led, all_shards};
 pub(crate) use self::scan::{Matches, Scan, Types, show_matching, show_page};
 pub(crate) use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::clients::Client;

@@ -61,7 +61,7 @@ pub(crate) struct OpenChange {
 /// Whether changes are described.
 #[inline]
 pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
-    cx.server().write_queues.observed().wants_descriptions()
+    cx.server().write_queues.observed().wants_descriptions() && !cx.turn.database.is_staged()
 }
 
 impl Change {

@@ -135,7 +135,7 @@ fn copy_all(
                 && check_size(batch).is_ok()
                 && keys.insert(entry.key.to_vec())
             {
-                copy(&entry, to, batch);
+                copy_entry(&entry, to, batch);
             }
         })?;
         scanned.corruption.map_or(Ok(()), Err)?;
@@ -145,12 +145,13 @@ fn copy_all(
     Ok(keys)
 }
 
-fn copy(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
+/// Adds a key to another keyspace, which then owns the elements of its collection. The value is the last operation.
+pub(crate) fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
     let EntryRef { key, value, tag, expires_at, .. } = *entry;
-    batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
     if let Some(id) = CollectionId::of_record(tag, value) {
         batch.in_keyspace(ELEMENTS.number).set(id.key(Part::Owner, &[]), owner(to, key));
     }
+    batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
 }
 
 fn check_size(batch: &WriteBatch) -> CommandResult {

@@ -117,7 +117,7 @@ impl<'s> Turn<'s> {
         Turn {
             server,
             reader: server.store.reader(),
-            clock: match server.replica.refuses_writes_of(sender) {
+            clock: match server.replica.refuses_writes() && !sender.is_trusted() {
                 true => ReadClock::Running,
                 false => ReadClock::Expiry,
             },

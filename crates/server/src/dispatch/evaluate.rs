@@ -19,9 +19,7 @@ use crate::command::lookup::resolve;
 use crate::command::{Command, pubsub};
 use crate::data::context::{After, Context, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
-use crate::error::{
-    CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA,
-};
+use crate::error::{CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY};
 use crate::metrics::Outcome;
 use crate::net::{MAX_FETCHES, Output};
 use crate::resp::{Args, OwnedRequest, Reply};
@@ -224,10 +222,10 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &LOADING);
             return Err(Flow::Next);
         }
-        if self.server.replica.refuses_writes_of(session.sender)
-            && spec.flags.contains(Flags::WRITE)
+        if spec.flags.contains(Flags::WRITE)
+            && let Err(error) = self.server.check_writable(session.sender)
         {
-            self.reject(session, output, Some(spec), &READ_ONLY_REPLICA);
+            self.reject(session, output, Some(spec), &error);
             return Err(Flow::Next);
         }
         if self.server.lacks_replicas()

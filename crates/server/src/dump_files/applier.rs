@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Database;
 
 use super::own_connection::OwnConnection;
 use crate::server::Server;
@@ -89,7 +90,12 @@ impl<'d> Applier<'d> {
     /// # Errors
     /// If there are too many open files.
     pub fn open(server: &Arc<Server>) -> io::Result<Applier<'d>> {
-        let connection = OwnConnection::open(server)?;
+        Applier::open_in(server, Database::FIRST)
+    }
+
+    /// As [`open`](Applier::open), beginning in another database.
+    pub fn open_in(server: &Arc<Server>, database: Database) -> io::Result<Applier<'d>> {
+        let connection = OwnConnection::open(server, database)?;
         Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
     }
 
@@ -114,6 +120,14 @@ impl<'d> Applier<'d> {
         let count = read(&mut self.batch)?;
         self.offsets.extend((0..count).map(|_| offset));
         Ok(count)
+    }
+
+    /// Drops the commands that were not sent, and waits for the others.
+    pub fn abandon(&mut self) {
+        // Their outcome no longer matters.
+        let _ = self.destination.refusals(0);
+        self.batch.clear();
+        self.offsets.clear();
     }
 
     /// Whether the batch is long enough to be sent.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_resp::{ReplyDecoder, Value};
+use aryavarth_topology::Database;
 
 use crate::clients::Origin;
 use crate::net::handle::Message;
@@ -23,7 +24,7 @@ impl OwnConnection {
     ///
     /// # Errors
     /// If there are too many open files.
-    pub fn open(server: &Arc<Server>) -> io::Result<OwnConnection> {
+    pub fn open(server: &Arc<Server>, database: Database) -> io::Result<OwnConnection> {
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;
         let workers = server.workers().iter();
@@ -31,7 +32,7 @@ impl OwnConnection {
         let worker = worker.ok_or(io::ErrorKind::NotConnected)?;
         worker.connections().fetch_add(1, Ordering::Relaxed);
         let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
-        worker.send(Message::Connection(socket, Origin::Server));
+        worker.send(Message::Connection(socket, Origin::Server(database)));
         Ok(OwnConnection { stream: BufReader::new(ours), decoder: ReplyDecoder::default() })
     }
 

@@ -13,8 +13,8 @@ use std::borrow::Cow;
 
 use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, WriteBatch};
 use aryavarth_resp::cmd;
-use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
+use aryavarth_topology::{ELEMENTS, is_staged};
 
 use super::backlog::Backlog;
 use super::records;
@@ -45,6 +45,7 @@ pub(crate) fn changes<'n>(
                 add_records(&mut changes, next..*operation)?;
                 next = operation + 1;
             }
+            Note::Changed { keyspace, .. } if is_staged(*keyspace) => {}
             Note::Changed { .. } => uncovered_collections += 1,
             Note::CoveredElements => uncovered_collections -= 1,
             Note::Undescribed => return None,
@@ -62,7 +63,8 @@ fn add_record(
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
     // Elements become visible by a root or by `Note::Changed`. Others are garbage that is removed.
-    if keyspace == ELEMENTS.number {
+    // Staged keys become visible when they are moved.
+    if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
     }
     if key == FUNCTIONS {

@@ -24,7 +24,7 @@ impl Notifier {
         database: Database,
         key: &[u8],
     ) {
-        if self.events().wants(class) {
+        if self.events().wants(class) && !database.is_staged() {
             notes.push(Note::Event { class, event, database, key: key.into() });
         }
     }

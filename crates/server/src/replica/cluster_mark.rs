@@ -1,12 +1,11 @@
-//! What a cluster follows: a [`Mark`] in its topology, which all nodes get.
+//! What a cluster follows: a mark in its topology, which all nodes get.
 
 use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 
-use super::Following;
-use super::mark::{Mark, Standing};
+use super::{Following, Source};
 use crate::cluster::Clustered;
 use crate::error::{CommandError, CommandResult};
 use crate::server::replicated::SHARD;
@@ -18,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterMark {
-    pub mark: Mark,
+    pub source: Source,
     pub pace: Pace,
 }
 
@@ -44,12 +43,13 @@ impl ClusterMark {
     fn parse(text: &str) -> Option<ClusterMark> {
         let word = text.lines().find_map(|line| line.strip_prefix("pace "))?;
         let (pace, _) = WORDS.into_iter().find(|(_, known)| *known == word)?;
-        Some(ClusterMark { mark: Mark::parse(text)?, pace })
+        let source = text.lines().find_map(|line| line.strip_prefix("source "))?;
+        Some(ClusterMark { source: Source::parse(source)?, pace })
     }
 
     fn text(&self) -> String {
         let word = WORDS.iter().find(|(pace, _)| *pace == self.pace).map_or("", |(_, word)| word);
-        format!("{}pace {word}\n", self.mark.text())
+        format!("source {} {}\npace {word}\n", self.source.host, self.source.port)
     }
 }
 
@@ -79,23 +79,9 @@ pub(super) fn leads(cluster: &Clustered, term: Option<Term>) -> bool {
     cluster.shards.of(SHARD).lease().is_some_and(|lease| Some(lease.term) == term)
 }
 
-/// Records what the data is.
-///
-/// # Errors
-/// As [`update`], and if the cluster no longer follows this source by way of this node.
-pub(super) fn set_standing(
-    cluster: &Clustered,
-    following: &Following,
-    standing: Standing,
-) -> CommandResult {
-    update(cluster, |old| {
-        // A load that has begun counts also if the operator has given another order meanwhile.
-        let is_wanted =
-            |old: &ClusterMark| old.mark.source == following.source && old.pace != Pace::Ending;
-        let old = old.filter(|old| standing == Standing::Whole || is_wanted(old));
-        let old = old.filter(|_| leads(cluster, following.term));
-        let old = old.ok_or(CommandError::text("ERR this node no longer follows the source"))?;
-        let pace = if old.pace == Pace::Ending { old.pace } else { Pace::Behind };
-        Ok(Some(ClusterMark { mark: Mark { standing, ..old.mark }, pace }))
-    })
+/// Whether the cluster still follows this source by way of this node.
+pub(super) fn is_followed(cluster: &Clustered, following: &Following) -> bool {
+    let is_wanted =
+        |mark: ClusterMark| mark.source == following.source && mark.pace != Pace::Ending;
+    ClusterMark::of(cluster).is_some_and(is_wanted) && leads(cluster, following.term)
 }

@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_resp::cmd;
+use aryavarth_topology::Database;
 
 use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Length, Link};
 use super::round::Round;
-use super::shards::Shards;
-use super::{EndSignal, LinkState, Master, spool};
+use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::config::Switch;
 use crate::dump_files::{Applier, Refused};
+use crate::replay::{self, Duty};
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
 use crate::value::rdb::SnapshotError;
@@ -91,42 +92,33 @@ pub(super) struct Follower<'r> {
     position: Option<Position<'r>>,
 }
 
-/// Removes all data.
-///
-/// # Errors
-/// If the server stops, or refuses it.
-pub(super) fn remove_all(
-    server: &Arc<Server>,
-    end: &EndSignal,
+/// The duty of the node that follows a source.
+struct AsReplica<'r> {
+    server: &'r Server,
+    master: &'r Master,
     term: Option<Term>,
-) -> Result<(), Failure> {
-    let mut applier = open_applier(server, end, term)?;
-    applier.add(&cmd("FUNCTION").arg("FLUSH"), 0);
-    applier.add(&cmd("FLUSHALL"), 0);
-    let refused = applier.flush(0)?.pop();
-    refused.map_or(Ok(()), |it| Err(Failure::Broken(format!("old data not removed: {}", it.error))))
 }
 
-fn open_applier<'s>(
-    server: &'s Arc<Server>,
-    end: &'s EndSignal,
-    term: Option<Term>,
-) -> io::Result<Applier<'s>> {
-    match server.cluster.as_ref().filter(|_| server.is_sharded()) {
-        Some(cluster) => Ok(Applier::to(Shards::open(server, cluster, end, term)?)),
-        None => Applier::open(server),
+impl Duty for AsReplica<'_> {
+    fn check(&self) -> Result<(), String> {
+        match self.server.cluster.as_ref().is_none_or(|it| cluster_mark::leads(it, self.term)) {
+            true => Ok(()),
+            false => Err("this node does not lead shard 1".to_owned()),
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.master.end.is_given()
     }
 }
 
-/// Sends the batch, and waits until at most `in_flight` batches are not applied. Fails if a command was
-/// refused, unless the operator skips such commands.
-pub(super) fn flush(
+/// Checks the outcome of a flush. Fails if a command was refused, unless the operator skips such commands.
+pub(super) fn check_flush(
     server: &Server,
-    applier: &mut Applier<'_>,
-    in_flight: usize,
+    outcome: io::Result<Vec<Refused>>,
 ) -> Result<(), Failure> {
     let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
-    let refused = applier.flush(in_flight).map_err(unknown)?;
+    let refused = outcome.map_err(unknown)?;
     match refused.iter().find(|refused| !refused.is_lasting()) {
         Some(refused) => Err(unknown(io::Error::other(refused.error.clone()))),
         None => check(server, &refused),
@@ -160,12 +152,8 @@ impl<'r> Follower<'r> {
             self.master.set_link(LinkState::Broken);
             match outcome {
                 _ if self.master.end.is_given() => return Ok(()),
-                // The next round completes the load, also without the source.
-                Err(Failure::Broken(error))
-                    if spool::is_committed(&self.round.server.config.current().dir) =>
-                {
-                    return Err(Failure::Differs(error));
-                }
+                // The end of the round discards what is staged.
+                Err(error) if self.round.is_loading() => return Err(error),
                 Err(Failure::Broken(error)) => {
                     let (source, again_after) = (self.master.address(), PAUSE.as_secs());
                     tracing::warn!(%source, error, again_after, "source lost");
@@ -219,20 +207,19 @@ impl<'r> Follower<'r> {
     /// Receives the snapshot, and then replaces the data by it.
     fn load(&mut self, input: &mut Input) -> Result<Applier<'r>, Failure> {
         let (server, master) = (self.round.server, self.master);
-        spool::recover(server)?;
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
         let bytes = if let Length::Bytes(bytes) = length { Some(bytes) } else { None };
         tracing::info!(source = %master.address(), bytes, "receiving the snapshot of a Redis");
         input.get_mut().set_beat(Beat::Line);
-        let file = self.round.spool.receive(server, self.number, (input, length))?;
         self.has_had_snapshot = true;
-        // The load goes on if the master has left.
-        let mut heartbeat = || _ = input.get_mut().send_beat();
-        self.round.begin_snapshot(master, &mut heartbeat)?;
-        let mut applier = open_applier(server, &master.end, self.round.following.term)?;
-        spool::load(server, file, &mut applier, heartbeat)?;
-        self.round.end_snapshot(master)?;
+        let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_beat())?;
+        let database = snapshot::stage(server, &staging, (input, length))?;
+        // The replacement goes on if the master has left.
+        self.round.end_snapshot(master, || _ = input.get_mut().send_beat())?;
+        let duty = AsReplica { server, master, term: self.round.following.term };
+        let mut applier = replay::applier(server, Database::FIRST, duty)?;
+        applier.add(&cmd("SELECT").number(database), 0);
         Ok(applier)
     }
 
@@ -328,7 +315,7 @@ impl Stream<'_, '_> {
 
     /// Sends the batch, and waits until at most `in_flight` batches are not applied.
     fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
-        flush(self.server, &mut self.position.applier, in_flight)?;
+        check_flush(self.server, self.position.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
         self.note_applied(applied);

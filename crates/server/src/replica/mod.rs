@@ -7,29 +7,22 @@
 //!              ◀─ each second: how much of the stream is durable here
 //! ```
 //!
-//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Snapshots
-//! wait in the `spool` until they are complete. A single server follows what its setting `replicaof` says. A cluster
-//! has a `mark` in its topology, on which the `supervisor` of each node acts.
-//!
-//! Invariants:
-//! - The old data is removed only when all snapshots are on the disk, and were checked.
-//! - No client reads a snapshot before all of it is durable here, also after a restart.
+//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Their
+//! `snapshot`s are one [replacement](crate::replacement) of the data. A single server follows what its setting `replicaof`
+//! says. A cluster has a mark in its topology, on which the `supervisor` of each node acts.
 
 mod cluster_mark;
 mod discovery;
 mod expiry;
 mod follow;
 mod link;
-mod mark;
 mod round;
 pub(crate) mod sentinels;
-mod shards;
-mod spool;
+mod snapshot;
 pub(crate) mod supervisor;
 mod transport;
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -37,44 +30,17 @@ use std::thread::JoinHandle;
 use aryavarth::Term;
 
 use crate::clients::UnblockReply;
-use crate::config::Config;
 use crate::error::{CommandError, CommandResult, LOADING};
+use crate::replacement;
 use crate::server::Server;
-pub(crate) use crate::server::replica::{EndSignal, Following, LinkState, Master, Source};
+pub(crate) use crate::server::replica::{Following, LinkState, Master, Source};
 
-/// What a starting single server must load and follow.
-pub(crate) struct Resumed {
-    source: Option<Source>,
-    is_loading: bool,
-}
-
-/// `None` unless the setting `replicaof` names a source, or the load of a snapshot was interrupted.
-pub(crate) fn resumed(config: &Config, directory: &Path) -> Option<Resumed> {
-    let source = Source::parse(config.redis.named("replicaof"));
-    let is_loading = spool::is_committed(directory);
-    (source.is_some() || is_loading).then_some(Resumed { source, is_loading })
-}
-
-impl Resumed {
-    /// Called before clients are served.
-    pub fn prepare(&self, server: &Server) {
-        server.replica.refuses_writes.store(true, Ordering::Relaxed);
-        if self.is_loading {
-            server.loading.begin(0);
-        }
-    }
-
-    /// # Errors
-    /// If no thread can start, or a server without a source cannot complete its load.
-    pub fn follow(self, server: &Arc<Server>) -> io::Result<()> {
-        let mut thread = server.replica.thread.lock();
-        if let Some(source) = self.source {
-            return start(server, &mut thread, source, None);
-        }
-        spool::recover(server).map_err(io::Error::other)?;
-        accept_writes(server);
-        Ok(())
-    }
+/// Follows the source of a single server that starts.
+///
+/// # Errors
+/// If no thread can start.
+pub(crate) fn resume(server: &Arc<Server>, source: Source) -> io::Result<()> {
+    start(server, &mut server.replica.thread.lock(), source, None)
 }
 
 fn start(
@@ -108,7 +74,7 @@ const INCOMPLETE: CommandError = CommandError::text(
 );
 
 /// # Errors
-/// If a load cannot be completed, or the data of a Redis is being loaded from files.
+/// If the data of a Redis is being loaded from files.
 pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
     match (&server.cluster, order) {
         (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
@@ -138,10 +104,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
         return Err(INCOMPLETE);
     }
     server.replica.stop_locked(&mut thread);
-    if let Err(error) = spool::recover(server) {
-        start(server, &mut thread, before.source.clone(), None).map_err(CommandError::because)?;
-        return Err(CommandError::because(error));
-    }
+    replacement::await_discarded(server);
     server.config.set_replicaof("");
     *server.replica.following.lock() = None;
     accept_writes(server);

@@ -5,40 +5,40 @@
 //!                              this thread: failovers of the source, the expiry clock
 //! ```
 //!
-//! The old data is removed once the snapshots of all masters have arrived. So a cluster with one master that
+//! The snapshots of all masters replace the data together. So a cluster with one master that
 //! needs a new snapshot sends all of them again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::discovery::{Discovery, Masters};
-use super::follow::{Failure, Follower, PAUSE, remove_all};
-use super::mark::Standing;
-use super::spool::{self, Spool};
+use super::follow::{Failure, Follower, PAUSE};
 use super::{Following, Master, cluster_mark, expiry};
 use crate::clock;
+use crate::replacement;
 use crate::server::Server;
+use crate::session::staging::Staging;
 
 /// Longest time between two rounds after the data was refused. It begins with [`PAUSE`] and doubles.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// Interval at which the expiry clock advances.
 const TICK: Duration = Duration::from_millis(50);
-/// Time for the other nodes of a cluster to learn that a snapshot begins, and for their last writes.
-const NEWS_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Round<'s> {
     pub server: &'s Arc<Server>,
     pub following: &'s Following,
     /// Number of masters.
     pub masters: usize,
-    pub spool: Spool,
-    /// Number of snapshots that are in the spool.
-    arrived: AtomicUsize,
-    /// Number of snapshots that were not loaded yet. `None` before the first one begins.
-    missing: Mutex<Option<usize>>,
+    /// The replacement by the snapshots that are arriving.
+    snapshots: Mutex<Option<Snapshots>>,
+}
+
+struct Snapshots {
+    staging: Arc<Staging>,
+    /// Number of masters whose snapshot is not staged yet.
+    missing: usize,
 }
 
 /// Follows the source until the thread must end.
@@ -48,11 +48,10 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     server.jobs.writers().await_end();
     while !following.end.is_given() {
         let config = server.config.current();
-        let masters = spool::recover(server).and_then(|()| discovery.masters(&config));
+        let masters = discovery.masters(&config);
         let outcome = masters.and_then(|masters| {
-            let (spool, (arrived, missing)) = (Spool::new(&config.dir), Default::default());
             let round =
-                Round { server, following, masters: masters.len(), spool, arrived, missing };
+                Round { server, following, masters: masters.len(), snapshots: Mutex::default() };
             round.follow(masters, &mut discovery)
         });
         let Err(error) = outcome else { return };
@@ -123,65 +122,67 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Called when a snapshot is in the spool. Waits for those of the other masters, and removes all data.
+    /// Called when a snapshot begins to arrive. The first one begins the replacement.
     ///
     /// # Errors
-    /// If the round ends first, or the data cannot be removed.
+    /// If the round ends first, or the cluster has no majority.
     pub fn begin_snapshot(
         &self,
         master: &Master,
         mut heartbeat: impl FnMut(),
-    ) -> Result<(), Failure> {
-        self.arrived.fetch_add(1, Ordering::Relaxed);
-        while self.arrived.load(Ordering::Relaxed) < self.masters {
+    ) -> Result<Arc<Staging>, Failure> {
+        let mut snapshots = self.snapshots.lock();
+        if let Some(snapshots) = &*snapshots {
+            return Ok(Arc::clone(&snapshots.staging));
+        }
+        let staging = replacement::new_staging();
+        let keeps_waiting = || {
             heartbeat();
-            if master.end.pause(TICK) {
-                return Err(Failure::Outdated("a master of its cluster has sent no snapshot"));
-            }
-        }
-        let (server, mut missing) = (self.server, self.missing.lock());
-        if missing.is_none() || self.masters == 1 {
-            self.mark(Standing::Partial)?;
-            if server.cluster.is_some() {
-                std::thread::sleep(NEWS_DELAY);
-            }
-            server.loading.begin(0);
-            server.feed.restart("this server loads a snapshot");
-            remove_all(server, &master.end, self.following.term)?;
-            *missing = Some(self.masters);
-        }
-        Ok(())
+            !master.end.is_given()
+        };
+        replacement::begin(self.server, &staging, keeps_waiting)
+            .map_err(|error| Failure::Broken(error.to_string()))?;
+        *snapshots = Some(Snapshots { staging: Arc::clone(&staging), missing: self.masters });
+        Ok(staging)
     }
 
-    /// Called when a snapshot was applied. After the last one, clients can read.
+    /// Called when a snapshot is staged. Returns when the snapshots of all masters have replaced the data.
     ///
     /// # Errors
-    /// If that cannot be made durable.
-    pub fn end_snapshot(&self, master: &Master) -> Result<(), Failure> {
-        let (server, mut missing) = (self.server, self.missing.lock());
-        *missing = missing.map(|missing| missing.saturating_sub(1));
-        if *missing != Some(0) {
+    /// If the round ends first, or the replacement fails.
+    pub fn end_snapshot(
+        &self,
+        master: &Master,
+        mut heartbeat: impl FnMut(),
+    ) -> Result<(), Failure> {
+        let complete = self.snapshots.lock().as_mut().and_then(|snapshots| {
+            snapshots.missing -= 1;
+            (snapshots.missing == 0).then(|| Arc::clone(&snapshots.staging))
+        });
+        let Some(staging) = complete else {
+            while self.snapshots.lock().is_some() {
+                heartbeat();
+                if master.end.pause(TICK) {
+                    return Err(Failure::Outdated("a master of its cluster has sent no snapshot"));
+                }
+            }
             return Ok(());
+        };
+        // Clients may have written before the replacement began, if another node has ended the following.
+        let cluster = self.server.cluster.as_ref();
+        if cluster.is_some_and(|cluster| !cluster_mark::is_followed(cluster, self.following)) {
+            return Err(Failure::Outdated("this node no longer follows it"));
         }
-        server.store.sync().map_err(|error| Failure::Broken(error.to_string()))?;
-        self.mark(Standing::Whole)?;
-        self.spool.finish()?;
-        let (keys, seconds) = (server.databases.key_count(), server.loading.seconds());
-        tracing::info!(source = %self.following.source, keys, seconds, "snapshot loaded: following");
-        match server.cluster {
-            // The supervisor ends it, as on all nodes.
-            Some(_) => while server.loading.is_active() && !master.end.pause(TICK / 10) {},
-            None => server.loading.end(),
-        }
+        replacement::commit(self.server, &staging, heartbeat)
+            .map_err(|error| Failure::Differs(format!("its snapshot is refused: {error}")))?;
+        *self.snapshots.lock() = None;
+        let keys = self.server.databases.key_count();
+        tracing::info!(source = %self.following.source, keys, "snapshot loaded: following");
         Ok(())
     }
 
-    fn mark(&self, standing: Standing) -> Result<(), Failure> {
-        match (&self.server.cluster, standing) {
-            (Some(cluster), _) => cluster_mark::set_standing(cluster, self.following, standing)
-                .map_err(|error| Failure::Broken(error.to_string())),
-            (None, Standing::Partial) => Ok(self.spool.commit()?),
-            (None, Standing::Whole) => Ok(()),
-        }
+    /// Whether a snapshot has begun, and has not replaced the data.
+    pub fn is_loading(&self) -> bool {
+        self.snapshots.lock().is_some()
     }
 }

@@ -2,7 +2,7 @@
 //! [mark of the cluster](super::cluster_mark).
 //!
 //! ```text
-//!  all nodes               refuse writes; answer -LOADING while the data is partial; hold the expiry clock
+//!  all nodes               refuse writes; hold the expiry clock
 //!  the leader of shard 1   follows the source, and writes to all shards
 //! ```
 //!
@@ -16,12 +16,11 @@ use std::time::Duration;
 use aryavarth::Term;
 
 use super::cluster_mark::{self, ClusterMark, Pace};
-use super::follow::remove_all;
-use super::mark::{Mark, Standing};
-use super::{EndSignal, INCOMPLETE, Order, Source, expiry};
+use super::{INCOMPLETE, Order, Source, expiry};
 use crate::clock;
 use crate::cluster::Clustered;
 use crate::error::{CommandError, CommandResult};
+use crate::replacement;
 use crate::server::Server;
 use crate::server::replicated::Leadership;
 
@@ -67,18 +66,15 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// If the cluster has no majority, or the node that follows takes long to end.
 pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
     cluster_mark::update(cluster, |old| match (old, order.clone()) {
-        (Some(old), Order::EndIfWhole) if old.mark.standing == Standing::Partial => Err(INCOMPLETE),
+        (Some(_), Order::EndIfWhole) if replacement::is_running(server) => Err(INCOMPLETE),
         (old, Order::End | Order::EndIfWhole) => {
             Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
         }
         (Some(old), _) if old.pace == Pace::Ending => Err(CommandError::text(
             "TRYAGAIN An earlier REPLICAOF NO ONE has not ended yet; nothing was done",
         )),
-        (Some(old), Order::Follow(source)) if old.mark.source == source => Ok(Some(old)),
-        (old, Order::Follow(source)) => {
-            let standing = old.map_or(Standing::Whole, |old| old.mark.standing);
-            Ok(Some(ClusterMark { mark: Mark { source, standing }, pace: Pace::Behind }))
-        }
+        (Some(old), Order::Follow(source)) if old.source == source => Ok(Some(old)),
+        (_, Order::Follow(source)) => Ok(Some(ClusterMark { source, pace: Pace::Behind })),
     })?;
     let deadline = clock::monotonic() + PATIENCE;
     let has_effect = || match order {
@@ -105,26 +101,20 @@ impl Supervisor<'_> {
         let Some(shared) = ClusterMark::of(self.cluster) else {
             if server.replica.refuses_writes() {
                 self.assign(None);
-                server.loading.end();
                 super::accept_writes(server);
                 tracing::info!("independent: clients can write");
             }
             return IDLE_TICK;
         };
-        match (shared.mark.standing, server.loading.is_active()) {
-            (Standing::Partial, false) => server.loading.begin(0),
-            (Standing::Whole, true) => server.loading.end(),
-            _ => {}
-        }
         let term = self.leadership.term();
         let duty = term.filter(|_| shared.pace != Pace::Ending);
-        self.assign(duty.map(|term| (shared.mark.source.clone(), term)));
+        self.assign(duty.map(|term| (shared.source.clone(), term)));
         if !server.replica.refuses_writes() {
             expiry::hold(&server.store);
-            super::refuse_writes(server, &shared.mark.source);
+            super::refuse_writes(server, &shared.source);
         }
         let outcome = match (term, shared.pace) {
-            (Some(term), Pace::Ending) => self.end(term),
+            (Some(_), Pace::Ending) => self.end(&shared),
             (Some(_), _) => self.report_pace(&shared),
             (None, Pace::CaughtUp) => {
                 expiry::advance_behind_others(&server.store);
@@ -158,7 +148,7 @@ impl Supervisor<'_> {
         let has_caught_up =
             following.is_some_and(|it| expiry::has_caught_up(&self.server.store, &it));
         let pace = if has_caught_up { Pace::CaughtUp } else { Pace::Behind };
-        if pace == shared.pace || shared.mark.standing == Standing::Partial {
+        if pace == shared.pace {
             return Ok(());
         }
         let begun = clock::monotonic();
@@ -176,13 +166,10 @@ impl Supervisor<'_> {
     }
 
     /// Makes the cluster independent. No thread follows the source any more.
-    fn end(&self, term: Term) -> CommandResult {
-        // That thread may have completed a load just before it ended.
-        let Some(shared) = &ClusterMark::of(self.cluster) else { return Ok(()) };
-        if shared.mark.standing == Standing::Partial {
-            tracing::warn!(source = %shared.mark.source, "its snapshot was not complete: removed");
-            remove_all(self.server, &EndSignal::default(), Some(term))
-                .map_err(CommandError::because)?;
+    fn end(&self, shared: &ClusterMark) -> CommandResult {
+        // Clients can write only once a snapshot is discarded, or has replaced the data.
+        if replacement::is_running(self.server) {
+            return Ok(());
         }
         cluster_mark::update(self.cluster, |old| Ok(old.filter(|old| old != shared)))
     }

@@ -22,7 +22,7 @@ use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
 use crate::data::context::{After, Context};
 use crate::data::turn::Source;
-use crate::error::{CommandError, CommandResult, NO_REPLICAS, READ_ONLY_REPLICA};
+use crate::error::{CommandError, CommandResult, NO_REPLICAS};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
@@ -80,9 +80,11 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     // It was begun before the server became a replica.
-    if cx.server().replica.refuses_writes_of(cx.session.sender) && transaction.has(Flags::WRITE) {
+    if let Err(error) = cx.server().check_writable(cx.session.sender)
+        && transaction.has(Flags::WRITE)
+    {
         forget_watched(cx);
-        return Err(READ_ONLY_REPLICA);
+        return Err(error);
     }
     if cx.server().lacks_replicas()
         && !cx.session.sender.is_trusted()

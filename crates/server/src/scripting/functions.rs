@@ -14,7 +14,7 @@ use crate::resp::{OwnedRequest, Reply};
 use crate::value::rdb;
 
 /// Maximum size of all libraries, in bytes. In a cluster, the topology has a lower limit.
-const MAX_BYTES: usize = 16 << 20;
+pub(crate) const MAX_BYTES: usize = 16 << 20;
 /// How long a library may run while it is loaded.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 

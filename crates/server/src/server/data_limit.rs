@@ -219,6 +219,7 @@ pub(super) fn is_suspended(server: &Server) -> bool {
         topology_settings::get(cluster, REPLICA_OF_SETTING).is_some_and(|mark| !mark.is_empty())
     };
     server.loading.is_active()
+        || server.loading.is_replacing()
         || server.replica.refuses_writes()
         || server.cluster.as_ref().is_some_and(is_followed)
 }

@@ -279,7 +279,8 @@ fn named(member: &Member, replies: &str) -> Option<NodeId> {
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
     let Some(received) = decode(body) else { return Bytes::new() };
     let Received { protocol, database, user, requests, understands_retry } = received;
-    if server.databases.find(i64::from(database.0)).is_none() {
+    let selected = if user.is_none() { database.unstaged() } else { database };
+    if server.databases.find(i64::from(selected.0)).is_none() {
         return Bytes::from_static(
             b"-ERR DB index is out of range: give all nodes the same setting `databases`\r\n",
         );

@@ -1,11 +1,22 @@
-//! The progress of loading the data of a Redis. Clients get `-LOADING` until it ends.
+//! The progress of loading the files of a Redis, or of a replacement of all data, and what clients may do meanwhile.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use crate::clock;
+use crate::session::staging::Staging;
+
+/// What clients may do with the data during a replacement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    #[default]
+    Full,
+    ReadOnly,
+    /// They get `-LOADING`.
+    None,
+}
 
 #[derive(Debug, Default)]
 pub struct Loading {
@@ -18,6 +29,13 @@ pub struct Loading {
     pub began: AtomicU64,
     /// Called at the end.
     at_end: Mutex<Option<fn()>>,
+    access: Mutex<Access>,
+    /// Whether `access` is restricted, for workers.
+    is_replacing: AtomicBool,
+    /// The replacement whose data this server loads.
+    claimed: Mutex<Weak<Staging>>,
+    /// The mark of a replacement in the store of a single server.
+    pub stored_mark: Mutex<Option<String>>,
 }
 
 impl Loading {
@@ -26,10 +44,51 @@ impl Loading {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Refuses clients from now on.
-    pub fn begin(&self, total_bytes: u64) {
+    /// Whether writes of clients would be replaced.
+    #[inline]
+    pub fn is_replacing(&self) -> bool {
+        self.is_replacing.load(Ordering::Relaxed)
+    }
+
+    /// Gives clients the access that `current` returns. Returns whether they had full access until now, and lose it.
+    pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
+        let mut access = self.access.lock();
+        let (old, new) = (*access, current());
+        *access = new;
+        if new == Access::None && old != new {
+            self.begin(0);
+        }
+        self.is_replacing.store(new != Access::Full, Ordering::Relaxed);
+        if old == Access::None && old != new {
+            self.end();
+        }
+        old == Access::Full && old != new
+    }
+
+    /// Reserves the staged databases. Returns false if another replacement on this server has them.
+    pub fn claim(&self, staging: &Arc<Staging>) -> bool {
+        let mut claimed = self.claimed.lock();
+        let is_free = claimed.upgrade().is_none_or(|other| other.has_ended());
+        if is_free {
+            *claimed = Arc::downgrade(staging);
+            self.reset(0);
+        }
+        is_free
+    }
+
+    /// The replacement that has the staged databases.
+    pub fn claimed(&self) -> Option<Arc<Staging>> {
+        self.claimed.lock().upgrade().filter(|staging| !staging.has_ended())
+    }
+
+    fn reset(&self, total_bytes: u64) {
         self.total_bytes.store(total_bytes, Ordering::Relaxed);
         self.loaded_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Refuses clients from now on.
+    pub fn begin(&self, total_bytes: u64) {
+        self.reset(total_bytes);
         self.began.store(clock::wall().as_secs(), Ordering::Relaxed);
         self.is_active.store(true, Ordering::Relaxed);
     }

@@ -217,11 +217,11 @@ fn is_deleted(server: &Server, state: &mut State, id: CollectionId) -> Result<bo
     let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else {
         return Ok(is_same_leader(state));
     };
-    let Some(database) = server.databases.of_keyspace(keyspace) else { return Ok(false) };
+    let Some(of_key) = server.databases.numbered(keyspace) else { return Ok(false) };
     if state.find(keyspace, key).is_some() {
         return Ok(false);
     }
-    let reader = server.databases.keyspace(database).reader();
+    let reader = of_key.reader();
     let root = reader.read_expired(key, |entry| CollectionId::of_record(entry.tag, entry.value))?;
     Ok(root.flatten() != Some(id) && is_same_leader(state))
 }

@@ -11,7 +11,6 @@ use aryavarth::{Term, UnixMillis};
 use parking_lot::{Condvar, Mutex};
 
 use crate::clock;
-use crate::session::Sender;
 
 /// The address of a Redis. That of a Sentinel may name one of its masters: `name@host`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,12 +212,6 @@ impl Replica {
     #[inline]
     pub fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
-    }
-
-    /// Whether the writes of a session are refused. Those of the source come from this server or another node.
-    #[inline]
-    pub fn refuses_writes_of(&self, sender: Sender) -> bool {
-        self.refuses_writes() && !sender.is_trusted()
     }
 
     /// What the server follows.

@@ -88,6 +88,14 @@ impl Scope {
         }
     }
 
+    /// Whether no shard was split between two scopes.
+    pub(crate) fn has_same_shards(&self, other: &Scope) -> bool {
+        match (self, other) {
+            (Scope::Shards(one), Scope::Shards(other)) => one.map == other.map,
+            _ => self == other,
+        }
+    }
+
     /// Whether a key is included.
     #[inline]
     pub(crate) fn has(&self, key: &[u8]) -> bool {

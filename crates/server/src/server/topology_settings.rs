@@ -36,6 +36,16 @@ pub(crate) fn replace(
     Ok(())
 }
 
+/// Asks the leader of the meta group whether a setting has this value.
+///
+/// # Errors
+/// If it has another one, or the meta group has no leader.
+pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> CommandResult {
+    let (old, new) = (Some(value.clone()), Some(value));
+    let request = AdminRequest::SetSetting { name: name.to_owned(), old, new };
+    cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(CommandError::of_node)
+}
+
 /// Replaces a value by the one that `compute` returns. Starts again if another node has changed the
 /// value meanwhile, or this node did not know the newest one.
 ///

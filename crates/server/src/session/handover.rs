@@ -29,7 +29,7 @@ impl Handover {
         let origin = match &session.client.origin {
             Origin::Network { peer, local } => json!([peer.to_string(), local.to_string()]),
             Origin::File(path) => json!(path.to_string_lossy()),
-            Origin::Node(_) | Origin::Server => Value::Null,
+            Origin::Node(_) | Origin::Server(_) => Value::Null,
         };
         let names = session.client.names();
         let state = json!({

@@ -150,8 +150,9 @@ impl Connections {
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
         let mut session = Session::new(client, self.server.acl.default_login());
         session.closing = closing;
-        if matches!(session.client.origin, Origin::Server) {
+        if let Origin::Server(database) = session.client.origin {
             session.serve_server();
+            session.select(database);
         }
         if self.server.replicated.is_some()
             && self.server.config.current().replica_reads == ReplicaReads::Local

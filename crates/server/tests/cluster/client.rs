@@ -175,6 +175,7 @@ impl Client {
                     "MOVED" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MISCONF" | "IOERR" => {
                         address = self.another();
                     }
+                    "READONLY" => return Outcome::NotDone,
                     "UNKNOWN" => return Outcome::Unknown,
                     _ => panic!("{words:?}: {error}"),
                 },

@@ -40,6 +40,7 @@ mod ports;
 mod proxies;
 mod random_faults;
 mod redis_names;
+mod replacement;
 mod replicas;
 mod replicated;
 mod rolled_back_disks;

@@ -8,5 +8,6 @@ mod crash;
 mod damage;
 mod full_disk;
 mod machine;
+mod replacement;
 mod scripts;
 mod sync;

@@ -167,20 +167,21 @@ fn the_data_stays_if_the_source_dies_during_its_snapshot() {
 }
 
 #[test]
-fn a_restart_completes_an_interrupted_load_without_the_source() {
-    let directory = tempfile::tempdir().unwrap();
-    let service = Service::start_in(directory.path()).unwrap();
-    run(&mut client(&service), "SET half 1").unwrap();
-    service.end().unwrap();
-    let spool = directory.path().join("snapshots-to-load");
-    std::fs::create_dir(&spool).unwrap();
-    std::fs::write(spool.join("0.rdb"), snapshot()).unwrap();
-
-    let service = Service::start_in(directory.path()).unwrap();
+fn the_data_stays_if_the_server_refuses_a_part_of_the_snapshot() {
+    let service = Service::start(&[("max-key-length", "4")]);
+    let (listener, port) = source();
     let mut user = client(&service);
-    assert_eq!(run(&mut user, "DBSIZE").unwrap(), "int(11)");
-    assert_eq!(run(&mut user, "INCR half").unwrap(), "int(1)");
-    assert!(!spool.exists());
+    run(&mut user, "SET old 1").unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot);
+    let info = || run(&mut client(&service), "INFO replication").unwrap();
+    eventually("the snapshot is refused", || info().contains("refuses"));
+    assert_eq!(user.keys::<_, Vec<String>>("*").unwrap(), ["old"]);
+    run(&mut user, "REPLICAOF NO ONE").unwrap();
+    assert_eq!(run(&mut user, "INCR old").unwrap(), "int(2)");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The databases and functions of a directory or a server.
 
 use aryavarth::{Error, Keyspace, KvStore};
+use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
-use aryavarth_topology::{Database, Topology};
 
 use super::losses::Losses;
 use super::{Damage, OnDamage};
@@ -12,7 +12,7 @@ use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
 use crate::remote::RemoteStore;
 use crate::spelling::from_base64;
-use crate::store::{Detail, Directory, Flow, Query, Record, Span, is_of_cluster};
+use crate::store::{Detail, Directory, Flow, Query, Record, Span, is_of_cluster, saved_topology};
 
 /// Number of records between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
@@ -129,10 +129,8 @@ impl Source {
 }
 
 /// A cluster has its libraries in the topology. `None` if the node has no copy of that.
-#[allow(clippy::disallowed_methods, reason = "the file is no part of the store")]
 fn libraries_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
-    let saved = std::fs::read(store.directory().join("cluster.topology")).ok()?;
-    match Topology::decode(&saved).ok()?.settings().get(FUNCTIONS_SETTING) {
+    match saved_topology(store)?.settings().get(FUNCTIONS_SETTING) {
         Some(text) => from_base64(text.clone()).ok().map(Some),
         None => Some(None),
     }

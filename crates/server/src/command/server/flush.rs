@@ -1,7 +1,7 @@
 //! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database. Memory is freed quickly here, so
 //! `ASYNC` and `SYNC` are the same.
 
-use aryavarth_topology::{Database, ShardId};
+use aryavarth_topology::Database;
 
 use crate::command::definition::Command;
 use crate::command::keywords::is_flush_mode;
@@ -94,19 +94,16 @@ fn flush(
     })
 }
 
-/// `FLUSHALL SHARDS LOADING|FOLLOWING shard …` of the node that follows a Redis. Fails unless this node leads
-/// these shards, and knows that the cluster is in this state.
+/// `FLUSHALL SHARDS shard …` of the node that follows a Redis. Fails unless this node leads
+/// these shards, and knows that the cluster follows it.
 fn flush_shards(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let shard = |word| Some(ShardId(str::from_utf8(word).ok()?.parse().ok()?));
-    let shards: Option<Vec<ShardId>> = args.iter().skip(1).map(shard).collect();
-    let shards = shards.ok_or(CommandError::Syntax)?;
-    let server = cx.server();
-    if !server.replica.refuses_writes() || server.loading.is_active() != args.is(0, "LOADING") {
+    let shards: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
+    if !cx.server().replica.refuses_writes() {
         return Err(CommandError::text(
             "TRYAGAIN This node does not know yet what the cluster follows",
         ));

@@ -15,6 +15,7 @@ pub(super) mod lifecycle;
 pub(super) mod memory;
 pub(super) mod modules;
 pub(super) mod monitor;
+pub(super) mod replace_data;
 pub(super) mod replicaof;
 pub(super) mod size;
 pub(super) mod slowlog;

@@ -145,7 +145,9 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let Options { id, trim, policy, missing, producer, .. } = options;
     // Redis passes on a new entry with its id, and a duplicate with `*`, as a client sends it.
     let keeps_entry = || {
-        matches!(id, NewId::Given(_)) && cx.server().config.current().skip_unreadable == Switch::Yes
+        matches!(id, NewId::Given(_))
+            && cx.session.sender.is_trusted()
+            && cx.server().config.current().skip_unreadable == Switch::Yes
     };
     if producer.is_some() && !keeps_entry() {
         return Err(CommandError::text(NO_PRODUCERS));

@@ -11,9 +11,7 @@ use crate::clock;
 use crate::cluster::reserved;
 use crate::data::context::Context;
 use crate::data::turn::Source;
-use crate::error::{
-    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
-};
+use crate::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::detached::lock_records;
 use crate::run::{Entry, Resolver, denial};
@@ -152,8 +150,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if self.rights.is_readonly && (writes || spec.flags.contains(Flags::PUBSUB)) {
             return Err(READ_ONLY);
         }
-        if writes && self.cx.server().replica.refuses_writes_of(self.cx.session.sender) {
-            return Err(READ_ONLY_REPLICA);
+        if writes {
+            self.cx.server().check_writable(self.cx.session.sender)?;
         }
         if writes && !self.has_written {
             if self.cx.server().lacks_replicas() && !self.cx.session.sender.is_trusted() {

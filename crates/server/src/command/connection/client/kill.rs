@@ -117,7 +117,7 @@ fn parse_age(value: &[u8]) -> Result<Duration, CommandError> {
 fn kill_all(cx: &mut Context<'_, '_>, filter: &Filter) -> usize {
     let mut killed = 0;
     // The Sentinels of a followed Redis kill all normal clients of its replicas.
-    let is_own = |client: &Client| matches!(client.origin, Origin::Server);
+    let is_own = |client: &Client| matches!(client.origin, Origin::Server(_));
     for client in present(cx).iter().filter(|client| filter.matches(client) && !is_own(client)) {
         if client.id != cx.session.client.id {
             cx.server().kill(client);

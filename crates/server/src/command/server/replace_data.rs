@@ -1,0 +1,99 @@
+//! `REPLACEDATA`: replaces all keys and functions in one step, for `aryavarth restore`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock;
+use crate::command::definition::Command;
+use crate::data::context::Context;
+use crate::error::{CommandError, CommandResult, READ_ONLY_REPLICA};
+use crate::replacement::{self, Loader, step};
+use crate::resp::{Args, Reply};
+use crate::server::Server;
+use crate::session::Sender;
+use crate::session::staging::Staging;
+use crate::spec::arg;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
+    .arity(-2)
+    .flags("admin noscript no_multi")
+    .categories("keyspace write")
+    .docs(
+        "Loads new data beside the old data, and then replaces all keys and functions in one step",
+        "7.4.0",
+        "O(N) where N is the number of old and new keys",
+    )
+    .arguments(&[arg::one_of(
+        "action",
+        &[
+            arg::token("begin", "BEGIN"),
+            arg::string("commands").token("ADD"),
+            arg::token("commit", "COMMIT"),
+            arg::token("abort", "ABORT"),
+        ],
+    )])];
+
+/// How long `BEGIN` waits for the end of an earlier replacement.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NOT_BEGUN: CommandError =
+    CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
+
+/// `REPLACEDATA BEGIN|ADD commands|COMMIT|ABORT`, and `REPLACEDATA STEP phase shard …` of another node.
+fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let is = |word, length| args.is(1, word) && args.len() == length;
+    if cx.session.sender == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
+        let name = args[2].to_vec();
+        let shards: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
+        return cx.offload_ok(reply, move |server| step::run_named(server, &name, &shards));
+    }
+    if is("BEGIN", 2) {
+        return begin(cx, reply);
+    }
+    if is("ADD", 3) {
+        let (staging, commands) = (cx.session.staging.clone().ok_or(NOT_BEGUN)?, args[2].to_vec());
+        return cx.offload_ok(reply, move |server| {
+            add(server, &staging, &commands).inspect_err(|_| replacement::abort(server, &staging))
+        });
+    }
+    if !is("COMMIT", 2) && !is("ABORT", 2) {
+        return Err(CommandError::Syntax);
+    }
+    let staging = cx.session.staging.take().ok_or(NOT_BEGUN)?;
+    if args.is(1, "ABORT") {
+        return cx.offload_ok(reply, move |server| {
+            replacement::abort(server, &staging);
+            Ok(())
+        });
+    }
+    cx.offload_ok(reply, move |server| {
+        replacement::commit(server, &staging, || ())
+            .inspect_err(|_| replacement::abort(server, &staging))
+    })
+}
+
+fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    if !cx.session.login.last_seen().opens_all_keys() {
+        return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
+    }
+    if cx.server().replica.refuses_writes() {
+        return Err(READ_ONLY_REPLICA);
+    }
+    if cx.session.staging.as_ref().is_some_and(|staging| !staging.has_ended()) {
+        return Err(CommandError::text("ERR A replacement is already running on this connection"));
+    }
+    let staging = Arc::clone(cx.session.staging.insert(replacement::new_staging()));
+    let deadline = clock::monotonic() + BUSY_TIMEOUT;
+    cx.offload_ok(reply, move |server| {
+        replacement::begin(server, &staging, || clock::monotonic() < deadline)
+    })
+}
+
+fn add(server: &Arc<Server>, staging: &Staging, commands: &[u8]) -> CommandResult {
+    let mut database = staging.database.lock();
+    let mut loader = Loader::open(server, staging, *database)?;
+    loader.add(commands, 0)?;
+    let refused = loader.flush(0).map_err(CommandError::because)?;
+    *database = loader.database;
+    refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
+}

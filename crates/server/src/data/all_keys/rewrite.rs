@@ -1,0 +1,146 @@
+//! Writes something for each key of the shards that this node leads: a removal, or a move.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aryavarth::{Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
+use aryavarth_topology::{Database, ShardId, ShardSlots};
+
+use crate::error::{CommandError, CommandResult};
+use crate::server::Server;
+use crate::server::scope::Scope;
+
+/// On a full disk, a batch uses at most this part of the reserved space,
+const RESERVED_PART: u64 = 16;
+/// but at least this many bytes.
+const MIN_BYTES: usize = 4 << 10;
+/// Bytes of a record besides its key and its value, at most.
+pub(super) const RECORD: usize = 40;
+/// Keys of one step of the scan.
+const STEP: usize = 1 << 16;
+
+/// The reply if the leadership of a shard was lost meanwhile.
+const LOST: CommandError =
+    CommandError::text("TRYAGAIN Leadership of a shard changed; some of its keys may remain");
+
+/// The shards that this node leads, with their terms. The holder must have locked all keys.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Led {
+    scope: Scope,
+    /// Empty on a single server.
+    terms: BTreeMap<ShardId, Term>,
+}
+
+/// All shards, for [`Led::with`].
+pub(crate) fn all_shards(server: &Server) -> Vec<Vec<u8>> {
+    shard_slots(server).map(|shard| shard.to_string().into_bytes()).collect()
+}
+
+fn shard_slots(server: &Server) -> impl Iterator<Item = ShardSlots> + use<> {
+    let map = server.cluster.as_ref().and_then(|cluster| cluster.shards.slots().map());
+    map.into_iter().flat_map(ShardSlots::all)
+}
+
+impl Led {
+    /// # Errors
+    /// If this node may not write one of its shards now.
+    pub fn now(server: &Server) -> Result<Led, CommandError> {
+        let scope = Scope::led(server);
+        let term = |it: ShardSlots| {
+            Some((it.shard, server.cluster.as_ref()?.shards.of(it.shard).lease()?.term))
+        };
+        let terms = shard_slots(server).filter_map(term).collect();
+        match Scope::is_hindered(server) || Scope::led(server) != scope {
+            true => Err(LOST),
+            false => Ok(Led { scope, terms }),
+        }
+    }
+
+    /// # Errors
+    /// Also unless this node leads these shards, which are given as [`ShardSlots`] show themselves.
+    pub fn with(server: &Server, shards: &[Vec<u8>]) -> Result<Led, CommandError> {
+        let led = Led::now(server)?;
+        let own = shard_slots(server).filter(|it| led.terms.contains_key(&it.shard));
+        let own: Vec<Vec<u8>> = own.map(|it| it.to_string().into_bytes()).collect();
+        let leads_any = server.cluster.is_none() || !own.is_empty();
+        if leads_any && shards.iter().all(|it| own.contains(it)) { Ok(led) } else { Err(LOST) }
+    }
+
+    /// Commits what `write` adds to a batch for each key, with at most `most` bytes at a time. Returns the first
+    /// corrupt record, which may hide keys.
+    ///
+    /// # Errors
+    /// That of `write` or of a batch, or if a leadership has changed.
+    pub fn rewrite(
+        &self,
+        server: &Arc<Server>,
+        databases: &[Database],
+        most: usize,
+        write: impl Fn(&Keyspace, &[u8], &mut WriteBatch) -> CommandResult,
+    ) -> Result<Option<aryavarth::Error>, CommandError> {
+        // The change stream needs room for its records in the same batch.
+        let most =
+            most.min(room(&server.store)) / if server.change_stream().is_some() { 4 } else { 1 };
+        let queues = &server.write_queues;
+        let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
+        let (mut held, mut of_key, mut corruption) = (0, WriteBatch::new(), None);
+        for keyspace in databases.iter().map(|database| server.databases.keyspace(*database)) {
+            let mut position = Some(ScanPosition::START);
+            while let Some(at) = position {
+                let mut keys = Vec::new();
+                let scanned = keyspace.scan(at, STEP, |entry| {
+                    keys.extend(self.scope.has(entry.key).then(|| entry.key.to_vec()));
+                })?;
+                (position, corruption) = (scanned.next, corruption.or(scanned.corruption));
+                for key in keys {
+                    of_key.clear();
+                    write(keyspace, &key, &mut of_key)?;
+                    let bytes = of_key.bytes() as usize + of_key.len() * RECORD;
+                    if held + bytes > most {
+                        self.commit(server, &mut batches)?;
+                        held = 0;
+                    }
+                    held += bytes;
+                    let batch = &mut batches[queues.queue_of(&key).index()];
+                    for Operation { keyspace, key, effect } in of_key.operations() {
+                        batch.in_keyspace(keyspace).push(key, effect);
+                    }
+                }
+            }
+        }
+        self.commit(server, &mut batches)?;
+        let now = Led::now(server)?;
+        let has_lasted = self.terms.iter().all(|(shard, term)| now.terms.get(shard) == Some(term));
+        let is_same_map = self.scope.has_same_shards(&now.scope);
+        if has_lasted && is_same_map { Ok(corruption) } else { Err(LOST) }
+    }
+
+    /// Proposes the batch of each queue, and waits until all are committed.
+    fn commit(&self, server: &Arc<Server>, batches: &mut [WriteBatch]) -> CommandResult {
+        for (queue_id, batch) in server.write_queues.queue_ids().zip(batches) {
+            if batch.is_empty() {
+                continue;
+            }
+            let mut state = server.write_queues.of(queue_id).lock();
+            let leads = server.leads(&mut state);
+            let term = server.cluster.as_ref().map(|_| state.term());
+            if !leads || term != self.terms.get(&queue_id.shard()).copied() {
+                return Err(LOST);
+            }
+            let proposed = state.propose(std::mem::take(batch));
+            drop(state);
+            server.await_commit(proposed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Maximum bytes that are written at once. On a nearly full disk, compaction must free space before the next ones.
+fn room(store: &KvStore) -> usize {
+    match store.space() {
+        Ok(space) if space.fullness > Fullness::Ample => {
+            usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
+        }
+        _ => usize::MAX,
+    }
+}

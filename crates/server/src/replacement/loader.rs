@@ -1,0 +1,147 @@
+//! Runs the commands that build the new data, in the staged databases.
+
+use std::io;
+use std::sync::Arc;
+
+use aryavarth_resp::{Args, cmd};
+use aryavarth_topology::Database;
+
+use super::mark::{self, Mark, Phase};
+use super::step::InPhase;
+use crate::dump_files::{Applier, Refused};
+use crate::error::{CommandError, CommandResult};
+use crate::replay;
+use crate::scripting::functions::MAX_BYTES;
+use crate::server::Server;
+use crate::session::staging::Staging;
+use crate::spec::flags::Flags;
+use crate::value::integer;
+use crate::write_path::Commands;
+
+pub(crate) struct Loader<'s> {
+    server: &'s Arc<Server>,
+    staging: &'s Staging,
+    mark: Mark,
+    applier: Applier<'s>,
+    /// The database that the last `SELECT` has named.
+    pub database: Database,
+}
+
+impl<'s> Loader<'s> {
+    /// A loader that begins in the twin of `database`.
+    ///
+    /// # Errors
+    /// If the replacement has ended, or there are too many open files.
+    pub fn open(
+        server: &'s Arc<Server>,
+        staging: &'s Staging,
+        database: Database,
+    ) -> Result<Loader<'s>, CommandError> {
+        if staging.has_ended() {
+            return Err(super::ENDED);
+        }
+        let mark = Mark::own(server, staging, Phase::Staging);
+        let duty = InPhase { server, mark: mark.clone() };
+        let applier = replay::applier(server, database.staged(), duty);
+        Ok(Loader {
+            server,
+            staging,
+            mark,
+            applier: applier.map_err(CommandError::because)?,
+            database,
+        })
+    }
+
+    /// Adds encoded commands: `SELECT`, `FUNCTION LOAD`, and writes of keys in the selected database. `offset` is
+    /// their place in a file or stream.
+    ///
+    /// # Errors
+    /// If one is malformed or of another kind.
+    pub fn add(&mut self, packed: &[u8], offset: u64) -> CommandResult {
+        let (mut outcome, mut length) = (Ok(()), 0);
+        Commands::each(packed, |words, packed| {
+            length += packed.len();
+            if outcome.is_ok() {
+                outcome = self.add_one(words, packed, offset);
+            }
+        });
+        match length == packed.len() {
+            true => outcome,
+            false => Err(CommandError::text("ERR a command of the new data is malformed")),
+        }
+    }
+
+    fn add_one(&mut self, words: Args<'_>, packed: &[u8], offset: u64) -> CommandResult {
+        let spec = self.server.acl.commands.of_request(words);
+        match spec.map(|spec| (spec.full_name, spec)) {
+            Some(("select", _)) if words.len() == 2 => self.select(&words[1], offset),
+            Some(("function|load", _)) if words.len() > 2 => {
+                self.add_library(&words[words.len() - 1])
+            }
+            Some((name, spec))
+                if spec.flags.contains(Flags::WRITE)
+                    && !spec.flags.contains(Flags::BLOCKING)
+                    && !spec.key_specs.is_empty()
+                    && !matches!(name, "move" | "copy" | "migrate") =>
+            {
+                self.applier.add_packed(offset, |batch| {
+                    batch.extend_from_slice(packed);
+                    Ok::<_, CommandError>(1)
+                })?;
+                Ok(())
+            }
+            _ => Err(CommandError::new(format!(
+                "ERR '{}' is no write of a key in the selected database",
+                spec.map_or("an unknown command", |spec| spec.full_name)
+            ))),
+        }
+    }
+
+    fn select(&mut self, number: &[u8], offset: u64) -> CommandResult {
+        let (databases, number) = (&self.server.databases, integer::parse_i64(number));
+        self.database = number.and_then(|number| databases.find(number)).ok_or_else(|| {
+            CommandError::new(format!(
+                "ERR the new data has database {}, which this server lacks: raise `databases`",
+                number.unwrap_or(-1)
+            ))
+        })?;
+        databases.open_staged(&self.server.store, self.database)?;
+        self.applier.add(&cmd("SELECT").number(self.database.0.into()), offset);
+        Ok(())
+    }
+
+    fn add_library(&self, code: &[u8]) -> CommandResult {
+        let mut libraries = self.staging.libraries.lock();
+        // Each master of a Redis Cluster sends all libraries.
+        if libraries.iter().any(|known| known == code) {
+            return Ok(());
+        }
+        if libraries.iter().map(Vec::len).sum::<usize>() + code.len() > MAX_BYTES {
+            return Err(CommandError::text("ERR the libraries of the new data exceed 16 MiB"));
+        }
+        libraries.push(code.to_vec());
+        Ok(())
+    }
+
+    /// Whether enough commands wait for a [`flush`](Loader::flush).
+    pub fn is_full(&self) -> bool {
+        self.applier.is_full()
+    }
+
+    /// As [`Applier::flush`].
+    ///
+    /// # Errors
+    /// If it is unknown which commands were applied, or the replacement has ended.
+    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        mark::confirm(self.server, &self.mark)
+            .map_err(|error| io::Error::other(error.to_string()))?;
+        self.applier.flush(in_flight)
+    }
+}
+
+impl Drop for Loader<'_> {
+    fn drop(&mut self) {
+        // No write may arrive after the staged keys were discarded.
+        self.applier.abandon();
+    }
+}

@@ -1,0 +1,174 @@
+//! The durable state of a replacement: in the topology of a cluster, or at a reserved key of a single server.
+//!
+//! A single server stores only a committed mark. So it can abandon a replacement on a full disk.
+
+use std::sync::Arc;
+
+use aryavarth::WriteBatch;
+pub(super) use aryavarth_topology::replacement::Phase;
+use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
+use aryavarth_topology::{Database, NodeId};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use super::ENDED;
+use crate::clients::UnblockReply;
+use crate::error::{CommandError, CommandResult};
+use crate::server::loading::Access;
+use crate::server::{Server, topology_settings};
+use crate::session::staging::Staging;
+use crate::write_path::QueueId;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub id: u64,
+    pub phase: Phase,
+    /// The node that loads the new data; 0 on a single server.
+    pub owner: NodeId,
+    /// From the commit on: the new libraries, as `FUNCTION DUMP` replies.
+    pub libraries: Vec<u8>,
+}
+
+impl Mark {
+    pub fn own(server: &Server, staging: &Staging, phase: Phase) -> Mark {
+        Mark { id: staging.id, phase, owner: this_node(server), libraries: Vec::new() }
+    }
+
+    /// The mark as far as this node knows it. `None` unless a replacement is running.
+    pub fn current(server: &Server) -> Option<Mark> {
+        Mark::parse(&match &server.cluster {
+            Some(cluster) => topology_settings::get(cluster, REPLACEMENT_SETTING)?,
+            None => server.loading.stored_mark.lock().clone()?,
+        })
+    }
+
+    /// Names this phase of this replacement.
+    pub fn name(&self) -> String {
+        format!("{} {}", self.phase.word(), self.id)
+    }
+
+    fn text(&self) -> String {
+        format!("{} {} {}", self.name(), self.owner.0, BASE64.encode(&self.libraries))
+    }
+
+    fn parse(text: &str) -> Option<Mark> {
+        let mut words = text.split(' ').skip(1);
+        Some(Mark {
+            phase: Phase::of_mark(text.as_bytes())?,
+            id: words.next()?.parse().ok()?,
+            owner: NodeId(words.next()?.parse().ok()?),
+            libraries: BASE64.decode(words.next()?).ok()?,
+        })
+    }
+}
+
+pub(super) fn this_node(server: &Server) -> NodeId {
+    server.cluster.as_ref().and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+}
+
+/// Reads the mark of a single server that starts. Data that was not committed will be discarded.
+///
+/// # Errors
+/// If the mark is corrupt.
+pub(super) fn read_stored(server: &Server) -> CommandResult {
+    let stored = server.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+    let mark = match stored.transpose()?.flatten() {
+        Some(stored) => {
+            let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
+            mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
+        }
+        None if server.databases.all_staged().is_empty() => return Ok(()),
+        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), libraries: Vec::new() },
+    };
+    *server.loading.stored_mark.lock() = Some(mark.text());
+    Ok(())
+}
+
+/// Restricts clients as the current mark demands, and returns that mark.
+pub(super) fn observe(server: &Server) -> Option<Mark> {
+    let mut mark = None;
+    let is_newly_restricted = server.loading.restrict(|| {
+        mark = Mark::current(server);
+        match mark.as_ref().map(|mark| mark.phase) {
+            None | Some(Phase::Discarding) => Access::Full,
+            Some(Phase::Preparing | Phase::Staging) => Access::ReadOnly,
+            Some(Phase::Removing | Phase::Moving) => Access::None,
+        }
+    });
+    if is_newly_restricted {
+        // A client in `BLPOP` would write later.
+        for client in server.clients.all() {
+            server.unblock(&client, UnblockReply::Error);
+        }
+    }
+    mark
+}
+
+/// Replaces the mark durably.
+///
+/// # Errors
+/// If it is no longer `old`, or cannot be written.
+pub(super) fn replace(
+    server: &Arc<Server>,
+    old: Option<&Mark>,
+    new: Option<&Mark>,
+) -> CommandResult {
+    let (old, new) = (old.map(Mark::text), new.map(Mark::text));
+    match &server.cluster {
+        Some(cluster) => topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?,
+        None => replace_stored(server, old, new)?,
+    }
+    observe(server);
+    Ok(())
+}
+
+fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>) -> CommandResult {
+    // The lock of the keys orders the writers of the mark.
+    server.exclusively(|| {
+        if *server.loading.stored_mark.lock() != old {
+            return Err(ENDED);
+        }
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(Database::FIRST.staged().keyspace_number());
+        let is_committed =
+            |text: &&String| Mark::parse(text).is_some_and(|it| it.phase.is_committed());
+        match new.as_ref().filter(is_committed) {
+            Some(text) => batch.set(REPLACEMENT, text),
+            None => batch.remove(REPLACEMENT),
+        };
+        let proposed = server.write_queues.of(QueueId::FIRST).lock().propose(batch);
+        server.await_commit(proposed)?;
+        *server.loading.stored_mark.lock() = new;
+        Ok(())
+    })?;
+    Ok(server.store.sync()?)
+}
+
+/// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an
+/// outdated topology.
+///
+/// # Errors
+/// If the mark has changed, or the cluster has no majority.
+pub(super) fn confirm(server: &Server, mark: &Mark) -> CommandResult {
+    match &server.cluster {
+        Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
+        None if Mark::current(server).as_ref() == Some(mark) => Ok(()),
+        None => Err(ENDED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_is_read_as_it_was_written() {
+        for (phase, libraries) in Phase::ALL.into_iter().zip([vec![], vec![0, 1]].iter().cycle()) {
+            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), libraries: libraries.clone() };
+            assert_eq!(Mark::parse(&mark.text()), Some(mark));
+        }
+        for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 ", "moving 1 2 !"] {
+            assert_eq!(Mark::parse(text), None, "{text:?}");
+        }
+    }
+}

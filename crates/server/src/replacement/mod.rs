@@ -1,0 +1,165 @@
+//! Replaces all data of a running server or cluster, for `REPLICAOF` and for a restore.
+//!
+//! ```text
+//!  phase of the mark   Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ no mark
+//!  the staged keys     discarded    loaded                                  moved to the databases
+//!  the old keys        readable     readable                    removed
+//!                          └───────────┴─ any failure ─▶ Discarding ─▶ no mark
+//! ```
+//!
+//! Each database has a staged twin that no client can select. The new data is loaded there by ordinary commands, so it is
+//! replicated and sharded like all data. Until the commit, clients can only read; after it, they get `-LOADING`.
+//!
+//! # Invariants
+//! - The commit is one durable write of the `mark`. A failure before it leaves the old data.
+//! - After the commit, the `supervisor` completes the replacement without its source, also after a restart or a failover.
+//! - A `step` changes keys only in its own phase, and can be repeated.
+
+mod loader;
+mod mark;
+pub(crate) mod step;
+pub(crate) mod supervisor;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_topology::Database;
+
+pub(crate) use self::loader::Loader;
+use self::mark::{Mark, Phase};
+use crate::config::Switch;
+use crate::error::{CommandError, CommandResult};
+use crate::scripting::functions::Libraries;
+use crate::server::Server;
+use crate::session::staging::Staging;
+
+/// Interval between checks of the mark.
+const TICK: Duration = Duration::from_millis(5);
+/// Time for the other nodes of a cluster to learn of a new phase, and for their last writes.
+const NEWS_DELAY: Duration = Duration::from_secs(1);
+
+const BUSY: CommandError =
+    CommandError::text("TRYAGAIN Another replacement of the data is running; nothing was done");
+const ENDED: CommandError =
+    CommandError::text("ERR The replacement of the data has ended; the old data stays");
+
+/// A claim for [`begin`].
+pub(crate) fn new_staging() -> Arc<Staging> {
+    Arc::new(Staging::new(crate::data::random::random()))
+}
+
+/// Whether the data is being replaced, by any node.
+pub(crate) fn is_running(server: &Server) -> bool {
+    Mark::current(server).is_some_and(|mark| mark.phase != Phase::Discarding)
+}
+
+/// Makes clients read-only, and empties the staged databases. Waits for an earlier replacement while
+/// `keeps_waiting` returns true.
+///
+/// # Errors
+/// If the earlier replacement goes on, or the cluster has no majority.
+pub(crate) fn begin(
+    server: &Arc<Server>,
+    staging: &Arc<Staging>,
+    mut keeps_waiting: impl FnMut() -> bool,
+) -> CommandResult {
+    while Mark::current(server).is_some() || !server.loading.claim(staging) {
+        if !keeps_waiting() || server.ends_within(TICK) {
+            staging.end();
+            return Err(BUSY);
+        }
+    }
+    prepare(server, staging).inspect_err(|_| staging.end())
+}
+
+fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+    server.databases.open_staged(&server.store, Database::FIRST)?;
+    let preparing = Mark::own(server, staging, Phase::Preparing);
+    mark::replace(server, None, Some(&preparing))?;
+    // Jobs that began before may still write.
+    server.jobs.writers().await_end();
+    await_news(server);
+    step::run_everywhere(server, &preparing)?;
+    mark::replace(server, Some(&preparing), Some(&Mark::own(server, staging, Phase::Staging)))
+}
+
+/// Replaces the old data by the staged data. Returns when clients can read the new data. Calls `heartbeat`
+/// meanwhile.
+///
+/// # Errors
+/// If the old data stays. An error that begins with `UNKNOWN` leaves that open.
+pub(crate) fn commit(
+    server: &Arc<Server>,
+    staging: &Staging,
+    mut heartbeat: impl FnMut(),
+) -> CommandResult {
+    let marked = mark_committed(server, staging);
+    staging.end();
+    marked?;
+    tracing::info!("new data complete: replacing the old data");
+    if await_end(server, staging, &mut heartbeat) {
+        return Ok(());
+    }
+    Err(CommandError::text("UNKNOWN The server stops; its next start completes the replacement"))
+}
+
+fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+    if staging.has_ended() {
+        return Err(ENDED);
+    }
+    let old = Mark::own(server, staging, Phase::Staging);
+    let libraries = compile(server, staging)?.dump();
+    let new = Mark { phase: Phase::Removing, libraries, ..old.clone() };
+    mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
+        CommandError::new(format!(
+            "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
+        ))
+    })
+}
+
+fn compile(server: &Server, staging: &Staging) -> Result<Libraries, CommandError> {
+    let mut libraries = Libraries::default();
+    for code in staging.libraries.lock().iter() {
+        match libraries.add(&server.config, code, true) {
+            Err(error) if server.config.current().skip_unreadable == Switch::Yes => {
+                tracing::warn!(%error, "skipped: a library of functions");
+            }
+            outcome => outcome?,
+        }
+    }
+    Ok(libraries)
+}
+
+/// Discards the staged data. Returns when clients can write again.
+pub(crate) fn abort(server: &Server, staging: &Staging) {
+    staging.end();
+    await_end(server, staging, || ());
+}
+
+/// Waits until a single server has discarded the data whose loader has ended, so that clients can write.
+pub(crate) fn await_discarded(server: &Server) {
+    let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
+    while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
+        if server.ends_within(TICK) {
+            return;
+        }
+    }
+}
+
+/// Waits until clients are served as usual. Returns false if the server stops first.
+fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) -> bool {
+    let is_running = |mark: Mark| mark.id == staging.id && mark.phase != Phase::Discarding;
+    while mark::observe(server).is_some_and(is_running) {
+        heartbeat();
+        if server.ends_within(TICK) {
+            return false;
+        }
+    }
+    true
+}
+
+fn await_news(server: &Server) {
+    if server.cluster.is_some() {
+        server.ends_within(NEWS_DELAY);
+    }
+}

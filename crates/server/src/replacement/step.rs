@@ -1,0 +1,110 @@
+//! The work of each phase on the keys. The leader of a shard does it for the keys of that shard.
+
+use std::sync::Arc;
+
+use aryavarth::{Keyspace, WriteBatch};
+use aryavarth_resp::cmd;
+use aryavarth_topology::Database;
+
+use super::mark::{self, Mark, Phase};
+use crate::config::Switch;
+use crate::data::all_keys::{self, Led};
+use crate::data::swap::copy_entry;
+use crate::error::{CommandError, CommandResult};
+use crate::replay::{Duty, Leaders};
+use crate::server::Server;
+
+/// Maximum bytes of keys and values that are moved at once. A longer value is moved alone.
+const MOVED_AT_ONCE: usize = 4 << 20;
+
+const OTHER_PHASE: CommandError =
+    CommandError::text("TRYAGAIN This node knows another phase of the replacement");
+const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
+
+/// The duty of a node to work in one phase.
+pub(super) struct InPhase<'s> {
+    pub server: &'s Server,
+    pub mark: Mark,
+}
+
+impl Duty for InPhase<'_> {
+    fn check(&self) -> Result<(), String> {
+        mark::confirm(self.server, &self.mark).map_err(|error| error.to_string())
+    }
+
+    fn has_ended(&self) -> bool {
+        self.server.is_ending() || Mark::current(self.server).as_ref() != Some(&self.mark)
+    }
+}
+
+/// Runs the step of a phase in all shards.
+pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
+    let Some(leaders) = Leaders::of(server, InPhase { server, mark: mark.clone() }) else {
+        return run(server, mark, &all_keys::all_shards(server));
+    };
+    let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
+    leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::because)
+}
+
+/// Runs the step that another node has asked for.
+///
+/// # Errors
+/// If this node knows another phase, or does not lead these shards from the beginning to the end.
+pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -> CommandResult {
+    let mark = mark::observe(server).filter(|mark| mark.name().as_bytes() == name);
+    run(server, &mark.ok_or(OTHER_PHASE)?, shards)
+}
+
+fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
+    server.exclusively(|| {
+        let led = Led::with(server, shards)?;
+        // Later phases need this lock or another term. So a late request cannot remove keys that were moved.
+        mark::confirm(server, mark)?;
+        let staged = server.databases.all_staged();
+        match mark.phase {
+            Phase::Staging => Err(OTHER_PHASE),
+            Phase::Preparing | Phase::Discarding => remove(server, &led, &staged),
+            Phase::Removing => unannounced(server, || {
+                remove(server, &led, &server.databases.all().collect::<Vec<_>>())
+            }),
+            Phase::Moving => unannounced(server, || move_staged(server, &led, &staged)),
+        }
+    })
+}
+
+/// Runs `work`, after which replicas need a snapshot and clients forget the keys that they cache.
+fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
+    server.feed.restart("the data is replaced");
+    server.checkpoints.note_unlogged_change();
+    server.notifier.flush(work)
+}
+
+fn remove(server: &Arc<Server>, led: &Led, databases: &[Database]) -> CommandResult {
+    // Nothing can read that record again, and its key is not wanted any more.
+    if let Some(error) = all_keys::remove_led(server, led, databases)? {
+        tracing::warn!(%error, "corrupt record among the replaced data");
+    }
+    Ok(())
+}
+
+fn move_staged(server: &Arc<Server>, led: &Led, staged: &[Database]) -> CommandResult {
+    let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
+        if server.is_ending() {
+            return Err(STOPS);
+        }
+        let to = server.databases.keyspace(Database(from.number().0).unstaged()).number();
+        batch.in_keyspace(from.number()).remove(key);
+        from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
+        Ok(())
+    };
+    match led.rewrite(server, staged, MOVED_AT_ONCE, move_key)? {
+        None => Ok(()),
+        Some(error) if server.config.current().skip_unreadable == Switch::Yes => {
+            tracing::warn!(%error, "skipped: a corrupt record of the new data");
+            Ok(())
+        }
+        Some(error) => Err(CommandError::because(format!(
+            "{error}; to go on without this record, set skip-unreadable"
+        ))),
+    }
+}

@@ -1,0 +1,106 @@
+//! The thread that completes a committed replacement, and discards an abandoned one.
+//!
+//! In a cluster, each node restricts its clients as the mark demands, and the leader of shard 1 runs the steps.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth_topology::Reachability;
+
+use super::mark::{self, Mark, Phase};
+use super::{TICK, await_news, step};
+use crate::error::CommandResult;
+use crate::scripting::functions::Libraries;
+use crate::server::Server;
+use crate::server::replicated::SHARD;
+
+/// Interval between checks while no data is replaced.
+const IDLE_TICK: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Restricts clients if a single server was stopped during a replacement. Called before clients are served.
+///
+/// # Errors
+/// If the state of that replacement cannot be read.
+pub(crate) fn resume(server: &Server) -> CommandResult {
+    if server.cluster.is_none() {
+        mark::read_stored(server)?;
+    }
+    mark::observe(server);
+    Ok(())
+}
+
+/// Starts the thread. It ends with the server.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+    mark::observe(server);
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-replace".to_owned()).spawn(move || {
+        let mut last_error = None;
+        loop {
+            let pause = match mark::observe(&server).map(|mark| advance(&server, &mark)) {
+                None => IDLE_TICK,
+                Some(Ok(())) => TICK,
+                Some(Err(error)) => {
+                    if last_error.replace(error.to_string()) != last_error {
+                        tracing::warn!(%error, "replacement of the data delayed; retrying");
+                    }
+                    RETRY_DELAY
+                }
+            };
+            if server.ends_within(pause) {
+                return;
+            }
+        }
+    })
+}
+
+/// Ends the current phase, if that is the task of this node.
+fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
+    let next = match mark.phase {
+        Phase::Preparing | Phase::Staging if is_abandoned(server, mark) => {
+            tracing::warn!("new data incomplete: discarding it; the old data stays");
+            Some(Phase::Discarding)
+        }
+        Phase::Preparing | Phase::Staging => return Ok(()),
+        _ if !runs_steps(server) => return Ok(()),
+        Phase::Discarding => step::run_everywhere(server, mark).map(|()| None)?,
+        Phase::Removing => {
+            await_news(server);
+            step::run_everywhere(server, mark)?;
+            Some(Phase::Moving)
+        }
+        Phase::Moving => {
+            step::run_everywhere(server, mark)?;
+            server.functions.change(server, |libraries| {
+                mark::confirm(server, mark)?;
+                *libraries = Libraries::restore(&server.config, &mark.libraries)?;
+                Ok(())
+            })?;
+            tracing::info!(seconds = server.loading.seconds(), "data replaced");
+            None
+        }
+    };
+    mark::replace(server, Some(mark), next.map(|phase| Mark { phase, ..mark.clone() }).as_ref())
+}
+
+fn runs_steps(server: &Server) -> bool {
+    server.cluster.as_ref().is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
+}
+
+/// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
+fn is_abandoned(server: &Server, mark: &Mark) -> bool {
+    if mark.owner == mark::this_node(server) {
+        return server.loading.claimed().is_none_or(|staging| staging.id != mark.id);
+    }
+    let Some(cluster) = server.cluster.as_ref().filter(|_| runs_steps(server)) else {
+        return false;
+    };
+    let view = cluster.views.newest();
+    view.client_address(mark.owner).is_none()
+        || view.nodes.get(&mark.owner).is_some_and(|it| *it != Reachability::Reachable)
+}

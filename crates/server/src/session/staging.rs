@@ -1,0 +1,34 @@
+//! The claim of a connection or a thread to the staged databases. `crate::replacement` uses it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use aryavarth_topology::Database;
+use parking_lot::Mutex;
+
+/// New data that is being loaded beside the old. Dropping this discards that data.
+#[derive(Debug)]
+pub struct Staging {
+    /// A random number that names the replacement in its mark.
+    pub id: u64,
+    /// The code of the new libraries of functions.
+    pub libraries: Mutex<Vec<Vec<u8>>>,
+    /// The database in which the next `REPLACEDATA ADD` begins.
+    pub database: Mutex<Database>,
+    has_ended: AtomicBool,
+}
+
+impl Staging {
+    pub fn new(id: u64) -> Staging {
+        let (libraries, database, has_ended) = Default::default();
+        Staging { id, libraries, database, has_ended }
+    }
+
+    /// Accepts no more data. Data that is not committed is discarded.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+}

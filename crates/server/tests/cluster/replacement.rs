@@ -1,0 +1,101 @@
+//! A cluster that loses a node while its data is replaced has all old data or all new data.
+
+use crate::client::{Client, Connection, Outcome};
+use crate::nodes::Cluster;
+use crate::replicated::{self, await_that, connect, expect, roles, shown};
+
+const KEYS: usize = 40;
+
+/// The reply of the node that has the key.
+fn reply(cluster: &Cluster, words: &[&str]) -> String {
+    match Client::new(cluster.running()).ask(words) {
+        Outcome::Answered(reply) => shown(&reply),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Begins a replacement at a node, and loads a generation of the data.
+fn stage(cluster: &Cluster, node: usize, generation: usize) -> Connection {
+    let mut commands = redis::pipe();
+    for key in 0..KEYS {
+        commands.set(format!("both:{key}"), generation).set(format!("{generation}:{key}"), 1);
+    }
+    commands.rpush("large", vec![format!("{generation:060}"); 1500]);
+    let code =
+        format!("#!lua name=l\nredis.register_function('f', function() return {generation} end)");
+    commands.cmd("FUNCTION").arg("LOAD").arg(code);
+    let packed = String::from_utf8(commands.get_packed_pipeline()).unwrap();
+    let mut loader = connect(cluster, node);
+    expect(&mut loader, &[("REPLACEDATA BEGIN", "OK")]);
+    assert_eq!(shown(&loader.ask(&["REPLACEDATA", "ADD", &packed]).unwrap()), "OK");
+    loader
+}
+
+/// Waits until clients can write. The cluster must then have this generation, and no key of its neighbours.
+#[track_caller]
+fn assert_has(cluster: &Cluster, generation: usize) {
+    for key in 0..KEYS {
+        let missing = format!("missing:{key}");
+        await_that("clients cannot write", || reply(cluster, &["DEL", &missing]) == "0");
+    }
+    let read = |words: &[&str]| {
+        let mut found = String::new();
+        await_that("no node answers", || {
+            found = reply(cluster, words);
+            found.parse::<u64>().is_ok() || found == "nil"
+        });
+        found.parse::<usize>().ok()
+    };
+    for key in 0..KEYS {
+        assert_eq!(read(&["GET", &format!("both:{key}")]), Some(generation));
+        for other in generation - 1..=generation + 1 {
+            let found = read(&["GET", &format!("{other}:{key}")]);
+            assert_eq!(found.is_some(), other == generation, "{other}:{key}");
+        }
+    }
+    assert_eq!(read(&["LLEN", "large"]), Some(1500));
+    assert_eq!(read(&["LINDEX", "large", "-1"]), Some(generation));
+    assert_eq!(read(&["FCALL", "f", "1", "large"]), Some(generation));
+}
+
+fn phases_logged(cluster: &Cluster, phase: &str) -> usize {
+    (0..3).map(|node| cluster.has_said(node, &format!("phase=\"{phase}\""))).sum()
+}
+
+/// Kills the node that loads the new data: before the commit, and then in each of `phases`.
+fn survives(mut cluster: Cluster, loader: impl Fn(&Cluster) -> usize, phases: &[&str]) {
+    expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
+    assert_has(&cluster, 1);
+
+    let node = loader(&cluster);
+    let _connection = stage(&cluster, node, 2);
+    assert_eq!(reply(&cluster, &["GET", "both:0"]), "1");
+    assert_eq!(reply(&cluster, &["SET", "both:0", "0"]), "NotDone");
+    cluster.kill(node);
+    assert_has(&cluster, 1);
+    cluster.run(node);
+
+    for (generation, phase) in (2..).zip(phases) {
+        cluster.await_whole();
+        let (node, before) = (loader(&cluster), phases_logged(&cluster, phase));
+        let mut connection = stage(&cluster, node, generation);
+        connection.send(&["REPLACEDATA", "COMMIT"]).unwrap();
+        await_that("the phase does not begin", || phases_logged(&cluster, phase) > before);
+        cluster.kill(node);
+        assert_has(&cluster, generation);
+        cluster.run(node);
+    }
+}
+
+#[test]
+fn a_replicated_server_loses_its_leader() {
+    survives(replicated::start(), |cluster| roles(cluster)[0], &["removing", "moving"]);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_sharded_cluster_loses_a_node() {
+    let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
+    let next = std::cell::Cell::new(0);
+    survives(Cluster::start(3, None), |_| next.replace(next.get() + 1) % 3, &phases);
+}

@@ -1,0 +1,161 @@
+//! Whatever interrupts a replacement of all data, the server has all old data or all new data, and serves clients.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use aryavarth::Durability;
+use aryavarth::disk::sim::SimDisk;
+use redis::{Connection, Pipeline, RedisResult};
+
+use crate::machine::{Machine, code, run};
+
+/// The commands that build one generation of data. Some keys are in each generation, and some in only one.
+fn data(name: &str, strings: usize) -> Pipeline {
+    let mut commands = redis::pipe();
+    let library =
+        format!("#!lua name={name}\nredis.register_function('f', function() return '{name}' end)");
+    commands.cmd("FUNCTION").arg("LOAD").arg(library);
+    commands.cmd("SELECT").arg(3).set_ex("both", name, 1000).set(name, 1);
+    commands.cmd("SELECT").arg(0).rpush("large", vec![name.repeat(20); 1500]);
+    for number in 0..strings {
+        commands.set(format!("{name}:{number}"), name.repeat(300));
+    }
+    commands
+}
+
+/// What a client sees, once the server has ended its load.
+fn contents(machine: &Machine) -> String {
+    let mut client = machine.client();
+    for _ in 0..3000 {
+        match run(&mut client, "DBSIZE") {
+            Err(error) if code(&error) == "LOADING" => thread::sleep(Duration::from_millis(10)),
+            _ => break,
+        }
+    }
+    let reads = "DBSIZE,LLEN large,LINDEX large -1,STRLEN old:0,STRLEN new:0,FCALL f 0,FUNCTION DUMP,\
+                 SELECT 3,DBSIZE,GET both,EXISTS old,EXISTS new";
+    let replies: Vec<_> = reads.split(',').map(|line| run(&mut client, line)).collect();
+    format!("{replies:?}")
+}
+
+fn filled(disk: &SimDisk, durability: Durability, data: &Pipeline) -> Machine {
+    let machine = Machine::start(disk, durability);
+    data.exec(&mut machine.client()).unwrap();
+    machine.running.as_ref().unwrap().server().store.sync().unwrap();
+    machine
+}
+
+fn contents_of(data: &Pipeline) -> String {
+    contents(&filled(&SimDisk::new(), Durability::Os, data))
+}
+
+fn add(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
+    redis::cmd("REPLACEDATA").arg("ADD").arg(data.get_packed_pipeline()).exec(client)
+}
+
+fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
+    run(client, "REPLACEDATA BEGIN")?;
+    add(client, data)?;
+    run(client, "REPLACEDATA COMMIT").map(drop)
+}
+
+/// Waits until the server has no staged key, and clients can remove keys.
+fn await_clean(machine: &Machine) {
+    let (store, mut client) = (&machine.running.as_ref().unwrap().server().store, machine.client());
+    for _ in 0..3000 {
+        let is_staged =
+            store.keyspaces().iter().any(|it| it.name.starts_with("staged") && it.len > 0);
+        if !is_staged && run(&mut client, "DEL missing").is_ok() {
+            return;
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    panic!("the replacement does not end");
+}
+
+#[test]
+fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
+    let (old, new) = (data("old", 20), Arc::new(data("new", 30)));
+    let expected = [contents_of(&old), contents_of(&new)];
+    let is_exhaustive = std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some();
+    let modes = [Durability::Os, Durability::Always];
+    for durability in modes.into_iter().take(if is_exhaustive { 2 } else { 1 }) {
+        let mut outcomes = [0; 2];
+        for call in 1.. {
+            let disk = SimDisk::new();
+            let mut machine = filled(&disk, durability, &old);
+            let (mut client, new) = (machine.client(), Arc::clone(&new));
+            disk.crash_at(disk.calls() + call);
+            let client = thread::spawn(move || replace(&mut client, &new).is_ok());
+            while !client.is_finished() && !disk.is_crashed() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            let has_crashed = disk.is_crashed();
+            machine.stop();
+            let is_acknowledged = client.join().unwrap();
+            if !has_crashed {
+                assert!(is_acknowledged);
+                break;
+            }
+            let plans = disk.plans();
+            let step = if is_exhaustive { 1 } else { plans.len() };
+            for plan in plans.into_iter().skip(call as usize % step).step_by(step) {
+                let machine = Machine::start(&disk.crashed_image(plan), durability);
+                let found = contents(&machine);
+                let which = expected.iter().position(|it| *it == found);
+                let which = which.unwrap_or_else(|| panic!("call {call}, {plan:?}: {found}"));
+                assert!(which == 1 || !is_acknowledged, "call {call}, {plan:?}: the old data");
+                outcomes[which] += 1;
+                await_clean(&machine);
+            }
+        }
+        assert!(outcomes.iter().all(|count| *count > 2), "{outcomes:?}");
+    }
+}
+
+#[test]
+fn a_full_disk_leaves_all_old_or_all_new_data() {
+    let (old, new) = (data("old", 20), data("new", 400));
+    let expected = [contents_of(&old), contents_of(&new)];
+    let mut outcomes = [0; 2];
+    for capacity in (600..1800).step_by(100) {
+        let disk = SimDisk::new();
+        disk.set_capacity(capacity << 10);
+        let machine = filled(&disk, Durability::Os, &old);
+        let mut client = machine.client();
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let outcome = replace(&mut client, &new);
+        assert!(
+            outcome.as_ref().err().is_none_or(|it| it.to_string().contains("disk")),
+            "{outcome:?}"
+        );
+        let which = usize::from(outcome.is_ok());
+        assert_eq!(contents(&machine), expected[which], "{capacity} KiB");
+        outcomes[which] += 1;
+        await_clean(&machine);
+    }
+    assert!(!outcomes.contains(&0), "{outcomes:?}");
+}
+
+#[test]
+fn new_data_that_is_refused_or_abandoned_leaves_the_old_data() {
+    let machine = filled(&SimDisk::new(), Durability::Os, &data("old", 20));
+    let old = contents(&machine);
+    for line in ["FUNCTION LOAD garbage", "INCR large", "SELECT 99", "FLUSHALL", "MOVE large 1"] {
+        let mut new = data("new", 20);
+        let words: Vec<&str> = line.split(' ').collect();
+        new.cmd(words[0]).arg(&words[1..]);
+        replace(&mut machine.client(), &new).unwrap_err();
+        assert_eq!(contents(&machine), old, "{line}");
+        await_clean(&machine);
+    }
+    let mut loader = machine.client();
+    run(&mut loader, "REPLACEDATA BEGIN").unwrap();
+    add(&mut loader, &data("new", 20)).unwrap();
+    assert_eq!(contents(&machine), old);
+    assert_eq!(code(&run(&mut machine.client(), "SET a 1").unwrap_err()), "READONLY");
+    drop(loader);
+    await_clean(&machine);
+    assert_eq!(contents(&machine), old);
+}

@@ -1,0 +1,26 @@
+//! Names a shard in a request that must reach each slot once.
+
+use std::fmt::{self, Display};
+
+use crate::{ShardId, ShardMap};
+
+/// A shard with its slots. After a split, the same shard has another value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardSlots {
+    pub shard: ShardId,
+    slots: (u16, u16),
+}
+
+impl ShardSlots {
+    pub fn all(map: ShardMap) -> impl Iterator<Item = ShardSlots> {
+        map.shards().filter_map(move |shard| {
+            Some(ShardSlots { shard, slots: map.slots_of(shard)?.into_inner() })
+        })
+    }
+}
+
+impl Display for ShardSlots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}-{}", self.shard.0, self.slots.0, self.slots.1)
+    }
+}
