@@ -93,6 +93,7 @@ applications_through_sentinel() {
 
 cluster_clients() {
     need_languages
+    need_debian ruby-redis
     build_programs
     applications/cluster-clients "$PROGRAMS/aryavarth-server"
 }
