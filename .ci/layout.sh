@@ -119,7 +119,7 @@ modules of the server import each other in a circle; ARCHITECTURE.md has their o
         ! grep aryavarth-resp crates/node/Cargo.toml ||
         complain "the node depends on the server or on its protocol"
     # The first command that a newcomer runs builds the command line: in a minute or two without the server.
-    ! cargo tree --quiet --package aryavarth-cli --edges normal --prefix none | grep -E '^aryavarth-(server|archive)' ||
+    ! cargo tree --quiet --package aryavarth-cli --edges normal --prefix none | grep -E '^(aryavarth-server|object_store) ' ||
         complain "the command line depends on the server, or on object storage"
     [[ $wrong == 0 ]] || fail "the layout rules above are broken"
 }

@@ -17,10 +17,9 @@ run_lifecycle() {
 
 # A number of seeds instead of a time, so that a faster machine runs the same scripts.
 lifecycle() {
-    # Only the full tier has `roll-back`, which fails while FLUSHALL is renamed.
     run_lifecycle --setting topology=single --seeds 0..16 --length 6 --jobs 2
-    run_lifecycle --without roll-back --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
-    run_lifecycle --without roll-back --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
+    run_lifecycle --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
+    run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
 }
 

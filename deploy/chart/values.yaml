@@ -35,7 +35,7 @@ extraVolumeMounts: []
 
 # Starts a new Helm release with the keys of a backup (docs/backups.md). It has no effect once the release has data.
 restore:
-  # The URL, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
+  # The URL of `backup-to` or of `aryavarth backup`, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
   from: ""
   # The moment in UTC, such as "2026-12-21T10:15:00Z". Empty: the newest one.
   until: ""

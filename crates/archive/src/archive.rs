@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::names::functions_name;
+use crate::names::{Seal, functions_name};
 use crate::{Attempt, Catalog, Error, Result};
 
 const MAGIC: &[u8; 8] = b"ARYABAK1";
@@ -26,7 +26,7 @@ pub trait Storage: Send + Sync {
 pub struct Archive {
     storage: Arc<dyn Storage>,
     /// Empty, or ends with `/`.
-    folder: String,
+    pub(crate) folder: String,
     /// Bytes after which a part or a piece takes no further entry.
     pub(crate) object_size: usize,
 }
@@ -90,7 +90,8 @@ impl Archive {
         });
         let mut found = Vec::new();
         let functions = catalog.functions.iter().map(|time| functions_name(*time));
-        for name in fulls.chain(parts.map(|part| part.name())).chain(functions) {
+        let others = functions.chain(catalog.seal.map(Seal::name));
+        for name in fulls.chain(parts.map(|part| part.name())).chain(others) {
             match self.get(&name) {
                 Err(error @ Error::Corrupt(_)) => found.push(error),
                 // The server has removed it since the listing.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::Position;
 
-use crate::names::{Attempt, Name};
+use crate::names::{Attempt, Name, Seal};
 use crate::{Error, Full, Moment, Part, Result, Slots};
 
 #[derive(Debug, Default)]
@@ -18,6 +18,7 @@ pub struct Catalog {
     pub(crate) pieces: BTreeMap<Attempt, BTreeSet<u64>>,
     /// The times at which the libraries of functions were written.
     pub(crate) functions: BTreeSet<u64>,
+    pub(crate) seal: Option<Seal>,
 }
 
 impl Catalog {
@@ -27,6 +28,7 @@ impl Catalog {
             match name {
                 Name::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
                 Name::Piece(of, number) => _ = catalog.pieces.entry(of).or_default().insert(number),
+                Name::Seal(seal) => catalog.seal = Some(seal),
                 Name::Full(full) => fulls.push(full),
                 Name::Functions(time) => _ = catalog.functions.insert(time),
             }

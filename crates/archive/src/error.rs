@@ -3,19 +3,27 @@
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
+use aryavarth_exit::exit::Exit;
+use aryavarth_exit::failure::Failure;
 use aryavarth_topology::Position;
 
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// No text contains credentials.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("invalid URL of backups: {0}")]
     Url(String),
     #[error("invalid moment: {0}")]
     Until(&'static str),
-    #[error("object storage failed: {0}")]
+    #[error("the storage of backups failed: {0}")]
     Storage(String),
+    #[error("the storage of backups is full: {0}")]
+    Full(String),
+    #[error("the target of the backup is not empty")]
+    NotEmpty,
+    #[error("the backup is incomplete: {0}")]
+    Incomplete(&'static str),
     #[error("object {0} is missing")]
     Missing(String),
     #[error("object {0} is corrupt")]
@@ -37,6 +45,29 @@ pub enum Error {
     LogEnds { shard: u16, needed: Moment },
     #[error("no log of slot {0} reaches that moment")]
     NoLog(u16),
+}
+
+impl Error {
+    /// The exit code of a program that fails with this error.
+    pub fn exit(&self) -> Exit {
+        match self {
+            Error::Url(_) | Error::Until(_) | Error::Ambiguous(_) => Exit::Usage,
+            Error::Missing(_) | Error::Corrupt(_) | Error::Incomplete(_) => Exit::Damage,
+            Error::NoFull | Error::Gap { .. } | Error::LogEnds { .. } | Error::NoLog(_) => {
+                Exit::ChangesLost
+            }
+            Error::Empty => Exit::NoStore,
+            Error::NotEmpty => Exit::NotEmpty,
+            Error::Full(_) => Exit::DiskFull,
+            Error::Storage(_) | Error::Diverged(_) | Error::Server(_) => Exit::Io,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::new(error.exit(), error.to_string())
+    }
 }
 
 /// Milliseconds since 1970, shown as in RFC 3339.

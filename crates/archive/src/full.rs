@@ -28,7 +28,7 @@ pub struct Copied {
 
 /// Writes the commands of a full backup.
 pub struct Pieces<'a> {
-    archive: &'a Archive,
+    pub(crate) archive: &'a Archive,
     attempt: Attempt,
     written: u64,
     bytes: Vec<u8>,
@@ -38,6 +38,11 @@ impl<'a> Pieces<'a> {
     pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> Pieces<'a> {
         let attempt = Attempt { shard, began, random: RandomState::new().hash_one(began) };
         Pieces { archive, attempt, written: 0, bytes: Vec::new() }
+    }
+
+    /// Begins a new attempt. The pieces so far are removed later, like those of an interrupted one.
+    pub fn restart(&mut self) {
+        *self = Pieces::begin(self.archive, self.attempt.shard, self.attempt.began);
     }
 
     /// Writes the last piece. The manifest is still missing.
@@ -92,10 +97,8 @@ pub fn upkeep(
 
 fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
     let mut pieces = Pieces::begin(archive, shard.number(), began);
-    let Copied { position, time, slots, settings } = shard.copy(&mut pieces)?;
-    let full = pieces.finish(position, time, slots)?;
-    archive.put(&full.name(), settings.into_bytes())?;
-    Ok(full)
+    let copied = shard.copy(&mut pieces)?;
+    pieces.complete(copied)
 }
 
 /// Removes the objects of a shard that no moment from `oldest` on needs.

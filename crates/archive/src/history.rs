@@ -44,7 +44,10 @@ impl Archive {
             id,
         };
         let mut all: Vec<History> = names.into_iter().map(history).collect();
-        all.retain(|it| !it.catalog.logs.is_empty() || !it.catalog.pieces.is_empty());
+        all.retain(|it| {
+            let Catalog { logs, pieces, fulls, broken, seal, .. } = &it.catalog;
+            logs.len() + pieces.len() + fulls.len() + broken.len() > 0 || seal.is_some()
+        });
         all.sort_by_key(|it| it.catalog.logs.values().flatten().map(|part| part.until).max());
         Ok(all)
     }

@@ -6,6 +6,7 @@
 //!  shard-1/log/AFTER_LAST_UNTIL_SLOTS                         a part of the log
 //!  shard-1/piece/BEGAN-RANDOM_NUMBER                          a piece of a full backup
 //!  shard-1/full/BEGAN-RANDOM_TIME_POSITION_SLOTS_PIECES       its manifest
+//!  shard-1/seal/TIME_FULLS                                    the end of a one-off backup
 //! ```
 
 use std::fmt;
@@ -58,7 +59,16 @@ pub struct Full {
     pub pieces: u64,
 }
 
+/// Says that a one-off backup is complete.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seal {
+    /// That of its newest full backup.
+    pub time: u64,
+    pub fulls: u64,
+}
+
 pub(crate) enum Name {
+    Seal(Seal),
     Part(Part),
     Piece(Attempt, u64),
     Full(Full),
@@ -73,7 +83,7 @@ impl Slots {
     }
 
     /// The lowest of these slots that none of `ranges` has.
-    pub(crate) fn lowest_outside(self, ranges: impl Iterator<Item = Slots>) -> Option<u16> {
+    pub fn lowest_outside(self, ranges: impl Iterator<Item = Slots>) -> Option<u16> {
         let mut ranges: Vec<Slots> = ranges.collect();
         ranges.sort_by_key(|range| range.first);
         let pass = |next: u16, range: &Slots| match range.first <= next {
@@ -116,6 +126,12 @@ impl Full {
     }
 }
 
+impl Seal {
+    pub fn name(self) -> String {
+        format!("shard-{SHARD_OF_FUNCTIONS}/seal/{}_{}", self.time, self.fulls)
+    }
+}
+
 impl Name {
     /// `None` for other objects.
     pub fn parse(name: &str) -> Option<Name> {
@@ -131,6 +147,7 @@ impl Name {
                 let (after, slots) = (at(after_time, after_number), slots(first, last)?);
                 Name::Part(Part { shard, after, last: at(time, number), until, slots })
             }
+            ("seal", &[time, fulls]) => Name::Seal(Seal { time, fulls }),
             ("functions", &[time]) => Name::Functions(time),
             ("piece", &[began, random, number]) => {
                 Name::Piece(Attempt { shard, began, random }, number)

@@ -9,14 +9,13 @@ use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 use url::Url;
 
-use crate::{Error, Result, Storage};
+use crate::{Directory, Error, Result, Storage};
 
 /// The options that a URL may have. None is a credential.
 const OPTIONS: [&str; 5] =
@@ -28,8 +27,13 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of characters of an error.
 const ERROR_LENGTH: usize = 600;
 
+enum Backend {
+    Bucket(Box<dyn ObjectStore>),
+    Directory(Directory),
+}
+
 pub struct ObjectStorage {
-    store: Box<dyn ObjectStore>,
+    backend: Backend,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
     is_cancelled: Box<dyn Fn() -> bool + Send + Sync>,
@@ -45,11 +49,17 @@ impl ObjectStorage {
         check_options(&url, variables())?;
         // It fails only if a provider is installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let store = connect(&url).map_err(|error| Error::Url(describe(&error)))?;
+        let backend = match url.to_file_path() {
+            Ok(path) if url.scheme() == "file" && path.is_dir() => {
+                Backend::Directory(Directory(path))
+            }
+            _ if url.scheme() == "file" => return Err(Error::Url("no such directory".to_owned())),
+            _ => Backend::Bucket(connect(&url).map_err(|error| Error::Url(describe(&error)))?),
+        };
         let runtime =
             Builder::new_current_thread().thread_name("aryavarth-objects").enable_all().build();
         let runtime = runtime.map_err(|error| Error::Storage(error.to_string()))?;
-        Ok(ObjectStorage { store, runtime: Some(runtime), is_cancelled: Box::new(is_cancelled) })
+        Ok(ObjectStorage { backend, runtime: Some(runtime), is_cancelled: Box::new(is_cancelled) })
     }
 
     /// The result of a request; `None` if its object does not exist.
@@ -68,10 +78,28 @@ impl ObjectStorage {
                 }
             }
         };
+        self.wait(repeated)
+    }
+
+    /// Uses another thread, as a network file system may hang.
+    fn access<T: Send + 'static>(
+        &self,
+        directory: &Directory,
+        name: &str,
+        access: impl FnOnce(&Directory, &str) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (directory, name) = (directory.clone(), name.to_owned());
+        self.wait(async {
+            let done = tokio::task::spawn_blocking(move || access(&directory, &name)).await;
+            done.map_err(|error| Error::Storage(error.to_string()))?
+        })
+    }
+
+    fn wait<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         self.runtime.as_ref().expect("it is not dropped").block_on(async {
-            let mut repeated = pin!(repeated);
+            let mut request = pin!(request);
             while !(self.is_cancelled)() {
-                if let Ok(result) = tokio::time::timeout(TICK, &mut repeated).await {
+                if let Ok(result) = tokio::time::timeout(TICK, &mut request).await {
                     return result;
                 }
             }
@@ -89,24 +117,44 @@ impl Drop for ObjectStorage {
 
 impl Storage for ObjectStorage {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
-        let (path, payload) = (Path::from(name), PutPayload::from(bytes));
-        self.run(|| self.store.put(&path, payload.clone()))?.map(drop).ok_or_else(no_bucket)
+        match &self.backend {
+            Backend::Directory(it) => self.access(it, name, |it, name| it.put(name, bytes)),
+            Backend::Bucket(store) => {
+                let (path, payload) = (Path::from(name), PutPayload::from(bytes));
+                self.run(|| store.put(&path, payload.clone()))?.map(drop).ok_or_else(no_bucket)
+            }
+        }
     }
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        let path = Path::from(name);
-        Ok(self.run(|| async { self.store.get(&path).await?.bytes().await })?.map(Vec::from))
+        match &self.backend {
+            Backend::Directory(it) => self.access(it, name, Directory::get),
+            Backend::Bucket(store) => {
+                let path = Path::from(name);
+                Ok(self.run(|| async { store.get(&path).await?.bytes().await })?.map(Vec::from))
+            }
+        }
     }
 
     fn remove(&self, name: &str) -> Result<()> {
-        let path = Path::from(name);
-        self.run(|| self.store.delete(&path)).map(drop)
+        match &self.backend {
+            Backend::Directory(it) => self.access(it, name, Directory::remove),
+            Backend::Bucket(store) => {
+                let path = Path::from(name);
+                self.run(|| store.delete(&path)).map(drop)
+            }
+        }
     }
 
     fn list(&self, folder: &str) -> Result<Vec<String>> {
-        let folder = Path::from(folder);
-        let names = || self.store.list(Some(&folder)).map_ok(|it| it.location.to_string());
-        self.run(|| names().try_collect::<Vec<String>>())?.ok_or_else(no_bucket)
+        match &self.backend {
+            Backend::Directory(it) => self.access(it, folder, Directory::list),
+            Backend::Bucket(store) => {
+                let folder = Path::from(folder);
+                let names = || store.list(Some(&folder)).map_ok(|it| it.location.to_string());
+                self.run(|| names().try_collect::<Vec<String>>())?.ok_or_else(no_bucket)
+            }
+        }
     }
 }
 
@@ -191,8 +239,7 @@ fn connect(url: &Url) -> object_store::Result<Box<dyn ObjectStore>> {
     Ok(match url.scheme() {
         "s3" => with_options!(AmazonS3Builder::from_env().with_bucket_name(bucket)),
         "gs" => with_options!(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket)),
-        "az" => with_options!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
-        _ => Box::new(LocalFileSystem::new_with_prefix(format!("/{prefix}"))?.with_fsync(true)),
+        _ => with_options!(MicrosoftAzureBuilder::from_env().with_container_name(bucket)),
     })
 }
 

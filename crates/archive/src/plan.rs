@@ -59,6 +59,12 @@ impl Plan {
     /// Why the moment cannot be restored. [`Until::End`] fails if a gap hides later changes.
     pub fn new(catalog: &Catalog, until: Until) -> Result<Plan> {
         match until {
+            Until::End if catalog.is_one_off() => {
+                let (time, fulls) = catalog.sealed()?;
+                let steps = fulls.into_iter().map(Step::Full).collect();
+                Ok(Plan { end: Position { time, number: u64::MAX }, steps })
+            }
+            _ if catalog.is_one_off() => Err(Error::Until("this backup has only one moment")),
             Until::Time(time) => Plan::at(catalog, time, time),
             Until::Position(_) if catalog.logs.len() > 1 => {
                 Err(Error::Until("each shard has its own positions: give a time"))
@@ -117,6 +123,9 @@ impl Plan {
 
     /// The times that can be restored, in their order.
     pub fn windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
+        if let Ok((time, _)) = catalog.sealed() {
+            return vec![time..=time];
+        }
         let is_reached = |time| Plan::at(catalog, time, time).is_ok();
         let end = catalog.logs.values().flatten().map(|part| part.until).max().unwrap_or(0);
         let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();

@@ -21,11 +21,11 @@ impl Plan {
     ///
     /// # Errors
     /// If an object is missing or corrupt. The commands so far are useless then.
-    pub fn replay(
+    pub fn replay<E: From<Error>>(
         &self,
         archive: &Archive,
-        run: &mut dyn FnMut(Entry) -> Result<()>,
-    ) -> Result<()> {
+        run: &mut dyn FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
         for step in &self.steps {
             match step {
                 Step::Full(full) => {
@@ -46,13 +46,13 @@ impl Plan {
         Ok(())
     }
 
-    fn replay_log(
+    fn replay_log<E: From<Error>>(
         &self,
         archive: &Archive,
         mut after: Position,
         parts: &[Part],
-        run: &mut dyn FnMut(Entry) -> Result<()>,
-    ) -> Result<()> {
+        run: &mut dyn FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
         for part in parts {
             if part.last == after {
                 continue;
@@ -60,7 +60,7 @@ impl Plan {
             let entries = read(archive, part.name())?;
             // Otherwise the part belongs to another history of the shard.
             if part.after != after && !entries.iter().any(|entry| entry.position == after) {
-                return Err(Error::Gap { shard: part.shard, after });
+                return Err(Error::Gap { shard: part.shard, after }.into());
             }
             for entry in entries.into_iter().filter(|entry| entry.position > after) {
                 if (Position { number: entry.batch_end, ..entry.position }) > self.end {

@@ -57,16 +57,21 @@ Examples:
   aryavarth compact --budget 64MiB";
 
 pub const BACKUP: &str = "\
-No other process may use the store in --dir. To back up a running server, use BGSAVE TO DIR.
-On the same file system, a backup shares its files with the store, and takes no time and no space.
-To protect data from a failure of the disk, make the backup on another disk.
+A backup has all databases, functions and deadlines. Clients of a server can read and write
+meanwhile; each shard is copied as of one moment. No other process may use a store in --dir.
+Only --hard-links keeps the keyspaces of an application, and needs no aryavarth-server to restore.
 
 Examples:
-  aryavarth backup /backups/monday";
+  aryavarth --addr 10.0.0.1:6379 backup /backups/monday
+  aryavarth --addr 10.0.0.1:6379 backup 's3://backups/monday?region=eu-west-1'
+  aryavarth --dir data backup --hard-links /backups/before-upgrade";
 
 pub const RESTORE: &str = "\
+A server or a cluster gets all of the backup or nothing. Its clients can only read meanwhile.
+
 Examples:
   aryavarth --dir /var/lib/new restore /backups/monday
+  aryavarth --addr 10.0.0.1:6379 restore /backups/monday --replace
   aryavarth --dir /var/lib/new restore s3://backups/shop --until 2026-12-21T10:15:00Z";
 
 pub const BACKUPS: &str = "\
@@ -74,6 +79,7 @@ Shows the full backups and the times that can be restored. Credentials are read 
 environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 
 Examples:
+  aryavarth backups /backups/monday
   aryavarth backups s3://backups/shop";
 
 pub const IMPORT: &str = "\
@@ -165,23 +171,3 @@ Examples:
   aryavarth cluster start --nodes 3 --dir /tmp/c
   redis-cli -c -p 7001 set user:1 alice
   aryavarth cluster status --addr 127.0.0.1:7002";
-
-pub const CLUSTER_BACKUP: &str = "\
-Each shard is copied as of one moment, so removed keys stay removed, and a transaction is included
-as a whole or not at all. The moments of two shards differ. `verify` checks a backup. To read single
-keys, restore the backup to a local store.
-
-Examples:
-  aryavarth --addr 10.0.0.1:6379 cluster backup /backups/monday
-  aryavarth --dir /backups/monday verify
-  aryavarth --dir /tmp/monday restore /backups/monday && aryavarth --dir /tmp/monday get user:1";
-
-pub const CLUSTER_RESTORE: &str = "\
-The backup is checked before anything is written. The cluster may have any number of nodes and
-shards. Keys with a time to live keep the time that was left when the backup was made. Keep clients
-away until the restore has finished. An interrupted restore leaves the key
-aryavarth:unfinished-restore: run the command again.
-
-Examples:
-  aryavarth --addr 10.0.0.1:6379 cluster restore /backups/monday
-  aryavarth --addr 10.0.0.1:6379 cluster restore /backups/monday --replace";

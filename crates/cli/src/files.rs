@@ -12,7 +12,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -286,9 +286,7 @@ pub fn end_handover(directory: &Path) -> Result<()> {
 pub fn make_private_directory(path: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)
+    builder.mode(0o700).create(path)
 }
 
 /// Creates a directory that only the owner can access, or uses an empty one. Returns whether it is
@@ -371,7 +369,11 @@ impl Scratch {
     /// name. If the parent is new, it is removed with the directory, unless it has other files.
     pub fn create(parent: &Path, purpose: &str, has_new_parent: bool) -> Result<Scratch> {
         let path = parent.join(format!("aryavarth-{purpose}-{}", std::process::id()));
-        fs::create_dir(&path).map_err(|error| Failure::file("create", &path, &error))?;
+        // The parent may be shared, as `/tmp` is.
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .map_err(|error| Failure::file("create", &path, &error))?;
         let scratch = Scratch { path, has_new_parent };
         scratch.remove_at_signal().map_err(|error| Failure::file("use", &scratch.path, &error))?;
         Ok(scratch)

@@ -5,7 +5,7 @@
 //!                 │        │            └────▶ remote (a server, over TCP or TLS)
 //!              formats   output, progress ─▶ stdout, stderr
 //!                 │
-//!               files (the user's own, never the store's), backup_set (backups of clusters)
+//!               files (the user's own, never the store's)
 //! ```
 //!
 //! Started as `redis-cli` or `valkey-cli`, the program behaves like these (`redis_cli`).
@@ -17,7 +17,6 @@
 //! - A command that only reads creates no files or directories.
 
 mod arguments;
-mod backup_set;
 mod commands;
 mod console;
 mod examples;
@@ -34,7 +33,7 @@ mod units;
 
 use std::process::ExitCode;
 
-use aryavarth_exit::{cluster_backup, command_line, exit, failure};
+use aryavarth_exit::{command_line, exit, failure, logical_backup};
 
 use crate::arguments::Arguments;
 use crate::output::{Output, Style};

@@ -62,7 +62,7 @@ mod tests {
         ] {
             assert_eq!(line(path).to_string(), expected);
         }
-        let line = CommandLine::at_server("[::1]:6379").words("cluster restore").argument("a b");
-        assert_eq!(line.to_string(), "`aryavarth --addr '[::1]:6379' cluster restore 'a b'`");
+        let line = CommandLine::at_server("[::1]:6379").words("restore").argument("a b");
+        assert_eq!(line.to_string(), "`aryavarth --addr '[::1]:6379' restore 'a b'`");
     }
 }

@@ -4,9 +4,9 @@
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
-pub mod cluster_backup;
 pub mod command_line;
 pub mod exit;
 pub mod failure;
+pub mod logical_backup;
 mod permission;
 pub mod start;

@@ -39,9 +39,9 @@ mod tests;
 mod upgrade;
 mod view;
 
-pub use aryavarth_topology::{Start, block, status};
+pub use aryavarth_topology::{Start, status};
 
-pub use backup::shard_backup::{BackupPart, NoBackup, ShardBackup};
+pub use backup::shard_backup::{NoBackup, ShardBackup};
 pub use backup::store_backup::NotWhole;
 pub use clustered::{Clustered, Standings};
 pub use error::NodeError;

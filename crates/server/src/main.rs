@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use aryavarth_exit::cluster_backup;
 use aryavarth_exit::command_line::quoted;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{
     Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
 };
+use aryavarth_exit::logical_backup;
 use aryavarth_server::cluster::{NodeError, Start};
 use aryavarth_server::config::{
     Config, LogFormat, Place, ServerArguments, Sources, Task, standalone,
@@ -83,7 +83,7 @@ fn serve(
     start: Start,
     announce: impl FnOnce(&Running),
 ) -> Result<()> {
-    cluster_backup::refuse(&config.dir)?;
+    logical_backup::refuse(&config.dir)?;
     let format = config.log_format;
     if let Some(path) = &config.logfile {
         let opened = logging::open_log(path);

@@ -1,4 +1,4 @@
-//! Creates a store from backups in object storage: a server without sockets runs the commands of a plan.
+//! Creates a store from a logical backup: a server without sockets runs the commands of a plan.
 //!
 //! No key expires meanwhile, as a later command may extend its lifetime. Keys whose deadlines have passed
 //! expire when the store is opened again.

@@ -1,5 +1,6 @@
 //! The state of a connection between commands.
 
+pub mod dump;
 pub mod fieldsets;
 pub mod handover;
 pub mod key_wait;
@@ -14,7 +15,6 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_topology::Database;
-use parking_lot::Mutex;
 
 use self::fieldsets::Fieldsets;
 use self::key_wait::KeyWait;
@@ -23,7 +23,6 @@ use self::waiting::Waiting;
 use self::watched_keys::WatchedKeys;
 use crate::acl::{AclStore, Login};
 use crate::clients::{Client, Receiver};
-use crate::cluster::ShardBackup;
 use crate::error::{CommandResult, LONG_REPLY};
 use crate::net::Transfer;
 use crate::net::tunnel::Tunnel;
@@ -125,9 +124,6 @@ pub struct Announced {
     pub port: u16,
 }
 
-/// The backup of a connection; `None` before it has begun and once it has ended.
-pub type SharedBackup = Arc<Mutex<Option<ShardBackup>>>;
-
 pub struct Session {
     pub client: Arc<Client>,
     /// The user that runs the commands.
@@ -153,8 +149,8 @@ pub struct Session {
     pub receiver: Option<Box<Receiver>>,
     /// What `HIMPORT PREPARE` has prepared.
     pub fieldsets: Fieldsets,
-    /// The backup that the client reads by `CLUSTER BACKUP`.
-    pub backup: Option<SharedBackup>,
+    /// What the client reads with `DUMPDATA`.
+    pub dump: Option<dump::SharedDump>,
     /// The replacement that the client has begun by `REPLACEDATA`.
     pub staging: Option<Arc<staging::Staging>>,
     /// How often the next command was retried because its keys were not in memory.
@@ -209,7 +205,7 @@ impl Session {
             watch_flag: WatchFlag::default(),
             receiver: None,
             fieldsets: Fieldsets::default(),
-            backup: None,
+            dump: None,
             staging: None,
             fetches: 0,
             uses_elements: false,

@@ -285,6 +285,7 @@ fn launch(
     tls.expiries.note_clients(&config);
     let listeners = listen(&config, &tls)?;
     let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
+    crate::dump_files::remove_store_copy(server.store.directory());
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.set_addresses(ports);
@@ -395,7 +396,8 @@ pub(crate) fn assemble(
     let home = Home::on(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
     // A save needs its snapshot until the end, however many keys clients change meanwhile.
-    let options = options.snapshot_memory(process::usable_memory() / 4);
+    let memory = Some(config.snapshot_memory.0).filter(|bytes| *bytes > 0);
+    let options = options.snapshot_memory(memory.unwrap_or(process::usable_memory() / 4));
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::config::{Config, Sources};
 use aryavarth_server::{Running, Server, start_on};
-use aryavarth_topology::{ValueType, block};
+use aryavarth_topology::{ValueType, sealed};
 
 #[path = "support/delay.rs"]
 mod delay;
@@ -142,53 +142,21 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-// --- parts of large collections ---
+// --- values ---
 
-/// The log would refuse some of them, and with them what others write at the same time.
 #[test]
-fn impossible_elements_are_not_restored() {
+fn a_malformed_stored_value_is_not_restored() {
     let host = Host::start(&[]);
     let (mut client, refused) = (host.client(), "-ERR Bad data format\r\n");
-    let id = b"{ab}12345678";
-    let unreadable = "-ERR DUMP payload version or checksum are wrong\r\n";
-    let cases = [(&b""[..], refused), (b"\xffx", refused), (&[1; 70_000], unreadable)];
-    for (rest, refused) in cases {
-        let key = [&id[..], rest].concat();
-        let element = block::seal_element(&key, Some(b"x"));
-        let restore = request(&[b"RESTORE", &key, b"0", &element]);
+    // The list has one item less than it states.
+    let list = sealed::seal_value(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
+    // A root would give a client the elements of another key.
+    let root = sealed::seal_value(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
+    for payload in [list, root] {
+        let restore = request(&[b"RESTORE", b"ab", b"0", &payload]);
         assert_eq!(client.ask(&restore, refused.len()), refused);
     }
-    // Elements of this collection would be in other slots than its key.
-    let root = [&b"\x01}x"[..], b"12345678"].concat();
-    let root = block::seal_root(b"}x", &root, ValueType::List.root_tag());
-    assert_eq!(client.ask(&request(&[b"RESTORE", b"}x", b"0", &root]), refused.len()), refused);
-    // The list has one item less than it states.
-    let list = block::seal_value(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
-    assert_eq!(client.ask(&request(&[b"RESTORE", b"list", b"0", &list]), refused.len()), refused);
-    // A malformed element of a list.
-    let element = [&id[..], b"\x03short"].concat();
-    let item = block::seal_element(&element, Some(b"x"));
-    let restore = request(&[b"RESTORE", &element, b"0", &item]);
-    assert_eq!(client.ask(&restore, refused.len()), refused);
     host.assert_undisturbed();
-}
-
-#[test]
-fn two_keys_never_share_elements() {
-    let host = Host::start(&[]);
-    let (mut client, id) = (host.client(), b"{ab}12345678");
-    // `ab`, and keys with the same slot.
-    let root = block::seal_root(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
-    let element = [&id[..], b"\x03", &[0x80, 0, 0, 0, 0, 0, 0, 0]].concat();
-    let item = block::seal_element(&element, Some(b"x"));
-    let restore = |key: &[u8], payload: &[u8]| request(&[b"RESTORE", key, b"0", payload]);
-    let requests = [restore(b"ab", &root), restore(&element, &item), restore(b"{ab}2", &root)];
-    assert_eq!(client.ask(&requests.concat(), 15), "+OK\r\n+OK\r\n+OK\r\n");
-    assert_eq!(client.ask(b"EXISTS ab\r\nLLEN {ab}2\r\n", 8), ":0\r\n:1\r\n");
-    // A user who may not write the first key cannot get its elements.
-    client.send(b"ACL SETUSER ann on nopass ~{ab}3 +@all\r\nAUTH ann x\r\n");
-    let replies = "+OK\r\n+OK\r\n-NOPERM No permissions to access a key\r\n";
-    assert_eq!(client.ask(&restore(b"{ab}3", &root), replies.len()), replies);
 }
 
 #[test]

@@ -129,6 +129,9 @@ settings! {
         /// speed up the next start; 128mb in a cluster, where other nodes serve meanwhile
         "checkpoint-interval" checkpoint_interval: Bytes =
             Bytes(32 << 20), [4 << 10, i64::MAX] "", Restart;
+        /// Memory for the old versions of keys that change during a save or a backup; above it, a save
+        /// fails, and a backup reads a copy of the store; 0 for a quarter of the memory
+        "snapshot-memory" snapshot_memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
         /// Maximum length of a key
         "max-key-length" max_key_length: Bytes =
             Bytes(MAX_KEY_LENGTH as u64),

@@ -51,7 +51,7 @@
 //! | `encoding/` | the topology as bytes |
 //! | [`status`] | the answer of `CLUSTER STATUS` |
 //! | [`shared`] | cluster-wide settings and users |
-//! | [`block`], [`effects`] | batches of writes as bytes, for backups and between nodes |
+//! | [`effects`], [`sealed`] | batches of writes as bytes, between nodes and for `import` |
 //! | [`reserved`] | keys that belong to the nodes, not to clients |
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
 //! | `position.rs` | positions in a change stream |
@@ -60,7 +60,6 @@
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 
-pub mod block;
 mod clocks;
 mod database;
 pub mod effects;
@@ -75,6 +74,7 @@ mod reconcile;
 mod redis_view;
 pub mod replacement;
 pub mod reserved;
+pub mod sealed;
 mod shard_map;
 mod shard_slots;
 mod shards;

@@ -44,12 +44,6 @@ pub enum ClusterCommand {
     /// End an upgrade once all nodes run the new release: its features are used, and no node can go
     /// back
     Finalize,
-    /// Copy the cluster to a new directory on this machine; clients can read and write meanwhile
-    #[command(after_help = examples::CLUSTER_BACKUP)]
-    Backup(ClusterBackup),
-    /// Load a backup of `cluster backup` into a cluster without keys
-    #[command(after_help = examples::CLUSTER_RESTORE)]
-    Restore(ClusterRestore),
 }
 
 #[derive(Debug, Args)]
@@ -144,23 +138,6 @@ pub struct Factor {
     /// Number of replicas
     #[arg(value_parser = ["1", "3", "5"])]
     pub factor: String,
-}
-
-#[derive(Debug, Args)]
-pub struct ClusterBackup {
-    /// A new or empty directory for the backup
-    #[arg(value_name = "DIR")]
-    pub to: PathBuf,
-}
-
-#[derive(Debug, Args)]
-pub struct ClusterRestore {
-    /// A directory made by `cluster backup`
-    #[arg(value_name = "DIR")]
-    pub backup: PathBuf,
-    /// Remove all keys of the cluster first
-    #[arg(long)]
-    pub replace: bool,
 }
 
 impl Start {

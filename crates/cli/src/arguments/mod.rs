@@ -28,8 +28,7 @@ use crate::units::{parse_durability, parse_size, parse_span};
 
 pub use changes::Changes;
 pub use cluster::{
-    Add, Chosen, Cluster, ClusterBackup, ClusterCommand, ClusterRestore, Drain, Factor, Init,
-    Remove, Start, Status, Transfer,
+    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Init, Remove, Start, Status, Transfer,
 };
 pub use console::{Cli, Repeat};
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};
@@ -179,13 +178,13 @@ pub enum Command {
     /// Reclaim the space of old values and removed keys
     #[command(after_help = examples::COMPACT)]
     Compact(Compact),
-    /// Copy the store to a new directory
+    /// Back up a directory, a server or a cluster
     #[command(after_help = examples::BACKUP)]
     Backup(Backup),
-    /// Create a store in --dir, a new or empty directory, from a backup
+    /// Restore a backup to a new directory, or to a running server or cluster
     #[command(after_help = examples::RESTORE)]
     Restore(Restore),
-    /// List and verify the backups in object storage
+    /// List and verify backups
     #[command(after_help = examples::BACKUPS)]
     Backups(Backups),
     /// Load the records of a file, or of a Redis server
@@ -385,31 +384,38 @@ pub struct Compact {
 
 #[derive(Debug, Args)]
 pub struct Backup {
-    /// A new or empty directory for the backup
-    #[arg(value_name = "DIR")]
+    /// A new or empty directory, or an unused prefix in object storage: s3://BUCKET/PREFIX
+    #[arg(value_name = "TARGET")]
     pub to: PathBuf,
+    /// Copy the files of --dir instead; on the same file system, this takes no time and no space
+    #[arg(long)]
+    pub hard_links: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// A directory made by `backup` or `cluster backup`, or the URL of a server's `backup-to`
+    /// The target of `backup` or of BGSAVE TO, or the URL of a server's `backup-to`
+    #[arg(value_name = "SOURCE")]
     pub backup: PathBuf,
-    /// From a URL: restore this moment instead of the newest one. A time in UTC, such as
+    /// With --addr: replace the keys and functions that the server has
+    #[arg(long)]
+    pub replace: bool,
+    /// From `backup-to`: restore this moment instead of the newest one. A time in UTC, such as
     /// 2026-12-21T10:15:00Z, or a position of `changes`
     #[arg(long, value_name = "TIME|POSITION")]
     pub until: Option<String>,
-    /// From a URL: the store whose backups are restored, if there are several; `backups` lists them
+    /// The store whose backups are restored, if there are several; `backups` lists them
     #[arg(long, value_name = "ID")]
     pub history: Option<String>,
-    /// From a URL: restore only the keys with this prefix
-    #[arg(long, value_name = "PREFIX")]
+    /// Restore only the keys with this prefix
+    #[arg(long, value_name = "PREFIX", conflicts_with = "replace")]
     pub prefix: Option<OsString>,
 }
 
 #[derive(Debug, Args)]
 pub struct Backups {
-    /// The URL of a server's `backup-to`
-    pub url: String,
+    /// The target of `backup`, or the URL of a server's `backup-to`
+    pub source: PathBuf,
     /// Read no object, and so check no checksum
     #[arg(long)]
     pub list_only: bool,

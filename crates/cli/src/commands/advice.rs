@@ -1,16 +1,11 @@
 //! Hints for failures that several commands share. They name the store in use.
 
-use std::path::Path;
-
-use aryavarth::KvStore;
-use aryavarth::disk::OsDisk;
-
 use super::{Context, Location};
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result};
-use crate::remote::{Endpoint, ServerKind};
-use crate::{backup_set, cluster_backup};
+use crate::failure::Failure;
+use crate::logical_backup;
+use crate::remote::Endpoint;
 
 impl Context {
     /// The beginning of a command line for the store in use.
@@ -25,15 +20,15 @@ impl Context {
     pub fn advise(&self, failure: Failure) -> Failure {
         let directory = match (&self.location, self.command) {
             // The backup is missing, not the store in use.
-            (_, "restore" | "cluster") => {
-                let advice = "use a directory made by `backup` or `cluster backup`";
+            (_, "restore") => {
+                let advice = "use a directory made by `backup`";
                 return failure.hinted_if_bare(Exit::NoStore, advice);
             }
-            (Location::Server(_), _) | (_, "backups") => return failure,
+            (Location::Server(_), _) | (_, "backups" | "cluster") => return failure,
             (Location::Directory(directory), _) => directory,
         };
         if failure.is(Exit::NoStore) {
-            return match cluster_backup::refuse(directory) {
+            return match logical_backup::refuse(directory) {
                 Err(refused) => refused,
                 Ok(()) if self.may_write() => {
                     let set = self.command_line().words("set KEY VALUE");
@@ -43,13 +38,6 @@ impl Context {
             };
         }
         match self.command {
-            "backup" => {
-                let backup = CommandLine::at_server("HOST:PORT").words("cli BGSAVE TO /DIR");
-                let advice = format!(
-                    "if a server uses this store, {backup} makes a backup on the server's machine"
-                );
-                failure.hinted_if_bare(Exit::Locked, advice)
-            }
             // These need the files of the store.
             "verify" | "compact" | "log" | "bench" | "keyspaces" => failure,
             _ => {
@@ -72,77 +60,13 @@ impl Context {
             "`{command}` works on the files of a store, and cannot access those of {address}"
         );
         let arguments = match command {
-            "backup" => return misplaced(message, backup_advice(endpoint)),
+            "backup" => "backup --hard-links NEW",
             "export" => "export FILE --skip-damaged",
             "cluster" => "cluster start",
             command => command,
         };
         let line = CommandLine::in_directory("DIR").words(arguments);
-        misplaced(message, format!("run {line} on the machine of the server"))
+        let advice = format!("run {line} on the machine of the server");
+        Failure::new(Exit::Usage, message).hinted(Exit::Usage, advice)
     }
-}
-
-/// The failure of `restore` with `--addr`.
-pub fn not_to_server(backup: &Path, endpoint: &Endpoint) -> Failure {
-    let message = format!(
-        "`restore` works on the files of a store, and cannot access those of {}",
-        endpoint.address
-    );
-    misplaced(message, restore_advice(backup, endpoint))
-}
-
-fn misplaced(message: String, advice: String) -> Failure {
-    Failure::new(Exit::Usage, message).hinted(Exit::Usage, advice)
-}
-
-/// How to make a backup of the store behind a server.
-pub fn backup_advice(endpoint: &Endpoint) -> String {
-    let line = endpoint.command_line();
-    let on_server = line.clone().words("cli BGSAVE TO /DIR");
-    let of_cluster = line.words("cluster backup DIR");
-    match ServerKind::of(endpoint) {
-        Some(ServerKind::Cluster) => format!("{of_cluster} copies the cluster to this machine"),
-        Some(ServerKind::Standalone) => {
-            format!("{on_server} makes a backup on the machine of the server")
-        }
-        Some(ServerKind::Redis) => {
-            let import = CommandLine::in_directory("DIR").words("import --from");
-            let import = import.argument(endpoint.url());
-            format!("the server is a Redis: {import} copies its strings to a store")
-        }
-        None => format!(
-            "{on_server} makes a backup on the machine of the server, and {of_cluster} copies a \
-             cluster to this machine"
-        ),
-    }
-}
-
-/// How to load a backup into the store behind a server.
-pub fn restore_advice(backup: &Path, endpoint: &Endpoint) -> String {
-    let line = endpoint.command_line();
-    let import = line.clone().words("import all.jsonl");
-    if !backup_set::is_there(backup) {
-        let export = CommandLine::in_directory(backup).words("export all.jsonl");
-        return format!("export the backup, and import that: {export}, then {import}");
-    }
-    if ServerKind::of(endpoint) == Some(ServerKind::Cluster) {
-        return format!("{} restores it", line.words("cluster restore").argument(backup));
-    }
-    let new = CommandLine::in_directory("NEW");
-    let restore = new.clone().words("restore").argument(backup);
-    let export = new.words("export all.jsonl");
-    format!(
-        "create a store from the backup, and copy that: {restore}, then {export}, then {import}"
-    )
-}
-
-/// Fails if the backup for a cluster is that of a store.
-pub fn refuse_store(backup: &Path, endpoint: &Endpoint) -> Result<()> {
-    let is_store = matches!(KvStore::folder(&OsDisk::new(), backup), Ok(Some(_)));
-    if backup_set::is_there(backup) || !is_store {
-        return Ok(());
-    }
-    let text = format!("{} is the backup of a store, not of a cluster", backup.display());
-    let advice = restore_advice(backup, endpoint);
-    Err(Failure::new(Exit::NoStore, text).hinted(Exit::NoStore, advice))
 }

@@ -2,8 +2,8 @@
 //! records of a directory are in the order in which they were stored, those of a server in no particular order.
 
 mod dump_file;
-mod losses;
-mod source;
+pub(super) mod losses;
+pub(super) mod source;
 
 use aryavarth::{Error, ValueTag};
 use aryavarth_values::rdb::decode_functions;

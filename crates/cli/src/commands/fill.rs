@@ -114,13 +114,6 @@ impl<'a> Filler<'a> {
         self.ingest.select(database)
     }
 
-    /// Writes only elements of large collections from now on, once all earlier writes are stored.
-    pub fn select_elements(&mut self) -> Result<()> {
-        self.submit()?;
-        self.settle_all()?;
-        self.ingest.select_elements()
-    }
-
     /// Adds a library of functions, once all earlier writes are stored.
     pub fn add_library(&mut self, code: &[u8]) -> Result<()> {
         self.submit()?;

@@ -13,12 +13,12 @@ use super::fill::{Acknowledge, Filler, Unfit};
 use super::snapshot::{self, Databases};
 use super::{Context, copy};
 use crate::arguments::Import;
-use crate::backup_set;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{Place, Source};
 use crate::formats::{Foreign, Format, Item};
+use crate::logical_backup;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 
@@ -83,8 +83,8 @@ fn refuse_directory(place: &Place, context: &Context) -> Result<()> {
     }
     let shown = path.display();
     let restore = CommandLine::in_directory("NEW").words("restore").argument(path);
-    let (text, advice) = if backup_set::is_there(path) {
-        let text = format!("{shown} is the backup of a cluster, not a file");
+    let (text, advice) = if logical_backup::is_in(path) {
+        let text = format!("{shown} is a backup, not a file");
         (text, format!("{restore} creates a store from it"))
     } else if matches!(KvStore::folder(&OsDisk::new(), path), Ok(Some(_))) {
         let export = CommandLine::in_directory(path).words("export all.jsonl");

@@ -4,7 +4,6 @@
 //! much data open it with background maintenance.
 
 mod advice;
-mod archive;
 mod backup;
 mod bench;
 mod changes;
@@ -36,9 +35,9 @@ use std::time::Duration;
 use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
 
 use crate::arguments::{Arguments, Command, Server};
-use crate::cluster_backup;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
+use crate::logical_backup;
 use crate::output::{Output, Style};
 use crate::remote::{
     Address, ClusterIngest, Endpoint, NodeAddress, RemoteIngest, RemoteStore, warn_of_password,
@@ -137,7 +136,7 @@ impl Context {
         // A new store does not have the keyspace.
         let create = if self.keyspace.is_some() { Create::Never } else { create };
         if create == Create::IfMissing {
-            cluster_backup::refuse(directory)?;
+            logical_backup::refuse(directory)?;
         }
         let options = self.reading().create(create).maintenance(maintenance);
         let store = KvStore::open_with(directory, options)?;
@@ -266,8 +265,8 @@ fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<
         Command::Verify => verify::run(context, output),
         Command::Compact(arguments) => compact::run(&arguments, context, output),
         Command::Backup(arguments) => backup::run(&arguments, context, output),
-        Command::Restore(arguments) => backup::run_restore(&arguments, context, output),
-        Command::Backups(arguments) => archive::list(&arguments, output),
+        Command::Restore(arguments) => backup::restore(&arguments, context, output),
+        Command::Backups(arguments) => backup::list(&arguments, output),
         Command::Import(arguments) => import::run(arguments, context, output),
         Command::Export(arguments) => export::run(&arguments, context, output),
         Command::Migrate(arguments) => migrate::run(&arguments, context, output),

@@ -1,26 +1,24 @@
-//! `verify`: checks all data of a store or of a cluster's backup. It changes nothing. The files are
+//! `verify`: checks all data of a store or of a backup. It changes nothing. The files are
 //! checked without opening the store, so that a corrupt store can be checked.
 
 mod collections;
-
-use std::path::Path;
 
 use aryavarth::{Error, verify_directory};
 use indicatif::HumanBytes;
 use serde_json::{Map, Value, json};
 
 use self::collections::Inconsistent;
-use super::Context;
-use crate::backup_set::{self, Set};
+use super::{Context, backup};
+use crate::arguments::Backups;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, finding};
+use crate::logical_backup;
 use crate::output::{Output, Style, counted};
 use crate::progress::{Progress, Unit};
 
 struct Checked {
     records: u64,
-    /// The name of the store's parts, and their number.
-    parts: (&'static str, u64),
+    segments: u64,
     bytes: u64,
     damage: Vec<Error>,
     inconsistent: Vec<Inconsistent>,
@@ -29,8 +27,8 @@ struct Checked {
 /// Runs the command. Fails with [`Exit::Damage`] after it has printed all corrupt places.
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let directory = context.directory()?;
-    if backup_set::is_there(directory) {
-        return run_on_backup(directory, output);
+    if logical_backup::is_in(directory) {
+        return backup::list(&Backups { source: directory.to_owned(), list_only: false }, output);
     }
     let mut progress = Progress::new("verifying", Unit::Bytes);
     let report = verify_directory(directory, &context.reading(), |step| {
@@ -41,50 +39,19 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
         true => (collections::check(context, directory)?, collections::ADVICE.to_owned()),
         false => (Vec::new(), advice(&report.corruption, context)),
     };
-    let parts = ("segment", report.segments);
+    let segments = report.segments;
     let (records, bytes, damage) = (report.records, report.bytes, report.corruption);
-    show_result(&Checked { records, parts, bytes, damage, inconsistent }, &advice, output)
-}
-
-fn run_on_backup(directory: &Path, output: &mut Output) -> Result<()> {
-    let set = Set::open(directory)?;
-    let damage = damage_in(&set)?;
-    let (records, bytes) = (set.manifest.records(), set.manifest.bytes());
-    let parts = ("shard", set.manifest.shards.len() as u64);
-    show_result(
-        &Checked { records, parts, bytes, damage, inconsistent: Vec::new() },
-        USE_ANOTHER,
-        output,
-    )
-}
-
-const USE_ANOTHER: &str = "a corrupt backup cannot be restored: use another one";
-
-fn damage_in(set: &Set) -> Result<Vec<Error>> {
-    let mut progress = Progress::new("verifying", Unit::Bytes);
-    set.verify(|bytes| progress.update(bytes, Some(set.manifest.bytes())))
-}
-
-/// Checks a cluster's backup before a restore. Fails with [`Exit::Damage`] at the first corrupt
-/// place.
-pub fn check(set: &Set) -> Result<()> {
-    match &damage_in(set)?[..] {
-        [] => Ok(()),
-        [first, ..] => {
-            let text = format!("{}; nothing was restored", finding(first));
-            Err(Failure::new(Exit::Damage, text).hinted(Exit::Damage, USE_ANOTHER))
-        }
-    }
+    show_result(&Checked { records, segments, bytes, damage, inconsistent }, &advice, output)
 }
 
 fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<()> {
-    let Checked { records, parts: (part, parts), bytes, damage, inconsistent } = checked;
+    let Checked { records, segments, bytes, damage, inconsistent } = checked;
     let places = (damage.len() + inconsistent.len()) as u64;
     match output.style() {
         Style::Json => {
             let mut json = Map::new();
             json.insert("records".to_owned(), json!(records));
-            json.insert(format!("{part}s"), json!(parts));
+            json.insert("segments".to_owned(), json!(segments));
             json.insert("bytes".to_owned(), json!(bytes));
             let all = damage.iter().map(place).chain(inconsistent.iter().map(Inconsistent::json));
             json.insert("damage".to_owned(), all.collect());
@@ -99,7 +66,7 @@ fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<(
             output.line(&format!(
                 "checked {} in {}, {}: {}",
                 counted(*records, "record"),
-                counted(*parts, part),
+                counted(*segments, "segment"),
                 HumanBytes(*bytes),
                 if places == 0 { "all intact" } else { "corrupt" },
             ))?;

@@ -129,11 +129,6 @@ pub enum Operation {
     Remove {
         key: Vec<u8>,
     },
-    /// Sets or removes an element of a large collection. Only in backups.
-    Element {
-        key: Vec<u8>,
-        value: Option<Vec<u8>>,
-    },
 }
 
 impl Operation {
@@ -144,9 +139,7 @@ impl Operation {
 
     pub fn key(&self) -> &[u8] {
         match self {
-            Operation::Set { key, .. }
-            | Operation::Remove { key }
-            | Operation::Element { key, .. } => key,
+            Operation::Set { key, .. } | Operation::Remove { key } => key,
         }
     }
 
@@ -154,7 +147,6 @@ impl Operation {
     pub fn value(&self) -> &[u8] {
         match self {
             Operation::Set { value, .. } => value,
-            Operation::Element { value, .. } => value.as_deref().unwrap_or_default(),
             Operation::Remove { .. } => &[],
         }
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use aryavarth::ValueTag;
 use aryavarth_resp::{Command, Value, cmd};
-use aryavarth_topology::{block, is_root};
+use aryavarth_topology::sealed;
 use aryavarth_values::{rdb, types};
 
 use super::info::Info;
@@ -159,8 +159,7 @@ impl Payloads {
                 rdb::encode_for(&object, rdb::Format::Valkey9)
             }
             Some(object) => rdb::encode(&object),
-            None if is_root(tag) => block::seal_root(key, value, tag),
-            None => block::seal_value(key, value, tag),
+            None => sealed::seal_value(key, value, tag),
         }
     }
 }
@@ -187,10 +186,6 @@ pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
             }
         }
         Operation::Remove { key } => cmd("DEL").arg(key),
-        Operation::Element { key, value } => {
-            let payload = block::seal_element(key, value.as_deref());
-            cmd("RESTORE").arg(key).number(0).arg(payload).arg("REPLACE")
-        }
     }
 }
 

@@ -1,13 +1,7 @@
-//! What a server is, so that hints propose commands that it supports.
+//! What a server is, so that commands use what it supports.
 
-use std::time::Duration;
-
-use super::endpoint::Endpoint;
 use super::info::Info;
 use super::link::Link;
-
-/// Timeout for the answer. A hint is not worth a longer delay.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerKind {
@@ -21,12 +15,6 @@ pub enum ServerKind {
 
 impl ServerKind {
     /// Asks the server. `None` if it does not answer, or refuses the login.
-    pub fn of(endpoint: &Endpoint) -> Option<ServerKind> {
-        let patience = endpoint.patience.min(TIMEOUT);
-        ServerKind::ask(&mut Link::open(&Endpoint { patience, ..endpoint.clone() }).ok()?)
-    }
-
-    /// As [`of`](ServerKind::of), on an open connection.
     pub fn ask(link: &mut Link) -> Option<ServerKind> {
         Some(ServerKind::from_info(&Info::ask(link, "server").ok()?))
     }

@@ -202,7 +202,7 @@ impl Link {
 
     /// Sends a command and returns its reply, which may be an error reply. Follows redirections to
     /// other nodes.
-    pub(super) fn ask_leader(&mut self, command: &Command, effect: Effect) -> Result<Value> {
+    pub fn ask_leader(&mut self, command: &Command, effect: Effect) -> Result<Value> {
         let mut moves = Moves::default();
         loop {
             match self.try_ask(command, effect)? {

@@ -39,7 +39,7 @@ pub use ingest::RemoteIngest;
 pub use kind::ServerKind;
 pub use link::{Broken, Effect, Link};
 pub use records::{Item, visit_records};
-pub use replies::{bytes, unexpected};
+pub use replies::{bytes, refusal, unexpected};
 pub use scan::{Pages, Seen, Selection, Times, now};
 pub use spread::ClusterIngest;
 pub use store::{RemoteStore, size};

@@ -53,12 +53,8 @@ impl Batch {
         let mut batch = WriteBatch::new();
         for operation in self.operations {
             let (key, value, tag, expires_at) = match operation {
-                Operation::Remove { key } | Operation::Element { key, value: None } => {
+                Operation::Remove { key } => {
                     batch.remove(key);
-                    continue;
-                }
-                Operation::Element { key, value: Some(value) } => {
-                    batch.set(key, value);
                     continue;
                 }
                 Operation::Set { key, value, tag, expires_at } => (key, value, tag, expires_at),
@@ -153,15 +149,6 @@ impl Ingest {
                 Ok(())
             }
         }
-    }
-
-    /// Writes only elements of large collections from now on. No batch may be in flight.
-    pub fn select_elements(&mut self) -> Result<()> {
-        if let Ingest::Directory(DirectoryIngest { directory, .. }) = self {
-            let (store, kind) = (&directory.store, Keyspace::ordered());
-            directory.keyspace = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
-        }
-        Ok(())
     }
 
     /// Adds a library of functions, or replaces the one with its name. No batch may be in flight.

@@ -128,20 +128,19 @@ fn errors_are_printed_for_people_or_as_json() {
 }
 
 #[test]
-fn the_backup_of_a_cluster_is_no_place_for_a_store() {
+fn a_backup_is_no_place_for_a_store() {
     crate::serve::require_server(crate::program());
     let place = Place::new();
-    place.write("store/shard-1.blocks", "aryashd1");
-    place.write("store/manifest.json", "{}");
+    place.write("store/history-1/shard-1/seal/1_1", "");
     let restore = format!("`aryavarth --dir NEW restore {}`", place.store().display());
     let serve = ["serve", "--port", "1"];
     for arguments in [&["get", "k"][..], &["set", "k", "v"], &["backup", "x"], &serve] {
         let outcome = place.run(arguments).code(8).stdout("");
-        outcome.stderr(contains("is the backup of a cluster").and(contains(restore.clone())));
+        outcome.stderr(contains("is a backup").and(contains(restore.clone())));
     }
-    assert_eq!(place.store().read_dir().unwrap().count(), 2);
-    // Other programs have files of this name.
-    place.write("page/manifest.json", "{}");
+    assert_eq!(place.store().read_dir().unwrap().count(), 1);
+    // Other programs have folders of this name.
+    place.write("page/history-1/index", "{}");
     let page = place.path("page");
     crate::aryavarth().arg("--dir").arg(page).args(["set", "k", "v"]).assert().success();
 }
@@ -189,8 +188,7 @@ fn a_store_in_use_names_the_process() {
     // This one waits for the default time.
     assert_eq!(error(&place.run(&["--json", "list"]).code(4))["kind"], "locked");
     run(&["get", "k"]).stderr(contains("connect to it: --addr HOST:PORT"));
-    let backup = "`aryavarth --addr HOST:PORT cli BGSAVE TO /DIR`";
-    run(&["backup", "copy"]).stderr(contains(backup));
+    run(&["backup", "copy"]).stderr(contains("connect to it: --addr HOST:PORT"));
     drop(holder);
     assert_eq!(place.text(&["get", "k"]), "v\n");
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
+mod backups;
 mod crash;
 mod exits;
 mod fake;

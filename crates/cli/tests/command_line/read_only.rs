@@ -116,7 +116,10 @@ fn reading_needs_no_permission_to_write() {
     store.run(&["stats"]).success().stdout(contains("keys"));
     store.run(&["log"]).success().stdout(contains("\"k\""));
     store.run(&["verify"]).success().stdout(contains("all intact"));
-    store.run(&["backup", "backups/one"]).success().stdout(contains("backed up 1 segment"));
+    store
+        .run(&["backup", "--hard-links", "backups/one"])
+        .success()
+        .stdout(contains("backed up 1 segment"));
     for arguments in [&["set", "k", "w"][..], &["rm", "k"], &["compact"]] {
         let refused = store.run(arguments).code(6).stdout("");
         refused.stderr(contains("ermission denied").and(contains("belongs to")));

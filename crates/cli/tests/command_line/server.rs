@@ -191,9 +191,8 @@ fn what_needs_the_files_says_so() {
         &["verify"][..],
         &["compact"],
         &["log"],
-        &["restore", "x"],
         &["bench"],
-        &["backup", "x"],
+        &["backup", "--hard-links", "x"],
         &["export", "-", "--skip-damaged"],
     ] {
         let output = remote.run(arguments).code(2).stdout("");
@@ -202,34 +201,11 @@ fn what_needs_the_files_says_so() {
 }
 
 #[test]
-fn a_hint_proposes_what_the_server_supports() {
+fn a_redis_is_imported_instead_of_backed_up() {
     let remote = Remote::new();
-    let at = format!("`aryavarth --addr {}", remote.address);
     let from = format!("import --from {}`", remote.fake.url());
-    remote.run(&["backup", "x"]).stderr(contains(from.clone()).and(contains("BGSAVE").not()));
-    // Redis does not know the command.
-    remote.fake.fail("CLUSTER", 0, Fault::Refuses("ERR unknown subcommand 'STATUS'"));
-    remote.run(&["cluster", "backup", "x"]).code(14).stderr(contains(from));
-    remote.fake.describe("aryavarth_version:0.1.0\r\nredis_mode:standalone\r\n");
-    for arguments in [&["backup", "x"][..], &["cluster", "backup", "x"]] {
-        let output = remote.run(arguments).stderr(contains(format!("{at} cli BGSAVE TO /DIR`")));
-        output.stderr(contains("cluster backup DIR").not());
-    }
-    remote.fake.describe("aryavarth_version:0.1.0\r\nredis_mode:cluster\r\n");
-    remote.run(&["backup", "x"]).stderr(contains(format!("{at} cluster backup DIR`")));
-}
-
-#[test]
-fn the_backup_of_a_store_reaches_a_server_as_a_file() {
-    let remote = Remote::new();
-    remote.place.text(&["set", "k", "v"]);
-    remote.place.text(&["backup", "my copy"]);
-    let export = "`aryavarth --dir 'my copy' export all.jsonl`";
-    let import = format!("`aryavarth --addr {} import all.jsonl`", remote.address);
-    for (arguments, code) in [(&["cluster", "restore"][..], 8), (&["restore"][..], 2)] {
-        let output = remote.run(&[arguments, &["my copy"]].concat()).code(code);
-        output.stderr(contains(export).and(contains(import.clone())));
-    }
+    remote.run(&["backup", "x"]).code(14).stderr(contains(from));
+    assert!(!remote.place.path("x").exists());
 }
 
 #[test]

@@ -177,7 +177,7 @@ fn files_of_other_kinds_are_not_stored_as_lines() {
     assert!(!place.store().exists());
     place.run(&["import", "dump.txt", "--format", "lines"]).success();
     assert_eq!(place.text(&["get", "1"]), json);
-    place.text(&["backup", "copy"]);
+    place.text(&["backup", "--hard-links", "copy"]);
     let output = place.run(&["import", "copy"]).code(9);
     output.stderr(contains("restore copy`").and(contains("--dir copy export")));
 }

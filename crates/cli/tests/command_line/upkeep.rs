@@ -35,11 +35,11 @@ fn compaction_keeps_what_is_there() {
 }
 
 #[test]
-fn a_backup_is_restored() {
+fn a_backup_by_hard_links_is_restored() {
     let place = Place::new();
     place.text(&["set", "k", "v"]);
-    place.run(&["backup", "copy"]).success().stdout(contains("backed up"));
-    place.run(&["backup", "copy"]).code(10);
+    place.run(&["backup", "--hard-links", "copy"]).success().stdout(contains("backed up"));
+    place.run(&["backup", "--hard-links", "copy"]).code(10);
     place.text(&["set", "k", "later"]);
     place.run(&["restore", "copy"]).code(10);
     assert_eq!(place.text(&["get", "k"]), "later\n");
@@ -52,7 +52,7 @@ fn a_backup_is_restored() {
     let report: Value = serde_json::from_slice(&done.get_output().stdout).unwrap();
     assert!(report["segments"].is_u64() && report["bytes"].is_u64());
     crate::aryavarth().args(dir).args(["get", "k"]).assert().success().stdout("v\n");
-    assert!(place.json(&["backup", "second"])["bytes"].as_u64().unwrap() > 0);
+    assert!(place.json(&["backup", "--hard-links", "second"])["bytes"].as_u64().unwrap() > 0);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_restore_that_a_signal_ends_leaves_nothing_behind() {
         (0..64).map(|n| format!("{n}\t{}\n", "x".repeat(1 << 20))).collect::<String>(),
     );
     place.text(&["import", "a.tsv"]);
-    place.run(&["backup", "copy"]).success();
+    place.run(&["backup", "--hard-links", "copy"]).success();
     let target = place.path("new/store");
     // The copy may be complete before the signal arrives.
     for _ in 0..20 {
@@ -97,7 +97,7 @@ fn a_backup_is_read_where_nothing_can_be_written() {
     let place = Place::new();
     place.text(&["set", "k", "v"]);
     place.text(&["set", "soon", "gone", "--ttl", "1ms"]);
-    place.run(&["backup", "copy"]).success();
+    place.run(&["backup", "--hard-links", "copy"]).success();
     let run = |program: &Path, arguments: &[&str]| {
         let mut command = assert_cmd::Command::new("unshare");
         command.args(["--mount", "sh", "-c", READ_ONLY, "sh"]);

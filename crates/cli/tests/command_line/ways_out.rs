@@ -5,6 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use assert_cmd::assert::Assert;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
@@ -29,7 +30,11 @@ const WAYS: &[(&str, Way)] = &[
     ("export of a server, rdb", |from, to| export_server(from, to, "rdb")),
     ("import --from", |from, to| _ = to.text(&["import", "--from", &from.url()])),
     ("BGSAVE TO", hard_links),
-    ("backup and restore", backup),
+    ("backup --hard-links", |from, to| backup_directory(from, to, &["--hard-links"])),
+    ("backup of a directory", |from, to| backup_directory(from, to, &[])),
+    ("backup of a server", backup_server),
+    ("restore of a backup to a server", |from, to| restore_to_server(from, to, &[])),
+    ("restore of files to a server", |from, to| restore_to_server(from, to, &["--hard-links"])),
 ];
 
 const LIBRARY: &str = "#!lua name=library\nredis.register_function('one', function() return 1 end)";
@@ -83,14 +88,25 @@ impl Node {
 }
 
 fn serve(place: &Place) -> (Server, Connection, u16) {
+    serve_with(place, &[])
+}
+
+pub fn serve_with(place: &Place, settings: &[&str]) -> (Server, Connection, u16) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let server = Server::start_on(place, port, &["--durability", "os"]);
+    let server = Server::start_on(place, port, &[&["--durability", "os"], settings].concat());
     let mut client = Connection::open(&server.socket).unwrap();
     await_info(&mut client, "\nloading:0");
     (server, client, port)
 }
 
-fn run(client: &mut Connection, line: &str) -> Reply {
+/// The program with the address of a server, in the directory of `place`.
+pub fn at(port: u16, place: &Place, arguments: &[&str]) -> Assert {
+    let mut command = crate::aryavarth();
+    command.current_dir(place.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
+    command.args(arguments).assert()
+}
+
+pub fn run(client: &mut Connection, line: &str) -> Reply {
     client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
@@ -189,7 +205,7 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
     found
 }
 
-fn shown(reply: &Reply) -> String {
+pub fn shown(reply: &Reply) -> String {
     match reply {
         Reply::Line(line) => line.clone(),
         Reply::Bulk(None) => "nil".to_owned(),
@@ -268,9 +284,22 @@ fn hard_links(mut from: Node, to: &Place) {
     to.text(&["restore", "copy"]);
 }
 
-fn backup(from: Node, to: &Place) {
-    from.stop().run(&["backup", to.path("copy").to_str().unwrap()]).success();
-    to.run(&["restore", "copy"]).success();
+fn backup_directory(from: Node, to: &Place, options: &[&str]) {
+    from.stop().text(&[&["backup", to.path("copy").to_str().unwrap()], options].concat());
+    to.text(&["restore", "copy"]);
+}
+
+fn backup_server(from: Node, to: &Place) {
+    at(from.port, to, &["backup", "copy"]).success().stderr("");
+    to.text(&["restore", "copy"]);
+}
+
+fn restore_to_server(from: Node, to: &Place, options: &[&str]) {
+    from.stop().text(&[&["backup", to.path("copy").to_str().unwrap()], options].concat());
+    let (server, mut target, port) = serve(to);
+    run(&mut target, "SET string1 old");
+    at(port, to, &["restore", "copy", "--replace"]).success().stderr("");
+    assert_eq!(server.terminate(), Some(0));
 }
 
 // --- the tests ---
@@ -294,6 +323,40 @@ fn check_all_ways(sizes: &[Size]) {
 #[test]
 fn each_way_out_keeps_everything() {
     check_all_ways(&[Size::Small, Size::Large]);
+}
+
+/// The other ways send a value at once.
+#[test]
+fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
+    let mut from = Node::filled(&[Size::Huge]);
+    for line in [
+        // One pending entry is deleted, and one group has read all entries.
+        "XCLAIM stream700 group cid 0 2-1 350-1 699-1 TIME 1000 RETRYCOUNT 7 FORCE",
+        "XDEL stream700 350-1 1-1",
+        "XGROUP CREATE stream700 late $ ENTRIESREAD 700",
+    ] {
+        run(&mut from.client, line);
+    }
+    let all = |client: &mut Connection| {
+        let Reply::Array(full) = run(client, "XINFO STREAM stream700 FULL COUNT 9") else {
+            panic!()
+        };
+        (contents(client), shown(full.last().unwrap()))
+    };
+    let (before, to, place) = (all(&mut from.client), Place::new(), Place::new());
+    assert!(before.1.contains("350-1,cid,:1000,:7"), "{}", before.1);
+    let check = |client: &mut Connection| {
+        let (reads, groups) = all(client);
+        assert_eq!(groups, before.1);
+        assert!(reads.keys().eq(before.0.keys()));
+        reads.iter().for_each(|(read, reply)| assert!(*reply == before.0[read], "{read}"));
+    };
+    backup_server(from, &to);
+    to.text(&["verify"]);
+    check(&mut serve(&to).1);
+    let (_server, mut running, port) = serve(&place);
+    at(port, &to, &["restore", "copy"]).success();
+    check(&mut running);
 }
 
 #[test]

@@ -51,6 +51,14 @@ pub fn of_directory(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["restore", &backup])
 }
 
+pub fn by_hard_links(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    world.site.kill();
+    let backup = world.path("backup");
+    world.command_line(&["--dir", &world.site.dir(), "backup", "--hard-links", &backup])?;
+    continue_with(world, &["restore", &backup])
+}
+
 pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let (backup, port) = (world.path("backup"), world.site.port());
@@ -60,36 +68,40 @@ pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     continue_with(world, &["restore", &backup])
 }
 
-fn back_up_cluster(world: &World<'_>) -> Result<String> {
+fn back_up_site(world: &World<'_>) -> Result<String> {
     let backup = world.path("backup");
-    world.command_line(&["--addr", &world.site.address(), "cluster", "backup", &backup])?;
+    world.command_line(&["--addr", &world.site.address(), "backup", &backup])?;
     Ok(backup)
 }
 
-pub fn of_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn of_server(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let backup = back_up_cluster(world)?;
+    let backup = back_up_site(world)?;
     continue_with(world, &["restore", &backup])
 }
 
 /// Restores a backup into the running site, whose data has changed since.
 pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let backup = back_up_cluster(world)?;
+    let backup = back_up_site(world)?;
+    undo_mistakes(world, &[&backup])
+}
+
+/// The same with a moment of the continuous backup.
+pub fn roll_back_to_time(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(lines)?;
+    let moment = timestamp(now() + 200);
+    await_backup(world)?;
+    undo_mistakes(world, &[&world.site.backups, "--until", &moment])
+}
+
+fn undo_mistakes(world: &World<'_>, source: &[&str]) -> Result {
     let mut client = world.site.endpoint().connect()?;
     for line in ["SET {a}mistake 1", "UNLINK {b}hash0", "SELECT 3", "RPUSH {c}mistake 1"] {
         client.call(line)?;
     }
-    world
-        .command_line(&[
-            "--addr",
-            &world.site.address(),
-            "cluster",
-            "restore",
-            &backup,
-            "--replace",
-        ])
-        .map(drop)
+    let restore = ["--addr", &world.site.address(), "restore", "--replace"];
+    world.command_line(&[&restore, source].concat()).map(drop)
 }
 
 /// Waits until the continuous backup has all writes so far. Returns the list of backups.

@@ -1,18 +1,18 @@
-//! A backup of one shard, which its leader returns block by block.
+//! Checks that a snapshot of this node's store has one shard completely.
 //!
-//! Only the beginning needs the leader: it has everything that was acknowledged. The copy then
-//! belongs to one moment, so a change of leaders does not disturb the backup.
+//! Only the beginning needs the leader: it has everything that was acknowledged. The snapshot
+//! belongs to one moment, so a later change of leaders does not disturb the backup.
 
 use std::ops::RangeInclusive;
 
-use aryavarth_replication::{CopyError, CopyPart, ShardCopy};
-use aryavarth_topology::block;
+use aryavarth::KvStore;
+use aryavarth_replication::{Group, Term, split};
 use aryavarth_topology::{Address, NodeId, ShardId, Slot};
 
 use crate::shards::splitting;
-use crate::{Authority, Clustered, reserved};
+use crate::{Authority, Clustered};
 
-/// Why a backup cannot begin here.
+/// Why a backup cannot begin or end here.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NoBackup {
     #[error("this node belongs to no cluster yet")]
@@ -21,40 +21,56 @@ pub enum NoBackup {
     Elsewhere(Address),
     #[error("shard {0} has no leader for now")]
     Leaderless(ShardId),
+    #[error("the shard was split")]
+    Split,
+    #[error("the replica on this node was replaced or removed")]
+    Replaced,
     #[error(transparent)]
-    Copy(#[from] CopyError),
+    Store(#[from] aryavarth::Error),
 }
 
-/// A backup in progress.
-#[derive(Debug)]
+/// A shard when its backup began.
 pub struct ShardBackup {
     pub shard: ShardId,
     pub slots: RangeInclusive<u16>,
-    copy: ShardCopy,
-}
-
-pub enum BackupPart {
-    /// Encoded effects: see [`block`].
-    Block(Vec<u8>),
-    End(aryavarth_replication::CopiedAt),
+    pub term: Term,
+    group: Group,
+    /// Snapshots that the replica had received.
+    snapshots: Option<u64>,
 }
 
 impl Clustered {
-    /// Begins a backup of the shard that owns `slot`. Blocks.
-    pub fn begin_backup(&self, slot: Slot) -> Result<ShardBackup, NoBackup> {
-        let member = self.member().ok_or(NoBackup::NoCluster)?;
+    /// The shard that owns `slot`, if this node leads it. `store` is this node's.
+    pub fn begin_backup(&self, store: &KvStore, slot: Slot) -> Result<ShardBackup, NoBackup> {
         let shard = self.shards.slots().shard_of(slot).ok_or(NoBackup::NoCluster)?;
         let local = self.shards.of(shard);
-        let Some(group) = local.lease().and_then(|_| local.group()) else {
+        let Some((lease, group)) = local.lease().zip(local.group()) else {
             return Err(match self.leader_elsewhere(shard) {
                 Some(address) => NoBackup::Elsewhere(address),
                 None => NoBackup::Leaderless(shard),
             });
         };
-        let copy = group.copy(&member.data)?;
-        let slots = splitting::slots_of(self.shards.slots(), shard, copy.split_off());
-        let slots = slots.filter(|slots| slots.contains(&slot.number())).ok_or(CopyError::Split)?;
-        Ok(ShardBackup { shard, slots, copy })
+        let slots = self.own_slots(store, shard)?.filter(|slots| slots.contains(&slot.number()));
+        let (slots, snapshots) = (slots.ok_or(NoBackup::Split)?, group.snapshots());
+        Ok(ShardBackup { shard, slots, term: lease.term, group, snapshots })
+    }
+
+    /// Checks that this node has had all keys of the shard since its backup began.
+    pub fn check_backup(&self, store: &KvStore, backup: &ShardBackup) -> Result<(), NoBackup> {
+        if backup.snapshots.is_none() || backup.group.snapshots() != backup.snapshots {
+            return Err(NoBackup::Replaced);
+        }
+        let is_same = self.own_slots(store, backup.shard)?.as_ref() == Some(&backup.slots);
+        if is_same { Ok(()) } else { Err(NoBackup::Split) }
+    }
+
+    /// The topology may not know of a split yet.
+    fn own_slots(
+        &self,
+        store: &KvStore,
+        shard: ShardId,
+    ) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
+        Ok(splitting::slots_of(self.shards.slots(), shard, &split::split_off(store, shard)?))
     }
 
     /// The address for clients of the shard's leader, if another node is known to lead it.
@@ -67,21 +83,5 @@ impl Clustered {
         };
         let leader = leader.filter(|node| view.myself != Some(*node))?;
         view.client_address(leader).cloned()
-    }
-}
-
-impl ShardBackup {
-    /// The next part. Blocks.
-    ///
-    /// # Errors
-    /// [`CopyError`]: the backup of this shard must begin again.
-    pub fn next_part(&mut self) -> Result<BackupPart, CopyError> {
-        Ok(match self.copy.next_part()? {
-            CopyPart::End(at) => BackupPart::End(at),
-            CopyPart::Effects(effects) => {
-                let of_clients = effects.operations().filter(|it| !reserved::is_reserved(it.key));
-                BackupPart::Block(block::encode(of_clients))
-            }
-        })
     }
 }

@@ -30,7 +30,7 @@ pub enum NotWhole {
     /// Copies of several nodes are of different moments: restored together, they would bring back
     /// removed keys.
     #[error(
-        "this node has {here} of {all} shards: `aryavarth cluster backup DIR` makes a backup of all of them"
+        "this node has {here} of {all} shards: `aryavarth --addr HOST:PORT backup DIR` makes a backup of all of them"
     )]
     Part {
         /// Shards with a replica here.

@@ -142,8 +142,6 @@ impl LogPurger {
             let Some(goal) = goal(&status, (keep, old), SILENCE, &mut self.receivers) else {
                 continue;
             };
-            let applied = next(status.applied.map(|id| id.index.0));
-            let goal = beside_copies(goal, group.oldest_copied(), applied, (keep, old));
             purges.push(spawn(async move {
                 if let Err(error) = group.purge(EntryIndex(goal)).await {
                     tracing::debug!(shard = %group.shard(), %error, "the log was not purged");
@@ -189,20 +187,6 @@ fn goal(
     until = until.min(unneeded).max(old);
     let worth = if old > purged { 1 } else { LEAST.max(keep / 16) };
     (until >= purged + worth).then(|| until - 1)
-}
-
-/// Limits a purge while copies of the shard are made, which still need the entries from `oldest`
-/// on. Copies that are much slower than the writes are ignored.
-fn beside_copies(
-    goal: u64,
-    oldest: Option<EntryIndex>,
-    applied: u64,
-    (keep, old): (u64, Option<EntryIndex>),
-) -> u64 {
-    let Some(EntryIndex(oldest)) = oldest else { return goal };
-    let floor = applied.saturating_sub(keep.max(LEAST).saturating_mul(FOR_THE_SLOW));
-    let old = next(old.map(|index| index.0));
-    goal.min(oldest.max(floor).max(old).saturating_sub(1))
 }
 
 #[cfg(test)]
@@ -283,18 +267,6 @@ mod tests {
         }
         assert_eq!(goals[5], Some(2_005));
         assert!(goals[11] > Some(9_000), "{goals:?}");
-    }
-
-    #[test]
-    fn entries_for_a_copy_are_kept_unless_it_is_too_slow() {
-        let goal = |oldest, old| {
-            beside_copies(9_899, oldest, 10_000, (100, old)) // 100 of 10 000 entries are kept
-        };
-        assert_eq!(goal(None, None), 9_899);
-        assert_eq!(goal(Some(EntryIndex(9_500)), None), 9_499);
-        assert_eq!(goal(Some(EntryIndex(9_950)), None), 9_899);
-        assert_eq!(goal(Some(EntryIndex(2_000)), None), 8_999, "ten times as many are kept");
-        assert_eq!(goal(Some(EntryIndex(9_500)), Some(EntryIndex(9_700))), 9_700);
     }
 
     #[test]

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use aryavarth::{
     EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, Sequence, ShardScan,
-    UnixMillis, WriteBatch,
+    WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -206,11 +206,6 @@ impl EngineStore {
         }
         let owner = Arc::clone(&self.owner);
         Arc::new(move |key| owner(key) == shard)
-    }
-
-    /// The time at which keys expire.
-    pub(crate) fn now(&self) -> UnixMillis {
-        self.store.now()
     }
 
     /// The log of a shard that has a replica here.

@@ -238,11 +238,6 @@ impl Gate {
         Some(RecordsLock { _records: records })
     }
 
-    /// As [`lock_records`](Gate::lock_records), but waits. Blocks the thread.
-    pub fn wait_to_lock_records(&self) -> RwLockReadGuard<'_, ()> {
-        self.records.blocking_read()
-    }
-
     /// The number of snapshots received; `None` while one is being received.
     pub fn snapshots(&self) -> Option<u64> {
         let turns = self.turns.load(Ordering::Acquire);

@@ -25,7 +25,6 @@ use crate::network::wire;
 use crate::proto;
 use crate::raft::apply_gate::Gate;
 use crate::raft::entry::{Outgoing, Raft, Request};
-use crate::raft::group::Copies;
 use crate::raft::lease::SharedLease;
 use crate::raft::pledge;
 use crate::raft::state::{Actions, State};
@@ -78,7 +77,6 @@ pub(crate) struct Replica {
     /// The promises of earlier replicas on this node.
     pub pledge: Pledge,
     pub transfers: Transfers,
-    pub copies: Copies,
     pub lease: SharedLease,
     pub leadership: watch::Receiver<Leadership>,
     /// Chooses the next leader. `None` in tests of this crate.
@@ -115,7 +113,6 @@ impl Replica {
             cache: EntryCache::new(&context.caches),
             gate: Arc::default(),
             transfers: Transfers::default(),
-            copies: Copies::default(),
             lease,
             leadership: state.watch_leadership(),
             peer_handler: context.peer_handler.clone(),

@@ -7,11 +7,11 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_archive::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
 use aryavarth_resp::Command;
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{Database, ShardId};
 
-use super::{history, settings_of_data};
+use super::{history, settings_of_data, time_of_store};
 use crate::changes::{Change, Page, Position, Query, ReadError, Start};
-use crate::dump_files::Dump;
+use crate::dump_files::{Basis, Dump, has_snapshot_ended};
 use crate::feed::records;
 use crate::server::{Server, consumers};
 use crate::write_path::{QueueId, QueueIds};
@@ -74,12 +74,6 @@ impl<'s> LedShard<'s> {
         Ok(Slots { first: *slots.start(), last: *slots.end() })
     }
 
-    /// The time that a change would get now.
-    fn time(&self) -> u64 {
-        let clock = self.server.store.clock();
-        clock.time_of_day(clock.running()).0
-    }
-
     fn page(&self, start: Start) -> std::result::Result<Option<Page>, ReadError> {
         let query = Query { shard: self.id, start, prefix: Vec::new(), count: PAGE };
         self.server.change_stream().map_or(Ok(None), |stream| stream.read(&query))
@@ -93,20 +87,32 @@ impl<'s> LedShard<'s> {
         self.check()
     }
 
-    fn add_keys(&self, dump: &Dump, slots: Slots, pieces: &mut Pieces<'_>) -> Result<u64> {
-        let mut keys = 0;
-        for (database, keyspace) in &dump.databases {
-            for key in dump.keys(keyspace, slots.first..=slots.last) {
-                let mut add = |command: Command| match self.server.is_closing() {
-                    true => Err(io::Error::other("the server stops")),
-                    false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
-                };
-                let added = key.and_then(|key| key.commands(&mut add));
-                added.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?;
-                keys += 1;
-            }
+    /// `None` if the snapshot has exceeded a limit.
+    fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
+        let slots = self.mark()?.slots;
+        let observe = || (self.page(Start::Newest), time_of_store(self.server));
+        let queue = QueueIds::only(QueueId::of(self.id));
+        let taken = Dump::begin_on(self.server, queue, basis, observe);
+        let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
+        let page = page.map_err(|error| self.failed(error))?;
+        let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
+        if self.mark()?.slots != slots {
+            return Err(self.failed("it was split"));
         }
-        Ok(keys)
+        self.make_durable()?;
+        pieces.add(0, records::functions(dump.libraries.as_deref()).packed())?;
+        let mut add = |database: Database, command: Command| match self.server.is_closing() {
+            true => Err(io::Error::other("the server stops")),
+            false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
+        };
+        let keys = match dump.commands(slots.first..=slots.last, &mut add) {
+            Err(error) if has_snapshot_ended(&error) => return Ok(None),
+            keys => keys.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?,
+        };
+        // The replica may have been removed meanwhile.
+        self.check()?;
+        tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
+        Ok(Some(Copied { position, time, slots, settings: settings_of_data(self.server) }))
     }
 
     fn failed(&self, error: impl Display) -> Error {
@@ -121,7 +127,7 @@ impl Shard for LedShard<'_> {
 
     /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
     fn mark(&self) -> Result<Mark> {
-        let time = self.time().saturating_sub(1);
+        let time = time_of_store(self.server).saturating_sub(1);
         while !consumers::begin_stream(self.server, self.id).map_err(|error| self.failed(error))? {
             if self.server.ends_within(RETRY_DELAY) {
                 return Err(self.failed("the server stops"));
@@ -169,21 +175,11 @@ impl Shard for LedShard<'_> {
     }
 
     fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
-        let slots = self.mark()?.slots;
-        let observe = || (self.page(Start::Newest), self.time());
-        let taken = Dump::begin(self.server, QueueIds::only(QueueId::of(self.id)), observe);
-        let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
-        let page = page.map_err(|error| self.failed(error))?;
-        let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
-        if self.mark()?.slots != slots {
-            return Err(self.failed("it was split"));
+        if let Some(copied) = self.copy_on(Basis::Snapshot, pieces)? {
+            return Ok(copied);
         }
-        self.make_durable()?;
-        pieces.add(0, records::functions(dump.libraries.as_deref()).packed())?;
-        let keys = self.add_keys(&dump, slots, pieces)?;
-        // The replica may have been removed meanwhile.
-        self.check()?;
-        tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
-        Ok(Copied { position, time, slots, settings: settings_of_data(self.server) })
+        tracing::warn!(shard = %self.id, "snapshot ended; the full backup reads a copy of the store");
+        pieces.restart();
+        self.copy_on(Basis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
     }
 }

@@ -6,9 +6,11 @@
 //! ```
 //!
 //! There are two threads, so that a long full backup does not delay the log. No client waits for either.
+//! `shard_dump` serves `aryavarth backup`, which writes the same format.
 
 mod history;
 mod led_shard;
+mod shard_dump;
 mod shipping;
 
 use std::sync::atomic::Ordering;
@@ -19,6 +21,7 @@ use std::time::Duration;
 use aryavarth_archive::{Archive, Error, ObjectStorage, Result, Schedule, upkeep};
 
 use self::led_shard::LedShard;
+pub(crate) use self::shard_dump::Stopped;
 use self::shipping::write_logs;
 use crate::clock;
 use crate::config::Config;
@@ -76,8 +79,14 @@ fn now() -> u64 {
     clock::wall_millis().0
 }
 
+/// The time that a change would get now.
+fn time_of_store(server: &Server) -> u64 {
+    let clock = server.store.clock();
+    clock.time_of_day(clock.running()).0
+}
+
 /// The values of [`SETTINGS_OF_DATA`], one in each line.
-fn settings_of_data(server: &Server) -> String {
+pub(crate) fn settings_of_data(server: &Server) -> String {
     let config = server.config.current();
     let values = [u64::from(config.databases), config.max_key_length.0];
     SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()

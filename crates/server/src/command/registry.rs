@@ -20,8 +20,8 @@ use super::generic::{dump, expiry, keyspace, object, random_key, rename, scan, s
 use super::list::{items, lpos, moves};
 use super::scripting::functions;
 use super::server::{
-    acl, changes, config, databases, debug, flush, followers, info, introspection, latency,
-    lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
+    acl, changes, config, databases, debug, dump_data, flush, followers, info, introspection,
+    latency, lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
 };
 use super::string::{compare, counters, lcs, substrings, whole};
 use super::{
@@ -114,6 +114,7 @@ const FAMILIES: &[Family] = &[
     family("server", "", monitor::COMMANDS),
     family("server", "", lifecycle::COMMANDS),
     family("server", "", sync::COMMANDS),
+    family("server", "", dump_data::COMMANDS),
     family("server", "", changes::COMMANDS),
     family("server", "", debug::COMMANDS),
     family("server", "", acl::COMMANDS),

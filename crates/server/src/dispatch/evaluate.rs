@@ -89,8 +89,7 @@ enum WriteAccess {
 /// Whether clients may send a command while a snapshot is loaded. Operators can still manage a cluster.
 #[cold]
 fn runs_while_loading(spec: &Command) -> bool {
-    let is_about_keys =
-        spec.is_about_all_keys || spec.may_write() || spec.full_name == "cluster|backup";
+    let is_about_keys = spec.is_about_all_keys || spec.may_write();
     spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
 }
 

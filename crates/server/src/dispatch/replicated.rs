@@ -64,7 +64,7 @@ fn need(session: &Session, spec: &Command) -> Need {
     match spec.full_name {
         "exec" if session.transaction.as_ref().is_some_and(|it| !it.has_errors) => Need::Data,
         "swapdb" => Need::Data,
-        "cluster|backup" | "replconf" | "sync" | "psync" => Need::Leader,
+        "dumpdata" | "replconf" | "sync" | "psync" => Need::Leader,
         name if name.starts_with("cluster|") => Need::Operation,
         "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
         | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"

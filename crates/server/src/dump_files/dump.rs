@@ -4,9 +4,11 @@
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
-use aryavarth::{Keyspace, Sequence};
+use aryavarth::{Error, Keyspace, KvStore, Sequence};
+use aryavarth_resp::Command;
 use aryavarth_topology::Database;
 
+use super::store_copy::{StoreCopy, same_keyspace};
 use crate::error::CommandError;
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
@@ -26,6 +28,22 @@ pub(crate) struct Dump {
     pub libraries: Option<Vec<u8>>,
     /// The last write that the dump has.
     pub sequence: Sequence,
+    /// What the reader reads with [`Basis::Copy`].
+    copy: Option<KvStore>,
+}
+
+/// What a dump reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Basis {
+    /// Costs nothing at first, but ends if it takes too long or too much is written meanwhile.
+    Snapshot,
+    /// A [copy of the store](super::store_copy), which has no such limits.
+    Copy,
+}
+
+/// Whether a dump has failed because its snapshot exceeded a limit.
+pub(crate) fn has_snapshot_ended(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::SnapshotEnded))
 }
 
 /// What [`Dump::write_rdb`] has written.
@@ -60,10 +78,50 @@ impl Dump {
                 reader: Reader::new(&server.store)?,
                 databases: server.databases.all().map(keyspace).collect(),
                 libraries: server.functions.for_snapshot(server)?,
+                copy: None,
             };
             Ok((dump, observed))
         };
         take().map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// As [`begin`](Dump::begin). With [`Basis::Copy`], writers also wait until the files are linked.
+    pub fn begin_on<T>(
+        server: &Server,
+        queue_ids: QueueIds,
+        basis: Basis,
+        observe: impl FnOnce() -> T,
+    ) -> io::Result<(Dump, T)> {
+        if basis == Basis::Snapshot {
+            return Dump::begin(server, queue_ids, observe);
+        }
+        let copy = StoreCopy::reserve(&server.store);
+        let link = || (observe(), copy.link(&server.store));
+        let (mut dump, (observed, linked)) = Dump::begin(server, queue_ids, link)?;
+        linked.map_err(io::Error::other)?;
+        let copy = copy.open()?;
+        for (_, keyspace) in &mut dump.databases {
+            *keyspace = same_keyspace(&copy, keyspace)?;
+        }
+        dump.reader = Reader::new(&copy).map_err(io::Error::other)?;
+        dump.copy = Some(copy);
+        Ok((dump, observed))
+    }
+
+    /// Calls `add` with the commands that create the keys of these slots. Returns the number of keys.
+    pub fn commands(
+        &self,
+        slots: RangeInclusive<u16>,
+        add: &mut dyn FnMut(Database, Command) -> io::Result<()>,
+    ) -> io::Result<u64> {
+        let mut keys = 0;
+        for (database, keyspace) in &self.databases {
+            for key in self.keys(keyspace, slots.clone()) {
+                key?.commands(&mut |command| add(*database, command))?;
+                keys += 1;
+            }
+        }
+        Ok(keys)
     }
 
     /// Each key of clients in these slots, once.

@@ -22,12 +22,14 @@ mod own_connection;
 pub(crate) mod own_files;
 mod save;
 pub(crate) mod schedule;
+mod store_copy;
 mod transfer;
 
 pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
-pub(crate) use dump::Dump;
+pub(crate) use dump::{Basis, Dump, has_snapshot_ended};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load};
 pub(crate) use own_connection::OwnConnection;
 pub(crate) use save::{AtShutdown, Content, save};
+pub(crate) use store_copy::remove_store_copy;
 pub(crate) use transfer::{Pieces, send, start_transfer};

@@ -242,8 +242,6 @@ mod tests {
         assert_eq!(pause_after(hour, 0), hour * PAUSE_FACTOR);
     }
 
-    /// `cluster restore` also writes elements of collections that were deleted before the backup.
-    /// They have no owner.
     #[test]
     #[cfg(feature = "simulation")]
     fn elements_without_an_owner_are_removed() {

@@ -160,7 +160,7 @@ fn check(backup: &Path, scratch: &Path, removed: u64) -> BTreeMap<String, String
 }
 
 fn back_up(cluster: &Cluster, node: usize, to: &Path) -> String {
-    run(cluster.command(node, &["cluster", "backup", to.to_str().unwrap()]))
+    run(cluster.command(node, &["backup", to.to_str().unwrap()]))
 }
 
 #[test]
@@ -175,7 +175,8 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     for round in 0..3 {
         std::thread::sleep(Duration::from_millis(300));
         let (removed, to) = (traffic.removed(), path(&format!("backup-{round}")));
-        assert!(back_up(&cluster, round, &to).starts_with("backed up 5 shards"));
+        back_up(&cluster, round, &to);
+        assert_eq!(run(local(&to, &["verify"])).matches("complete").count(), 5);
         last = check(&to, scratch.path(), removed);
     }
     assert!(traffic.end() > 0, "no money was moved");
@@ -183,7 +184,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     let other = Cluster::start(1, 2);
     let backup = path("backup-2");
     let backup = backup.to_str().unwrap();
-    run(other.command(0, &["cluster", "restore", backup]));
+    run(other.command(0, &["restore", backup]));
     let restored = run(other.command(0, &["export", "-", "--format", "tsv"]));
     assert!(records(&restored) == last, "the cluster has something else than the store");
 }
@@ -199,7 +200,7 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     let mut leaders = ids.iter();
     for round in 0..4 {
         let (removed, to) = (traffic.removed(), scratch.path().join(format!("backup-{round}")));
-        let words = ["cluster", "backup", to.to_str().unwrap()];
+        let words = ["backup", to.to_str().unwrap()];
         let backup = cluster.command(1, &words).spawn().unwrap();
         match round {
             0 | 1 => drop(cluster.operate(1, &["transfer", "all", leaders.next().unwrap()])),
@@ -226,17 +227,19 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     ask(&["set", "soon", "gone", "--ttl", "1h"]);
     back_up(&cluster, 0, &backup);
     let restore = |words: &[&str]| {
-        let all = [&["cluster", "restore", backup.to_str().unwrap()], words].concat();
+        let all = [&["restore", backup.to_str().unwrap()], words].concat();
         cluster.command(0, &all)
     };
     // Neither takes the place of what is there.
-    let again = cluster.command(0, &["cluster", "backup", backup.to_str().unwrap()]);
+    let again = cluster.command(0, &["backup", backup.to_str().unwrap()]);
     let (code, said) = refused(again);
-    assert!(code == 10 && said.contains("contains a backup already"), "{said}");
+    assert!(code == 10 && said.contains("is not empty"), "{said}");
     let (code, said) = refused(restore(&[]));
     assert!(code == 10 && said.contains("--replace"), "{said}");
 
-    let file = backup.join("shard-2.blocks");
+    let first = |folder: PathBuf| folder.read_dir().unwrap().next().unwrap().unwrap().path();
+    let shard = first(backup.clone()).join("shard-2");
+    let file = first(shard.join("piece"));
     let whole = std::fs::read(&file).unwrap();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
@@ -244,18 +247,14 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     for corrupt in [&flipped[..], &whole[..whole.len() - 9]] {
         std::fs::write(&file, corrupt).unwrap();
         let (code, said) = refused(restore(&["--replace"]));
-        assert!(code == 3 && said.contains("shard-2.blocks"), "{said}");
+        assert!(code == 3 && said.contains("shard-2/piece"), "{said}");
         assert_eq!(refused(local(&backup, &["verify"])).0, 3);
     }
-    std::fs::remove_file(&file).unwrap();
-    let (code, said) = refused(restore(&["--replace"]));
-    assert!(code == 3 && said.contains("missing"), "{said}");
     std::fs::write(&file, &whole).unwrap();
-    let manifest = backup.join("manifest.json");
-    std::fs::rename(&manifest, backup.join("elsewhere")).unwrap();
+    std::fs::rename(&shard, scratch.path().join("elsewhere")).unwrap();
     let (code, said) = refused(restore(&["--replace"]));
     assert!(code == 3 && said.contains("incomplete"), "{said}");
-    std::fs::rename(backup.join("elsewhere"), &manifest).unwrap();
+    std::fs::rename(scratch.path().join("elsewhere"), &shard).unwrap();
     assert_eq!(ask(&["count"]), "52\n", "nothing was written so far");
 
     ask(&["rm", "key:7"]);
@@ -263,20 +262,29 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     assert_eq!((ask(&["count"]), ask(&["get", "key:7"])), ("51\n".into(), "value\n".into()));
     let lasting = ask(&["cli", "PTTL", "soon"]).trim().parse::<u64>().unwrap();
     assert!((3_000_000..=3_600_000).contains(&lasting), "{lasting}");
+}
 
-    // As if it had been cut off.
-    let id = ask(&["--json", "cluster", "restore", backup.to_str().unwrap(), "--replace"]);
-    let id = serde_json::from_str::<serde_json::Value>(&id).unwrap()["id"].clone();
-    ask(&["set", "aryavarth:unfinished-restore", id.as_str().unwrap()]);
-    // One node is at risk, which has an exit code of its own.
-    let status = cluster.command(0, &["cluster", "status"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("is not finished"));
-    let elsewhere = scratch.path().join("elsewhere");
-    let (code, said) =
-        refused(cluster.command(0, &["cluster", "backup", elsewhere.to_str().unwrap()]));
-    assert!(code == 14 && said.contains("not finished"), "{said}");
-    run(restore(&[]));
-    assert_eq!(ask(&["count"]), "51\n");
+#[test]
+fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
+    let scratch = TempDir::new().unwrap();
+    let cluster = Cluster::plan(1, 2).with(&["--snapshot-memory", "1"]).begun();
+    fill(&cluster, scratch.path());
+    let traffic = Traffic::begin(&cluster);
+    let outrun = (0..20).find_map(|round| {
+        let (removed, to) = (traffic.removed(), scratch.path().join(format!("backup-{round}")));
+        let ended = cluster.command(0, &["backup", to.to_str().unwrap()]).output().unwrap();
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success(), "{said}");
+        said.contains("limits of a snapshot").then_some((removed, to))
+    });
+    traffic.end();
+    let (removed, to) = outrun.expect("no snapshot has ended");
+    check(&to, scratch.path(), removed);
+    cluster
+        .store(0)
+        .read_dir()
+        .unwrap()
+        .for_each(|it| assert_ne!(it.unwrap().file_name(), "backup-copy"));
 }
 
 #[test]
@@ -290,7 +298,7 @@ fn backups_have_the_libraries_of_functions() {
     back_up(&cluster, 0, &path("backup"));
     // To another cluster, to a single server, and from that to another one.
     let other = Cluster::start(1, 2);
-    run(other.command(0, &["cluster", "restore", path("backup").to_str().unwrap()]));
+    run(other.command(0, &["restore", path("backup").to_str().unwrap()]));
     let greet = ["cli", "FCALL", "greet", "0"];
     assert!(run(other.command(0, &greet)).contains("hello"));
     for from in ["backup", "copy"] {
@@ -334,7 +342,7 @@ fn a_node_without_all_shards_makes_no_copy_that_would_mislead() {
         let to = scratch.path().join(node.to_string());
         let mut node = Connection::open(cluster.address(*node)).unwrap();
         let reply = node.ask(&["BGSAVE", "TO", to.to_str().unwrap()]).unwrap();
-        matches!(reply, Reply::Error(error) if error.contains("aryavarth cluster backup"))
+        matches!(reply, Reply::Error(error) if error.contains("backup DIR"))
     });
     assert!(refusals.count() >= 1);
 }
@@ -355,7 +363,7 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
     assert!(matches!(push(500), Outcome::Answered(Reply::Number(1000))));
     let (store, backup) = (scratch.path().join("store"), backup.to_str().unwrap());
     run(local(&store, &["restore", backup]));
-    run(cluster.command(0, &["cluster", "restore", "--replace", backup]));
+    run(cluster.command(0, &["restore", "--replace", backup]));
     let restored = run(cluster.command(0, &["get", "--json", "queue"]));
     assert!(restored.contains("\"499 xxx") && !restored.contains("\"500 xxx"), "{restored}");
     let items = |json: &str| json.matches(" xxx").count();

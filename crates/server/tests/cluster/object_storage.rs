@@ -231,6 +231,66 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
 }
 
 #[test]
+fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let _server = site.start_single(0, bucket.settings(&[]));
+    bucket.moment();
+    let (mut client, mut loader) = (connect(&site, 0), connect(&site, 0));
+    expect(&mut client, &[("MSET a old b old", "OK")]);
+    let before = bucket.moment();
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let set = |key| format!("*3\r\n$3\r\nSET\r\n$1\r\n{key}\r\n$3\r\nnew\r\n");
+    let mut times = vec![now()];
+    for step in [&["BEGIN"][..], &["ADD", &set('a')], &["ADD", &set('c')], &["COMMIT"]] {
+        assert_eq!(shown(&loader.ask(&[&["REPLACEDATA"], step].concat()).unwrap()), "OK");
+        times.push(now());
+        std::thread::sleep(Duration::from_millis(300));
+        times.push(now());
+    }
+    expect(&mut client, &[("SET d later", "OK")]);
+    bucket.moment();
+    assert_eq!(bucket.histories()[0]["restorable"].as_array().unwrap().len(), 2, "no gap");
+    for time in times {
+        let (new, until) = (Cluster::plan(1, None), Moment(time).to_string());
+        let (code, said) = bucket.restore(&new.store(0), &["--until", &until]);
+        if code != Some(18) {
+            assert_eq!(code, Some(0), "{said}");
+            let _server = new.start_single(0, &[]);
+            let found = ask(&mut connect(&new, 0), "MGET a b c");
+            assert!(["[old old nil]", "[new nil new]"].contains(&&*found), "{until}: {found}");
+        }
+    }
+    bucket.inspect(&[], |it| expect(it, &[("MGET a b c d", "[new nil new later]")]));
+
+    // The server returns to a moment of its own backup.
+    let words = ["restore", bucket.url, "--until", &before, "--replace"];
+    let ended = site.command(0, &words).output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    expect(&mut client, &[("MGET a b c d", "[old old nil nil]")]);
+    bucket.moment();
+    bucket.inspect(&[], |it| expect(it, &[("MGET a b c d", "[old old nil nil]")]));
+}
+
+#[test]
+fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
+    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let settings = bucket.settings(&["--snapshot-memory", "1", "--backup-every", "1s"]);
+    let _server = site.start_single(0, settings);
+    let mut client = connect(&site, 0);
+    (0..50).for_each(|key| _ = client.ask(&["SET", &key.to_string(), &"x".repeat(200_000)]));
+    let (mut count, fulls) =
+        (0, || bucket.path("shard-1/full").read_dir().map_or(0, Iterator::count));
+    let goal = fulls() + 2;
+    await_that("no full backup", || {
+        (0..200).for_each(|_| count = ask(&mut client, "INCR n").parse().unwrap());
+        fulls() >= goal
+    });
+    bucket.moment();
+    assert!(!ask(&mut client, "INFO persistence").contains("backup failing"));
+    bucket.inspect(&[], |it| expect(it, &[("GET n", &count.to_string()), ("DBSIZE", "51")]));
+}
+
+#[test]
 fn a_graceful_shutdown_writes_the_last_changes() {
     let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
     let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
@@ -370,11 +430,11 @@ fn a_url_never_becomes_a_local_folder() {
     let (site, here) = (Cluster::plan(1, None), tempfile::tempdir().unwrap());
     aryavarth::KvStore::open(site.store(0)).unwrap().set("k", "v").unwrap();
     for line in [
-        "backup URL",
+        "backup --hard-links URL",
+        "backup URL?unknown=option",
         "export URL.jsonl",
         "--dir URL set k v",
         "serve --dir URL",
-        "cluster backup URL",
     ] {
         let (line, mut command) = (line.replace("URL", "s3://b/x"), Command::new(crate::program()));
         command.env("ARYAVARTH_DIR", site.store(0));

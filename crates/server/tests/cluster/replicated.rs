@@ -345,10 +345,12 @@ fn a_backup_is_made_and_restored_through_a_follower() {
     expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup").display().to_string();
-    let (code, said) = cluster.operate(follower, &["backup", &backup]);
-    assert_eq!(code, Some(0), "{said}");
+    let run = |words: &[&str]| {
+        let ended = cluster.command(follower, words).output().unwrap();
+        assert!(ended.status.success(), "{ended:?}");
+    };
+    run(&["backup", &backup]);
     expect(&mut connection, &[("MSET a 3 c 4", "OK")]);
-    let (code, said) = cluster.operate(follower, &["restore", "--replace", &backup]);
-    assert_eq!(code, Some(0), "{said}");
+    run(&["restore", "--replace", &backup]);
     expect(&mut connection, &[("MGET a b c", "[1 2 nil]")]);
 }

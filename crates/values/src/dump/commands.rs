@@ -4,12 +4,21 @@ use std::io;
 
 use aryavarth_resp::{Command, cmd};
 
-use super::{Key, Large, Value};
+use super::{Key, Large, Value, malformed};
 use crate::hash::LATEST_DEADLINE;
 use crate::rdb::{self, EntryId, Object, Stream};
 
 /// Takes the next command.
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
+
+/// The commands that load the libraries of a payload of `FUNCTION DUMP`.
+///
+/// # Errors
+/// If the payload is malformed.
+pub fn library_commands(payload: &[u8]) -> io::Result<Vec<Command>> {
+    let codes = rdb::decode_functions(payload, usize::MAX).map_err(|_| malformed())?;
+    Ok(codes.iter().map(|code| cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)).collect())
+}
 
 impl Key<'_> {
     /// Calls `add` with the commands that create the key, whatever it had before. The key is the first
@@ -85,7 +94,7 @@ impl Key<'_> {
 
     fn restore(&self, object: &Object, expires_at: Option<u64>) -> Command {
         let restore = self.begin("RESTORE").number(expires_at.unwrap_or(0));
-        restore.arg(rdb::encode(object)).arg("REPLACE").arg("ABSTTL")
+        restore.arg(rdb::encode_exactly(object)).arg("REPLACE").arg("ABSTTL")
     }
 
     fn begin(&self, name: &str) -> Command {

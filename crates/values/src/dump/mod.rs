@@ -24,6 +24,7 @@ use aryavarth::{Entry, Error, Keyspace, KvStore, Snapshot, UnixMillis, ValueTag}
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_topology::{ELEMENTS, Slot, ValueType, is_root};
 
+pub use self::commands::library_commands;
 pub use self::large::Large;
 use crate::elements::{self, CollectionId, Element, MainParts, Part};
 use crate::rdb::Object;

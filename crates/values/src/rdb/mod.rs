@@ -41,7 +41,7 @@ pub use snapshot::{
     Entry, Item, Snapshot, SnapshotError, SnapshotWriter, Unsupported, Value, is_snapshot,
 };
 pub use string::TakeMemory;
-pub use write::{Format, encode, encode_for, encode_string, stream_for_redis_6};
+pub use write::{Format, encode, encode_exactly, encode_for, encode_string, stream_for_redis_6};
 
 use read::Dialect;
 use string::Reader;

@@ -167,7 +167,7 @@ pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes what follows the nodes, in the first or the second layout.
+/// Writes what follows the nodes, in one of the first three layouts.
 pub(super) fn write_state(
     stream: &Stream,
     (length, first_id): (u64, Option<EntryId>),
@@ -210,6 +210,9 @@ fn write_group(group: &Group, layout: Layout, out: &mut Vec<u8>) {
     for (number, consumer) in group.consumers.iter().enumerate() {
         write_string(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_at.to_le_bytes());
+        if layout > Layout::Second {
+            out.extend_from_slice(&consumer.active_at.unwrap_or(u64::MAX).to_le_bytes());
+        }
         let own = || group.pending.iter().filter(|entry| entry.consumer == number);
         write_length(out, own().count() as u64);
         own().for_each(|entry| out.extend_from_slice(&id_bytes(entry.id)));

@@ -14,6 +14,7 @@ const VERSION_2_6: u16 = 6;
 const VERSION_4_0: u16 = 8;
 const VERSION_5_0: u16 = 9;
 const VERSION_7_0: u16 = 10;
+const VERSION_7_2: u16 = 11;
 const VERSION_7_4: u16 = 12;
 
 /// The oldest release that reads what is written. Redis and Valkey do not read each other's deadlines
@@ -64,6 +65,21 @@ pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
     let mut out = vec![kind];
     outline.write_whole(object, &mut out);
     seal(out, version)
+}
+
+/// As [`encode`], but a stream has the form of Redis 7.2, which keeps when each consumer was last active.
+pub fn encode_exactly(object: &Object) -> Vec<u8> {
+    let Object::Stream(stream) = object else { return encode(object) };
+    let (mut out, entries) = (vec![kind::STREAM_3], &stream.entries);
+    write_length(&mut out, entries.nodes().len() as u64);
+    stream::write_nodes(entries, &mut out);
+    stream::write_state(
+        stream,
+        (entries.len() as u64, entries.first_id()),
+        Layout::Third,
+        &mut out,
+    );
+    seal(out, VERSION_7_2)
 }
 
 /// The payload of a stream in the form of Redis 5 and 6, from what [`encode`] returns. `None` for other types.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::status::{ClusterStatus, Condition};
 
-use super::{connect, restore, tables};
+use super::{connect, tables};
 use crate::arguments::Status as Arguments;
 use crate::commands::Context;
 use crate::exit::Exit;
@@ -23,15 +23,7 @@ pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output)
     loop {
         let json = ask(&mut link)?;
         let status = parse(&json)?;
-        let unfinished = unfinished_restore(&link);
-        let text = match (output.style(), &unfinished) {
-            (Style::Json, _) => json,
-            (Style::Text, None) => tables::show(&status),
-            (Style::Text, Some(id)) => format!(
-                "the restore of backup {id} is not finished: run it again\n\n{}",
-                tables::show(&status)
-            ),
-        };
+        let text = if output.style() == Style::Json { json } else { tables::show(&status) };
         if arguments.watch && output.style() == Style::Text {
             output.line(&format!("{CLEAR}{text}"))?;
         } else {
@@ -39,10 +31,7 @@ pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output)
         }
         output.flush()?;
         if !arguments.watch {
-            return match (status.summary.state, unfinished) {
-                (Condition::Ok, Some(_)) => verdict(Condition::AtRisk),
-                (state, _) => verdict(state),
-            };
+            return verdict(status.summary.state);
         }
         std::thread::sleep(INTERVAL);
     }
@@ -55,14 +44,6 @@ fn verdict(state: Condition) -> Result<()> {
         Condition::AtRisk => Err(Failure::Shown { exit: Exit::AtRisk }),
         Condition::Down => Err(Failure::Shown { exit: Exit::Down }),
     }
-}
-
-/// The id of a backup whose restore to this cluster was interrupted.
-fn unfinished_restore(link: &Link) -> Option<String> {
-    // Uses a separate connection, as the command may be redirected. A client that may not read keys
-    // still sees the rest of the status.
-    let unfinished = link.again().and_then(|mut link| restore::unfinished_restore(&mut link));
-    unfinished.ok().flatten()
 }
 
 pub(super) fn ask(link: &mut Link) -> Result<String> {

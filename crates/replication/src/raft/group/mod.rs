@@ -7,9 +7,7 @@
 //! | `reads.rs` | the leader lease, and linearizable reads |
 //! | `members.rs` | the first members, learners, changes of the voters |
 //! | `leadership_transfer.rs` | another node becomes leader |
-//! | `copy.rs` | a consistent copy of the shard, for backups |
 
-mod copy;
 mod leadership_transfer;
 mod members;
 mod proposals;
@@ -23,7 +21,6 @@ use aryavarth::WriteBatch;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::engine::EngineStore;
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
 use crate::raft::applier;
@@ -35,8 +32,6 @@ use crate::raft::writer::Writer;
 use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
 
-pub(crate) use self::copy::Copies;
-pub use self::copy::{CopiedAt, CopyError, CopyPart, ShardCopy};
 pub use self::proposals::{Basis, Chain};
 pub use self::reads::ReadPolicy;
 
@@ -170,10 +165,10 @@ impl Group {
     }
 
     /// The number of snapshots received since the group started; `None` while one is being
-    /// received. After a snapshot the records may lack newer keys until the following entries are
-    /// applied.
+    /// received, and once the replica has stopped. After a snapshot the records may lack newer keys
+    /// until the following entries are applied.
     pub fn snapshots(&self) -> Option<u64> {
-        self.0.gate.snapshots()
+        self.0.gate.snapshots().filter(|_| !self.0.gate.is_sealed())
     }
 
     /// Purges the applied entries up to `up_to` from the log of this node. Followers that need one
@@ -194,19 +189,5 @@ impl Group {
             })?;
             self.0.wait_within(PURGE_TIMEOUT, |raft| raft.is_synced(written).then_some(())).await
         })
-    }
-
-    /// Begins a copy of the shard. `store` is this node's.
-    ///
-    /// # Errors
-    /// [`CopyError`].
-    pub fn copy(&self, store: &EngineStore) -> std::result::Result<ShardCopy, CopyError> {
-        let (log, gate) = (Arc::clone(&self.0.log), Arc::clone(&self.0.gate));
-        ShardCopy::begin(self.0.shard, store, (log, gate), &self.0.copies)
-    }
-
-    /// The oldest log entry that a running copy still needs.
-    pub fn oldest_copied(&self) -> Option<EntryIndex> {
-        self.0.copies.oldest()
     }
 }

@@ -4,14 +4,12 @@
 //!  view ─▶ replies     SLOTS SHARDS NODES INFO MYID …     what this node knows, without waiting
 //!  store ─▶ slots      COUNTKEYSINSLOT GETKEYSINSLOT      a job, which scans all keys
 //!  words ─▶ requests   DRAIN REMOVE TRANSFER …            a job, which asks other nodes
-//!  shard ─▶ backup     BACKUP                             jobs, each of which reads a part of the shard
 //! ```
 //!
 //! A single server answers `KEYSLOT` and `HELP`. Otherwise it replies like Redis without cluster
 //! support.
 
 mod admin;
-mod backup;
 mod replies;
 mod slots;
 mod text;
@@ -38,7 +36,6 @@ use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, remove, replication_factor, transfer,
     undrain,
 };
-use backup::backup;
 use slots::{count_keys_in_slot, get_keys_in_slot};
 use text::HELP;
 pub(crate) use text::refusal;
@@ -269,22 +266,6 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs("Make a replicated server a sharded cluster, for good", "7.2.0", "O(1)"),
-    Command::new("cluster|backup", backup)
-        .arity(-3)
-        .flags("admin noscript stale no_multi")
-        .docs(
-            "Read the shard of a slot as of one moment, part by part, for `aryavarth cluster \
-             backup`",
-            "7.2.0",
-            "O(N) where N is the size of a part",
-        )
-        .arguments(&[arg::one_of(
-            "step",
-            &[
-                arg::block("begin", &[arg::token("begin", "BEGIN"), arg::integer("slot")]),
-                arg::token("next", "NEXT"),
-            ],
-        )]),
     Command::new("cluster|help", |cx, _, reply| help::show(cx, HELP, reply)).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "5.0.0",

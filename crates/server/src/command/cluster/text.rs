@@ -30,8 +30,6 @@ pub(crate) fn refusal(subcommand: &[u8]) -> Option<&'static str> {
 }
 
 pub(super) const HELP: &[&str] = &[
-    "BACKUP BEGIN <slot>|NEXT",
-    "    Read the shard of <slot> as of one moment, part by part: for `aryavarth cluster backup`.",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>.",
     "COUNT-FAILURE-REPORTS <node-id>",

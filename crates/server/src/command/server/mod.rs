@@ -6,6 +6,7 @@ mod cluster_wide;
 pub(super) mod config;
 pub(super) mod databases;
 pub(super) mod debug;
+pub(super) mod dump_data;
 pub(super) mod flush;
 pub(super) mod followers;
 pub(crate) mod info;

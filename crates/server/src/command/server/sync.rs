@@ -109,7 +109,7 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
     let announced = cx.session.announced;
     if cx.server().is_sharded() {
         return Err(CommandError::text(
-            "ERR a sharded cluster sends no snapshots: use `aryavarth cluster backup` or `aryavarth export`",
+            "ERR a sharded cluster sends no snapshots: use `aryavarth backup` or `aryavarth export`",
         ));
     }
     if cx.session.transfer.is_some() {

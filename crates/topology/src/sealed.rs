@@ -1,5 +1,5 @@
-//! Blocks: batches of writes as bytes with length and checksum. Backups of clusters consist of
-//! them.
+//! A collection in its stored form as a payload for `RESTORE`, so that `import` need not convert it.
+//! A block with length and checksum follows the magic bytes.
 //!
 //! ```text
 //!  ┌ length u32 ┐┌ CRC-32C u32 ┐┌ effects, of this length ┐      little-endian
@@ -10,10 +10,10 @@
 
 use aryavarth::{Effect, KeyspaceNumber, Operation, ValueTag, WriteBatch};
 
-use crate::{ELEMENTS, effects, is_root};
+use crate::effects;
 
 /// Length of the header in bytes.
-pub const HEADER: usize = 8;
+const HEADER: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
@@ -25,7 +25,7 @@ pub enum Malformed {
     Effects,
 }
 
-pub fn encode<'o>(operations: impl Iterator<Item = Operation<'o>>) -> Vec<u8> {
+fn encode<'o>(operations: impl Iterator<Item = Operation<'o>>) -> Vec<u8> {
     let mut block = vec![0; HEADER];
     effects::append(operations, &mut block);
     let length = u32::try_from(block.len() - HEADER).expect("a batch is far below 4 GiB");
@@ -60,60 +60,8 @@ pub fn open_value(payload: &[u8]) -> Option<Result<(ValueTag, Vec<u8>), Malforme
     }))
 }
 
-/// First bytes of a part of a large collection for `RESTORE`.
-const PART_MAGIC: &[u8] = b"aryavarth\x01";
-
-/// A part of a large collection in a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LargePart {
-    /// The tag and the value of the client's key.
-    Root(ValueTag, Vec<u8>),
-    /// The value of an element; `None` if it was removed.
-    Element(Option<Vec<u8>>),
-}
-
-/// The root of a large collection as a payload for `RESTORE`, without its expiry. Its elements have
-/// payloads of their own.
-pub fn seal_root(key: &[u8], root: &[u8], tag: ValueTag) -> Vec<u8> {
-    seal_part(KeyspaceNumber::DEFAULT, key, Effect::Set { value: root, tag, expires_at: None })
-}
-
-/// An element of a large collection as a payload for `RESTORE`, or its removal.
-pub fn seal_element(key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
-    let tag = ValueTag::PLAIN;
-    let set = value.map(|value| Effect::Set { value, tag, expires_at: None });
-    seal_part(ELEMENTS.number, key, set.unwrap_or(Effect::Remove))
-}
-
-fn seal_part(keyspace: KeyspaceNumber, key: &[u8], effect: Effect<'_>) -> Vec<u8> {
-    let operation = Operation { keyspace, key, effect };
-    [PART_MAGIC, &encode(std::iter::once(operation))].concat()
-}
-
-/// The part of a large collection in a payload. `None` if the payload contains none.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn open_part(payload: &[u8]) -> Option<Result<LargePart, Malformed>> {
-    let batch = decode(payload.strip_prefix(PART_MAGIC)?);
-    Some(batch.and_then(|batch| {
-        let first = batch.operations().next().filter(|_| batch.len() == 1);
-        let Operation { keyspace, effect, .. } = first.ok_or(Malformed::Effects)?;
-        match effect {
-            Effect::Set { value, .. } if keyspace == ELEMENTS.number => {
-                Ok(LargePart::Element(Some(value.to_vec())))
-            }
-            Effect::Remove if keyspace == ELEMENTS.number => Ok(LargePart::Element(None)),
-            Effect::Set { value, tag, .. } if is_root(tag) => {
-                Ok(LargePart::Root(tag, value.to_vec()))
-            }
-            _ => Err(Malformed::Effects),
-        }
-    }))
-}
-
 /// The number of bytes after a header.
-pub fn length(header: [u8; HEADER]) -> u32 {
+fn length(header: [u8; HEADER]) -> u32 {
     u32::from_le_bytes([header[0], header[1], header[2], header[3]])
 }
 
@@ -121,7 +69,7 @@ pub fn length(header: [u8; HEADER]) -> u32 {
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn decode(block: &[u8]) -> Result<WriteBatch, Malformed> {
+fn decode(block: &[u8]) -> Result<WriteBatch, Malformed> {
     let (header, effects) = block.split_first_chunk::<HEADER>().ok_or(Malformed::Length)?;
     if usize::try_from(length(*header)) != Ok(effects.len()) {
         return Err(Malformed::Length);
@@ -144,20 +92,6 @@ mod tests {
         assert_eq!(open_value(b"\0\x01a"), None);
         let cut = open_value(&payload[..payload.len() - 1]);
         assert_eq!(cut, Some(Err(Malformed::Length)));
-    }
-
-    #[test]
-    fn sealed_parts_are_opened() {
-        let tag = crate::ValueType::List.root_tag();
-        let root = seal_root(b"key", b"root", tag);
-        assert_eq!(open_part(&root), Some(Ok(LargePart::Root(tag, b"root".to_vec()))));
-        for value in [Some(&b"value"[..]), None] {
-            let part = LargePart::Element(value.map(<[u8]>::to_vec));
-            assert_eq!(open_part(&seal_element(b"key", value)), Some(Ok(part)));
-        }
-        assert_eq!(open_part(&seal_value(b"key", b"value", tag)), None);
-        let string = seal_root(b"key", b"value", ValueTag::PLAIN);
-        assert_eq!(open_part(&string), Some(Err(Malformed::Effects)));
     }
 
     #[test]

@@ -1,0 +1,97 @@
+//! `backups`: lists the histories of a place, and checks their objects.
+
+use aryavarth_archive::{Catalog, Error, History, Moment, Plan, Until};
+use serde::Serialize;
+
+use super::place::Place;
+use crate::arguments::Backups;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::output::{Output, counted};
+
+#[derive(Serialize)]
+struct Listing {
+    history: String,
+    full_backups: Vec<FullBackup>,
+    restorable: Vec<Window>,
+    /// Why the newest writes cannot be restored.
+    end_unreachable: Option<String>,
+    corrupt: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct FullBackup {
+    shard: u16,
+    time: String,
+    state: &'static str,
+}
+
+#[derive(Serialize)]
+struct Window {
+    from: String,
+    to: String,
+}
+
+/// Runs `backups`. Fails after the list if an object is corrupt, or the newest writes cannot be restored.
+pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
+    let histories = Place::of(&arguments.source).open()?.histories()?;
+    let newest = histories.last().ok_or(Error::Empty)?;
+    let end = Plan::new(&newest.catalog, Until::End);
+    let mut listings = Vec::new();
+    for History { id, archive, catalog } in &histories {
+        let corrupt = if arguments.list_only { Vec::new() } else { archive.verify(catalog)? };
+        listings.push(listing(id, catalog, &corrupt));
+    }
+    for listing in &listings {
+        let mut lines = vec![format!("history      {}", listing.history)];
+        let fulls = listing.full_backups.iter();
+        lines.extend(
+            fulls.map(|it| format!("full backup  {}  shard {}  {}", it.time, it.shard, it.state)),
+        );
+        lines.extend(
+            listing.restorable.iter().map(|it| format!("restorable   {} to {}", it.from, it.to)),
+        );
+        lines.extend(listing.corrupt.iter().cloned());
+        if !arguments.list_only && listing.corrupt.is_empty() {
+            lines.push("all checksums match".to_owned());
+        }
+        output.result(listing, &lines.join("\n"))?;
+    }
+    output.flush()?;
+    let corrupt: u64 = listings.iter().map(|it| it.corrupt.len() as u64).sum();
+    if corrupt > 0 {
+        return Err(Failure::new(Exit::Damage, format!("corrupt: {}", counted(corrupt, "object"))));
+    }
+    match end {
+        Ok(_) => Ok(()),
+        Err(error @ Error::Incomplete(_)) => Err(error.into()),
+        Err(why) => {
+            let text = format!("the newest writes cannot be restored: {why}");
+            Err(Failure::new(Exit::ChangesLost, text))
+        }
+    }
+}
+
+fn listing(id: &str, catalog: &Catalog, corrupt: &[Error]) -> Listing {
+    let text = |time: u64| Moment(time).to_string();
+    let mut fulls = Vec::new();
+    for (all, state) in
+        [(&catalog.fulls, "complete"), (&catalog.broken, "incomplete: a piece is missing")]
+    {
+        fulls.extend(all.iter().map(|it| (it.time, it.attempt.shard, state)));
+    }
+    let unfinished = catalog.unfinished();
+    fulls.extend(unfinished.map(|it| (it.began, it.shard, "incomplete: running or interrupted")));
+    fulls.sort_unstable();
+    let full = |(time, shard, state)| FullBackup { shard, time: text(time), state };
+    let windows = Plan::windows(catalog).into_iter();
+    Listing {
+        history: id.to_owned(),
+        full_backups: fulls.into_iter().map(full).collect(),
+        restorable: windows
+            .map(|it| Window { from: text(*it.start()), to: text(*it.end()) })
+            .collect(),
+        end_unreachable: Plan::new(catalog, Until::End).err().map(|error| error.to_string()),
+        corrupt: corrupt.iter().map(Error::to_string).collect(),
+    }
+}

@@ -1,0 +1,55 @@
+//! Where a backup is. The server's program has the client for object storage, so it runs as a child.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use aryavarth_archive::{Archive, Directory, Piped};
+use aryavarth_settings::is_url;
+use percent_encoding::percent_decode_str;
+
+use crate::commands::serve;
+use crate::failure::Result;
+
+pub enum Place {
+    /// A path, or a `file://` URL.
+    Local(PathBuf),
+    Url(String),
+}
+
+impl Place {
+    pub fn of(given: &Path) -> Place {
+        let Some(url) = given.to_str().filter(|text| is_url(text)) else {
+            return Place::Local(given.to_owned());
+        };
+        let is_plain = |path: &&str| path.starts_with('/') && !path.contains(['?', '#']);
+        match url.strip_prefix("file://").filter(is_plain) {
+            Some(path) => {
+                Place::Local(OsString::from_vec(percent_decode_str(path).collect()).into())
+            }
+            None => Place::Url(url.to_owned()),
+        }
+    }
+
+    /// As an argument of the server's program.
+    pub fn argument(&self) -> &OsStr {
+        match self {
+            Place::Local(path) => path.as_ref(),
+            Place::Url(url) => url.as_ref(),
+        }
+    }
+
+    pub fn open(&self) -> Result<Archive> {
+        let url = match self {
+            Place::Local(path) => return Ok(Archive::new(Directory(path.clone()))),
+            Place::Url(url) => url,
+        };
+        let mut program = Command::new(serve::program());
+        program.args(["--archive", "storage", url]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        // It ends when its input is closed.
+        let child = program.spawn().map_err(|error| serve::cannot_start(&error))?;
+        let (replies, requests) = child.stdout.zip(child.stdin).expect("both are pipes");
+        Ok(Archive::new(Piped::new(replies, requests)))
+    }
+}

@@ -1,0 +1,150 @@
+//! `restore`: to a new directory, or to a running server or cluster.
+//!
+//! | source | to a directory | to a server |
+//! |---|---|---|
+//! | the files of a store | copies them | sends its keys |
+//! | a one-off backup | the server's program runs its commands | sends its commands |
+//! | a continuous backup | the same | sends the keys of a temporary store |
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use aryavarth::{KvStore, SEGMENTS, StoreAccess};
+use aryavarth_archive::{History, Moment, Plan, Until};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::place::Place;
+use super::send::{OldData, Replacement};
+use super::show_files;
+use super::store::StoreCommands;
+use crate::arguments::Restore;
+use crate::commands::{Context, Location, serve};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::files::{Scratch, copy_to, take_empty_directory};
+use crate::logical_backup;
+use crate::output::{Output, counted};
+use crate::progress::{Progress, Unit};
+use crate::remote::Endpoint;
+
+/// The exit codes of the server's program when it has failed.
+const FAILURES: [Exit; 4] = [Exit::Usage, Exit::Damage, Exit::NoStore, Exit::ChangesLost];
+
+pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
+    let place = Place::of(&arguments.backup);
+    let is_path = place.argument() == arguments.backup.as_os_str();
+    let files = match &place {
+        Place::Local(path) if is_path && !logical_backup::is_in(path) => Some(path),
+        _ => None,
+    };
+    let Restore { until, prefix, history, .. } = arguments;
+    if files.is_some() && (until.is_some() || prefix.is_some() || history.is_some()) {
+        let text = "--until, --prefix and --history need a backup made by `backup` or `backup-to`, \
+                    not the files of a store";
+        return Err(Failure::new(Exit::Usage, text));
+    }
+    let old = if arguments.replace { OldData::Replace } else { OldData::Refuse };
+    let restored = match (context.location(), files) {
+        (Location::Directory(_), _) if arguments.replace => {
+            let text = "--replace needs --addr: a restore never replaces the files of a store";
+            Err(Failure::new(Exit::Usage, text))
+        }
+        (Location::Directory(to), Some(from)) => copy_files(from, to, context, output),
+        (Location::Directory(to), None) => to_directory(&place, arguments, to, output),
+        (Location::Server(endpoint), Some(from)) => {
+            show_sent(send_store(from, context, endpoint, old)?, None, output)
+        }
+        (Location::Server(endpoint), None) => {
+            let (bytes, time) = send_backup(&place, arguments, context, endpoint, old)?;
+            show_sent(bytes, Some(time), output)
+        }
+    };
+    let advice = "`aryavarth backups URL` lists the times that --until can restore";
+    restored.map_err(|failure| failure.hinted(Exit::ChangesLost, advice))
+}
+
+fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) -> Result<()> {
+    let mut progress = Progress::new("restoring", Unit::Bytes);
+    let report = copy_to(to, || {
+        aryavarth::restore(from, to, &context.reading(), |step| {
+            progress.update(step.done, Some(step.total));
+        })
+    })??;
+    drop(progress);
+    show_files("restored", &report, output)
+}
+
+/// The store appears in its directory only when it is complete.
+fn to_directory(place: &Place, arguments: &Restore, to: &Path, output: &mut Output) -> Result<()> {
+    let is_new = take_empty_directory(to)?;
+    let scratch = Scratch::create(to, "restore", is_new)?;
+    let (keys, time, history) = create_store(place, arguments, &scratch.join("store"))?;
+    scratch.release(&Path::new("store").join(SEGMENTS))?;
+    let text = format!("restored {} as of {time}", counted(keys, "key"));
+    output.result(&json!({ "keys": keys, "time": time, "history": history }), &text)
+}
+
+/// Returns the number of bytes sent, and the time of the backup.
+fn send_backup(
+    place: &Place,
+    arguments: &Restore,
+    context: &Context,
+    endpoint: &Endpoint,
+    old: OldData,
+) -> Result<(u64, String)> {
+    // Before the long part, and before any client must wait.
+    old.check(endpoint)?;
+    let History { archive, catalog, .. } = place.open()?.select(arguments.history.as_deref())?;
+    let until = arguments.until.as_deref().map_or(Ok(Until::End), Until::parse)?;
+    let plan = Plan::new(&catalog, until)?;
+    if catalog.is_one_off() && arguments.prefix.is_none() {
+        let mut replacement = Replacement::begin(endpoint, old)?;
+        plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
+        return Ok((replacement.commit()?, Moment(plan.end.time).to_string()));
+    }
+    // A log has commands that no single shard can run, such as `SWAPDB`.
+    let scratch = Scratch::create(&std::env::temp_dir(), "restore", false)?;
+    let store = scratch.join("store");
+    let (_, time, _) = create_store(place, arguments, &store)?;
+    Ok((send_store(&store, context, endpoint, old)?, time))
+}
+
+/// Returns the number of bytes sent.
+fn send_store(from: &Path, context: &Context, endpoint: &Endpoint, old: OldData) -> Result<u64> {
+    let store = KvStore::open_with(from, context.reading().access(StoreAccess::ReadOnly))?;
+    let advice = "`export` and `import` copy what a server can hold";
+    let send = || {
+        let store = StoreCommands::of(store)?;
+        let mut replacement = Replacement::begin(endpoint, old)?;
+        store.visit(&mut |database, command| replacement.add(database, &command))?;
+        replacement.commit()
+    };
+    send().map_err(|failure| failure.hinted(Exit::Input, advice))
+}
+
+fn show_sent(bytes: u64, time: Option<String>, output: &mut Output) -> Result<()> {
+    let moment = time.as_ref().map(|time| format!(" as of {time}")).unwrap_or_default();
+    let text = format!("restored {}{moment}", HumanBytes(bytes));
+    output.result(&json!({ "bytes": bytes, "time": time }), &text)
+}
+
+/// Runs the server's program. Returns the number of keys, the time and the history.
+fn create_store(place: &Place, arguments: &Restore, store: &Path) -> Result<(u64, String, String)> {
+    let mut program = Command::new(serve::program());
+    program.args(["--archive", "restore"]).arg(place.argument());
+    program.arg(arguments.history.as_deref().unwrap_or_default()).arg(store);
+    program.arg(arguments.until.as_deref().unwrap_or("end"));
+    program.arg(arguments.prefix.as_deref().unwrap_or_default());
+    let ended = program.stderr(Stdio::inherit()).output().map_err(|it| serve::cannot_start(&it))?;
+    let answer: Value = serde_json::from_slice(&ended.stdout).unwrap_or_default();
+    let text = |name: &str| answer[name].as_str().map(str::to_owned);
+    if let (Some(keys), Some(time), Some(history)) =
+        (answer["keys"].as_u64(), text("time"), text("history"))
+    {
+        return Ok((keys, time, history));
+    }
+    let exit = FAILURES.into_iter().find(|exit| ended.status.code() == Some(exit.code().into()));
+    let killed = "aryavarth-server ended without a result: it was killed, or has another version";
+    Err(Failure::new(exit.unwrap_or(Exit::Io), text("error").unwrap_or(killed.to_owned())))
+}

@@ -1,0 +1,94 @@
+//! Replaces all data of a running server or cluster in one step, with `REPLACEDATA`.
+
+use std::time::Duration;
+
+use aryavarth_resp::{Value, cmd};
+
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::progress::{Progress, Unit};
+use crate::remote::{Effect, Endpoint, Link, databases};
+
+/// Bytes after which a request takes no further command.
+const BATCH: usize = 1 << 20;
+/// Minimum timeout of a request. The last one waits until all shards have the new data.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// What happens if the server has data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OldData {
+    Refuse,
+    Replace,
+}
+
+impl OldData {
+    /// Fails with [`Exit::NotEmpty`] if the server has keys or functions that must not be replaced.
+    pub fn check(self, endpoint: &Endpoint) -> Result<()> {
+        let mut link = endpoint.connect()?;
+        if self == OldData::Replace {
+            return Ok(());
+        }
+        let libraries = link.ask(&cmd("FUNCTION").arg("LIST"), Effect::Reads)?;
+        let found = match () {
+            () if !databases(&mut link)?.is_empty() => "keys",
+            () if libraries != Value::Array(Vec::new()) => "functions",
+            () => return Ok(()),
+        };
+        let text = format!("{} has {found}; nothing was restored", endpoint.address);
+        let advice = "--replace replaces all its keys and functions by those of the backup";
+        Err(Failure::new(Exit::NotEmpty, text).hinted(Exit::NotEmpty, advice))
+    }
+}
+
+/// The server keeps its old data if this is dropped before [`commit`](Replacement::commit).
+pub struct Replacement {
+    link: Link,
+    batch: Vec<u8>,
+    /// The database that the batch has selected.
+    database: Option<u16>,
+    progress: Progress,
+    sent: u64,
+}
+
+impl Replacement {
+    pub fn begin(endpoint: &Endpoint, old: OldData) -> Result<Replacement> {
+        let mut link = endpoint.connect()?;
+        link.set_patience(Some(endpoint.patience.max(TIMEOUT)));
+        link.ask(&cmd("REPLACEDATA").arg("BEGIN"), Effect::Reads)?;
+        // No client can write any more.
+        old.check(endpoint)?;
+        let progress = Progress::new("restoring", Unit::Bytes);
+        Ok(Replacement { link, batch: Vec::new(), database: None, progress, sent: 0 })
+    }
+
+    /// Adds a packed command.
+    pub fn add(&mut self, database: u16, command: &[u8]) -> Result<()> {
+        if self.batch.len() + command.len() > BATCH {
+            self.flush()?;
+        }
+        if self.database.replace(database) != Some(database) {
+            cmd("SELECT").number(database.into()).pack_into(&mut self.batch);
+        }
+        self.batch.extend_from_slice(command);
+        Ok(())
+    }
+
+    /// Returns the number of bytes sent. Fails with [`Exit::OutcomeUnknown`] if the server has
+    /// either the old data or the new data.
+    pub fn commit(mut self) -> Result<u64> {
+        self.flush()?;
+        let committed = self.link.ask(&cmd("REPLACEDATA").arg("COMMIT"), Effect::Writes);
+        let advice = "the server has all old data or all new data: run this again with --replace";
+        committed.map(|_| self.sent).map_err(|it| it.hinted(Exit::OutcomeUnknown, advice))
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if self.database.take().is_some() {
+            self.link.ask(&cmd("REPLACEDATA").arg("ADD").arg(&self.batch), Effect::Reads)?;
+            self.sent += self.batch.len() as u64;
+            self.progress.update(self.sent, None);
+            self.batch.clear();
+        }
+        Ok(())
+    }
+}

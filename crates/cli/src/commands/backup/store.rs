@@ -1,0 +1,81 @@
+//! The commands that create the keys and functions of a store in a directory.
+
+use std::io;
+
+use aryavarth::{Keyspace, KvStore};
+use aryavarth_topology::ValueType;
+use aryavarth_topology::reserved::FUNCTIONS;
+use aryavarth_values::dump::{Reader, library_commands};
+
+use crate::commands::export::losses::Losses;
+use crate::commands::export::source::databases;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::output::counted;
+use crate::spelling::named;
+use crate::store::{Directory, dump_failure, is_of_cluster, refuse_half_replaced};
+
+/// The default of a server's `databases`.
+const DATABASES: u64 = 16;
+
+pub struct StoreCommands {
+    store: KvStore,
+    databases: Vec<(u64, Keyspace)>,
+}
+
+impl StoreCommands {
+    /// Fails with [`Exit::Input`] if commands cannot create all that the store has.
+    pub fn of(store: KvStore) -> Result<StoreCommands> {
+        let path = store.directory().display().to_string();
+        if is_of_cluster(&store) {
+            let text = format!(
+                "{path} belongs to a node of a cluster, and may lack shards or writes: back up the \
+                 running cluster with --addr"
+            );
+            return Err(Failure::new(Exit::Input, text));
+        }
+        refuse_half_replaced(&store)?;
+        let (directory, mut lost) = (Directory::new(store, None)?, Losses::default());
+        let databases = databases(&directory, &mut lost)?;
+        if lost.keyspaces > 0 {
+            let others = counted(lost.keyspaces, "keyspace");
+            let text = format!("{path} has {others} that no database of a server can hold");
+            return Err(Failure::new(Exit::Input, text));
+        }
+        Ok(StoreCommands { store: directory.store, databases })
+    }
+
+    /// What a server needs to accept all keys.
+    pub fn settings(&self) -> String {
+        let needed = self.databases.last().map_or(0, |(highest, _)| highest + 1);
+        format!("databases {}\n", needed.max(DATABASES))
+    }
+
+    /// Calls `add` with each database and packed command. Returns the number of keys.
+    pub fn visit(&self, add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>) -> Result<u64> {
+        if let Some(payload) = self.store.get(FUNCTIONS)? {
+            let commands = library_commands(&payload).map_err(dump_failure)?;
+            commands.iter().try_for_each(|command| add(0, command.packed()))?;
+        }
+        let (reader, mut keys) = (Reader::new(&self.store)?, 0);
+        for (database, keyspace) in &self.databases {
+            for entry in keyspace.export()? {
+                let entry = entry?;
+                if ValueType::of(entry.tag).is_none() {
+                    let text = format!("{} has a type that no server knows", named(&entry.key));
+                    return Err(Failure::new(Exit::Input, text));
+                }
+                let Some(key) = reader.key(entry).map_err(dump_failure)? else { continue };
+                let mut added = Ok(());
+                let read = key.commands(&mut |command| {
+                    added = add(*database as u16, command.packed());
+                    if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
+                });
+                added?;
+                read.map_err(|error| dump_failure(error).prefixed(&named(&key.name)))?;
+                keys += 1;
+            }
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,142 @@
+//! `backup` and `restore` in the logical format, with a directory or a single server.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use predicates::prelude::PredicateBooleanExt as _;
+use predicates::str::contains;
+
+use crate::Place;
+use crate::ways_out::{at, run, serve_with, shown};
+
+/// The path and all paths below it.
+fn tree(path: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(path).into_iter().flatten();
+    entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
+}
+
+#[test]
+fn a_backup_is_private_and_replaces_nothing() {
+    crate::serve::require_server(crate::program());
+    let (place, to) = (Place::new(), Place::new());
+    place.text(&["set", "k", "v"]);
+    let url = format!("file://{}", place.path("my%20copy").display());
+    place.run(&["backup", &url]).success().stdout(contains("backed up 1 key"));
+    for path in tree(&place.path("my copy")) {
+        assert_eq!(path.metadata().unwrap().mode() & 0o077, 0, "{path:?}");
+    }
+    place.run(&["backup", "my copy"]).code(10);
+    place.run(&["restore", "my copy"]).code(10);
+    place.run(&["restore", "my copy", "--replace"]).code(2);
+    assert!(place.text(&["backups", "my copy"]).ends_with("all checksums match\n"));
+    to.run(&["restore", &url, "--until", "2030-01-01T00:00:00Z"]).code(2);
+    assert_eq!(to.json(&["restore", &url])["keys"], 1);
+    assert_eq!(to.text(&["get", "k"]), "v\n");
+}
+
+#[test]
+fn an_empty_store_has_a_backup() {
+    crate::serve::require_server(crate::program());
+    let (place, to) = (Place::new(), Place::new());
+    place.text(&["set", "k", "v"]);
+    place.text(&["rm", "k"]);
+    place.text(&["backup", to.path("copy").to_str().unwrap()]);
+    assert_eq!(to.json(&["restore", "copy"])["keys"], 0);
+}
+
+#[test]
+fn keyspaces_of_an_application_need_hard_links() {
+    let place = Place::new();
+    place.text(&["keyspaces", "create", "people"]);
+    place.text(&["--keyspace", "people", "set", "a", "1"]);
+    let refused = place.run(&["backup", "copy"]).code(9);
+    refused.stderr(contains("1 keyspace").and(contains("--hard-links")));
+    assert!(!place.path("copy").exists());
+}
+
+#[test]
+fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
+    let place = Place::new();
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    // Several pieces, so that the server has received some when a fault is found.
+    (0..20).for_each(|key| _ = client.call(&[b"SET", &[key], &vec![key; 1 << 20]]));
+    at(port, &place, &["backup", "copy"]).success();
+    run(&mut client, "FLUSHALL");
+    run(&mut client, "SELECT 5");
+    run(&mut client, "SET old 1");
+    at(port, &place, &["restore", "copy"]).code(10).stderr(contains("--replace"));
+    let files = tree(&place.path("copy")).into_iter().filter(|path| path.is_file());
+    for file in files {
+        let whole = fs::read(&file).unwrap();
+        fs::write(&file, &whole[1..]).unwrap();
+        crate::aryavarth().arg("--dir").arg(place.path("copy")).arg("verify").assert().code(3);
+        // A restore needs only the name of the seal.
+        if !file.to_str().unwrap().contains("/seal") {
+            at(port, &place, &["restore", "copy", "--replace"]).code(3).stderr(contains("corrupt"));
+        }
+        fs::remove_file(&file).unwrap();
+        at(port, &place, &["restore", "copy", "--replace"]).code(3).stderr(contains("incomplete"));
+        fs::write(&file, whole).unwrap();
+        assert_eq!(shown(&run(&mut client, "GET old")), "1");
+    }
+    at(port, &place, &["count"]).stdout("0\n");
+    at(port, &place, &["restore", "copy", "--replace"]).success();
+    assert_eq!(shown(&run(&mut client, "DBSIZE")), ":0");
+    at(port, &place, &["count"]).stdout("20\n");
+
+    run(&mut client, "FLUSHALL");
+    let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    client.call(&[b"FUNCTION", b"LOAD", library]);
+    at(port, &place, &["restore", "copy"]).code(10).stderr(contains("has functions"));
+}
+
+#[test]
+fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
+    const KEYS: u64 = 200;
+    let (place, to) = (Place::new(), Place::new());
+    let (_server, mut client, port) = serve_with(&place, &["--snapshot-memory", "1"]);
+    let padding = "x".repeat(100_000);
+    run(&mut client, "SELECT 2");
+    (0..KEYS).for_each(|key| _ = run(&mut client, &format!("SET {key} {padding}")));
+    (0..30).for_each(|item| _ = run(&mut client, &format!("RPUSH list {item}{padding}")));
+    run(&mut client, "SWAPDB 2 0");
+    run(&mut client, "SELECT 0");
+    let counters = |value: u64| (0..50).map(|it| format!(" n{it} {value}")).collect::<String>();
+    run(&mut client, &format!("MSET{}", counters(0)));
+    let is_done = AtomicBool::new(false);
+    let ended = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let values = (1..).take_while(|_| !is_done.load(Ordering::Relaxed));
+            values.for_each(|value| _ = run(&mut client, &format!("MSET{}", counters(value))));
+        });
+        let ended = at(port, &to, &["backup", "copy"]);
+        is_done.store(true, Ordering::Relaxed);
+        ended
+    });
+    ended.success().stderr(contains("limits of a snapshot"));
+    assert!(!place.path("store/backup-copy").exists());
+    assert!(!to.text(&["backups", "copy"]).contains("incomplete"));
+    assert_eq!(to.json(&["restore", "copy"])["keys"], KEYS + 51);
+    let (_server, mut client, _) = serve_with(&to, &[]);
+    let first = shown(&run(&mut client, "GET n0"));
+    (1..50).for_each(|it| assert_eq!(shown(&run(&mut client, &format!("GET n{it}"))), first));
+    assert_eq!(shown(&run(&mut client, "LLEN list")), ":30");
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_collection_may_be_longer_than_any_value() {
+    let (place, to) = (Place::new(), Place::new());
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    let item = |number: u32| number.to_be_bytes().repeat(1 << 18);
+    (0..530).for_each(|number| _ = client.call(&[b"RPUSH", b"list", &item(number)]));
+    at(port, &to, &["backup", "copy"]).success();
+    run(&mut client, "LPOP list");
+    at(port, &to, &["restore", "copy", "--replace"]).success();
+    assert_eq!(shown(&run(&mut client, "LLEN list")), ":530");
+    assert!(
+        run(&mut client, "LINDEX list 529") == crate::server_kill::Reply::Bulk(Some(item(529)))
+    );
+}

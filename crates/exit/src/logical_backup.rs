@@ -1,0 +1,35 @@
+//! Recognises the directory of a logical backup, which both programs refuse to use as a store.
+#![allow(clippy::disallowed_methods, reason = "it only lists a directory, which is no store")]
+
+use std::fs;
+use std::path::Path;
+
+use aryavarth::KvStore;
+use aryavarth::disk::OsDisk;
+
+use crate::command_line::CommandLine;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+
+/// Whether `directory` has the folder of a history of backups, and no store.
+pub fn is_in(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let is_history = |entry: fs::DirEntry| {
+        let has_shard = |it: fs::DirEntry| it.file_name().as_encoded_bytes().starts_with(b"shard-");
+        entry.file_name().as_encoded_bytes().starts_with(b"history-")
+            && fs::read_dir(entry.path()).into_iter().flatten().flatten().any(has_shard)
+    };
+    // An error is reported when the store is opened.
+    entries.any(is_history) && matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
+}
+
+/// Fails with [`Exit::NoStore`] if `directory` has a logical backup.
+pub fn refuse(directory: &Path) -> Result<()> {
+    if !is_in(directory) {
+        return Ok(());
+    }
+    let text = format!("{} is a backup, not a store", directory.display());
+    let restore = CommandLine::in_directory("NEW").words("restore").argument(directory);
+    let advice = format!("{restore} creates a store from it");
+    Err(Failure::new(Exit::NoStore, text).hinted(Exit::NoStore, advice))
+}

@@ -1,0 +1,122 @@
+//! `DUMPDATA`: how `aryavarth backup` reads a shard, or a single server.
+//!
+//! ```text
+//!  BEGIN slot [COPY] ─▶ shard, first slot, last slot, time, settings      MOVED: another node leads the shard
+//!  NEXT              ─▶ database, command, database, command, …           again and again; may be empty
+//!  NEXT              ─▶ the number of keys: the end
+//! ```
+//!
+//! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
+
+use std::sync::Arc;
+
+use aryavarth_topology::Slot;
+
+use crate::backups::{Stopped, settings_of_data};
+use crate::cluster::NoBackup;
+use crate::command::definition::Command;
+use crate::data::context::Context;
+use crate::dump_files::Basis;
+use crate::error::{CommandError, CommandResult, whole};
+use crate::resp::{Args, Reply};
+use crate::session::dump::{Next, ShardDump, SharedDump};
+use crate::spec::arg;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
+    .arity(-2)
+    .flags("admin noscript no_multi")
+    .docs(
+        "Read the shard of a slot as of one moment, in parts, for `aryavarth backup`",
+        "7.2.0",
+        "O(N) where N is the size of a part",
+    )
+    .arguments(&[arg::one_of(
+        "step",
+        &[
+            arg::block(
+                "begin",
+                &[
+                    arg::token("begin", "BEGIN"),
+                    arg::integer("slot"),
+                    arg::token("copy", "COPY").optional(),
+                ],
+            ),
+            arg::token("next", "NEXT"),
+        ],
+    )])];
+
+/// `DUMPDATA BEGIN slot [COPY]`, `DUMPDATA NEXT`
+fn dump_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    match args.len() {
+        3 if args.is(1, "BEGIN") => begin(cx, slot(&args[2])?, Basis::Snapshot, reply),
+        4 if args.is(1, "BEGIN") && args.is(3, "COPY") => {
+            begin(cx, slot(&args[2])?, Basis::Copy, reply)
+        }
+        2 if args.is(1, "NEXT") => next(cx, reply),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn slot(word: &[u8]) -> Result<Slot, CommandError> {
+    let slot = u16::try_from(whole(word)?).ok().and_then(Slot::new);
+    slot.ok_or(CommandError::text("ERR Invalid or out of range slot"))
+}
+
+fn begin(
+    cx: &mut Context<'_, '_>,
+    slot: Slot,
+    basis: Basis,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let shared = SharedDump::default();
+    cx.session.dump = Some(Arc::clone(&shared));
+    let written = cx.propose_gathered();
+    cx.offload(reply, move |server, reply| {
+        server.await_all(&written)?;
+        let dump = ShardDump::begin(server, slot, basis).map_err(|why| match why {
+            Stopped::Shard(NoBackup::Elsewhere(address)) => {
+                CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
+            }
+            other => stopped(other),
+        })?;
+        tracing::info!(shard = %dump.shard, ?basis, "backup of a shard started");
+        reply.array(5);
+        for number in [dump.shard.0, *dump.slots.start(), *dump.slots.end()] {
+            reply.integer(number.into());
+        }
+        reply.integer(dump.time.cast_signed());
+        reply.bulk(settings_of_data(server).as_bytes());
+        *shared.lock() = Some(dump);
+        Ok(())
+    })
+}
+
+fn next(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    const NONE: CommandError = CommandError::text("ERR no dump is running: send DUMPDATA BEGIN");
+    let shared = cx.session.dump.clone().ok_or(NONE)?;
+    cx.offload(reply, move |server, reply| {
+        let dump = shared.lock().take().ok_or(NONE)?;
+        match dump.next(server).map_err(stopped)? {
+            Next::Commands(commands) => {
+                reply.array(2 * commands.len());
+                for (database, command) in commands {
+                    reply.integer(database.0.into());
+                    reply.bulk(&command);
+                }
+                *shared.lock() = Some(dump);
+            }
+            Next::End { keys } => reply.integer(keys.cast_signed()),
+        }
+        Ok(())
+    })
+}
+
+fn stopped(why: Stopped) -> CommandError {
+    let code = match &why {
+        Stopped::SnapshotEnded => "SNAPSHOTENDED",
+        Stopped::Shard(NoBackup::NoCluster | NoBackup::Leaderless(_)) => "CLUSTERDOWN",
+        // Also after corruption, which a cluster repairs from other replicas.
+        _ => "TRYAGAIN",
+    };
+    CommandError::new(format!("{code} {why}; begin the backup of this shard again"))
+}
