@@ -27,7 +27,8 @@ use crate::error::{Error, Result};
 const MISPLACED: &str = "SWAPDB or an application has changed the keyspaces of this store: export \
                          the keys, and import them into a new node";
 
-const INTERRUPTED: &str = "the server was stopped while its data was being replaced";
+const INTERRUPTED: &str =
+    "the server was stopped while its data was being replaced: start it once as a single server";
 
 #[derive(Debug)]
 pub struct Databases {
@@ -48,9 +49,11 @@ impl Databases {
     /// # Errors
     /// If the store cannot create a keyspace.
     pub fn open(store: &KvStore, count: u16) -> Result<Databases> {
-        let keyspaces = match open_all(store, count) {
+        // An interrupted replacement may have more databases than clients can select now.
+        let opened = staged_with_keys(store).map(|it| it.unstaged().0 + 1).fold(count, u16::max);
+        let keyspaces = match open_all(store, opened) {
             // An application has keyspaces of its own in the store. Here, any numbers will do.
-            Err(aryavarth::Error::TooManyKeyspaces { .. }) => (0..count)
+            Err(aryavarth::Error::TooManyKeyspaces { .. }) => (0..opened)
                 .map(|number| store.keyspace(&Database(number).keyspace_name(), Keyspace::hashed()))
                 .collect::<aryavarth::Result<_>>()?,
             opened => opened?,
@@ -73,16 +76,16 @@ impl Databases {
         if !numbered.all(|(n, keyspace)| keyspace.number() == Database(n).keyspace_number()) {
             return Err(misplaced().into());
         }
+        if store.replicated_shards().is_empty() && staged_with_keys(store).next().is_some() {
+            return Err(Error::OldData(INTERRUPTED.to_owned()));
+        }
         let databases = Databases::of(store, keyspaces, count.min(CLUSTERED_DATABASES))?;
         if databases.elements.number() != ELEMENTS.number {
             return Err(misplaced().into());
         }
         let staged = databases.all().map(Database::staged);
         let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();
-        let staged = store.numbered_keyspaces(&staged, Keyspace::hashed())?;
-        if store.replicated_shards().is_empty() && staged.iter().any(|it| !it.is_empty()) {
-            return Err(Error::OldData(format!("{INTERRUPTED}: start it once as a single server")));
-        }
+        store.numbered_keyspaces(&staged, Keyspace::hashed())?;
         databases.all().try_for_each(|database| databases.open_staged(store, database))?;
         if store.replicated_shards().is_empty() && !databases.elements.is_empty() {
             // A single server has used the store that founds this cluster.
@@ -97,14 +100,7 @@ impl Databases {
         let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
         let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
         let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
-        for known in store.keyspaces().into_iter().filter(|it| it.len > 0) {
-            let Some(database) = Database::staged_with_name(&known.name) else { continue };
-            if usize::from(database.unstaged().0) >= databases.places.len() {
-                let database = database.unstaged();
-                return Err(Error::OldData(format!(
-                    "{INTERRUPTED}, and the new data has database {database}: raise `databases`"
-                )));
-            }
+        for database in staged_with_keys(store) {
             databases.open_staged(store, database)?;
             databases.open_staged(store, Database::FIRST)?;
         }
@@ -200,6 +196,11 @@ fn open_all(store: &KvStore, count: u16) -> aryavarth::Result<Vec<Keyspace>> {
     let databases = (0..count).map(Database);
     let wanted = databases.map(|it| (it.keyspace_number(), it.keyspace_name()));
     store.numbered_keyspaces(&wanted.collect::<Vec<_>>(), Keyspace::hashed())
+}
+
+fn staged_with_keys(store: &KvStore) -> impl Iterator<Item = Database> {
+    let keyspaces = store.keyspaces().into_iter().filter(|it| it.len > 0);
+    keyspaces.filter_map(|it| Database::staged_with_name(&it.name))
 }
 
 #[cfg(test)]

@@ -26,10 +26,13 @@ impl BlockedFlag {
     }
 }
 
-/// What `CLIENT UNBLOCK` has a waiting command reply.
+/// The reply of a blocked command that is ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnblockReply {
     /// What it replies when its time has passed.
     Timeout,
+    /// The error of `CLIENT UNBLOCK`.
     Error,
+    /// The server has become a replica, or replaces its data.
+    StateChanged,
 }

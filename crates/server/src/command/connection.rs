@@ -291,6 +291,7 @@ fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
     session.reads = ReadFrom::Leader;
     session.fieldsets.clear();
     session.dump = None;
+    session.staging = None;
     session.client.set_names(|names| names.name.clear());
     session.client.no_evict.store(false, Ordering::Relaxed);
     session.client.no_touch.store(false, Ordering::Relaxed);

@@ -34,7 +34,8 @@ impl Turn<'_> {
         spec: &Spec,
         args: Args<'_>,
     ) -> CommandResult {
-        if matches!(session.sender, Sender::ForwardingNode | Sender::Node) {
+        let is_step = || session.sender == Sender::Node && spec.full_name == "replacedata";
+        if matches!(session.sender, Sender::ForwardingNode | Sender::Node) && !is_step() {
             check_forwardable(spec)?;
         }
         if session.sender == Sender::Server {

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
-use aryavarth_topology::{CHANGES, ELEMENTS, ShardId};
+use aryavarth_topology::{CHANGES, ELEMENTS, ShardId, is_staged};
 use parking_lot::Mutex;
 
 use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
@@ -291,9 +291,10 @@ impl Observer for Notifier {
         self.send(publication);
         if self.tracking.is_on() {
             let internal = [ELEMENTS.number, CHANGES.number];
-            let of_clients = batch.operations().filter(|it| !internal.contains(&it.keyspace));
+            let is_of_clients = |keyspace| !internal.contains(&keyspace) && !is_staged(keyspace);
+            let of_clients = batch.operations().filter(|it| is_of_clients(it.keyspace));
             let changed = notes.iter().filter_map(|note| match note {
-                Note::Changed { key, .. } => Some(&**key),
+                Note::Changed { keyspace, key } if is_of_clients(*keyspace) => Some(&**key),
                 _ => None,
             });
             let keys = of_clients.map(|operation| operation.key).chain(changed).collect();

@@ -14,7 +14,8 @@ use crate::replay;
 use crate::scripting::functions::MAX_BYTES;
 use crate::server::Server;
 use crate::session::staging::Staging;
-use crate::spec::flags::Flags;
+use crate::spec::Spec;
+use crate::spec::flags::{Flags, KeyFlags};
 use crate::value::integer;
 use crate::write_path::Commands;
 
@@ -78,12 +79,8 @@ impl<'s> Loader<'s> {
             Some(("function|load", _)) if words.len() > 2 => {
                 self.add_library(&words[words.len() - 1])
             }
-            Some((name, spec))
-                if spec.flags.contains(Flags::WRITE)
-                    && !spec.flags.contains(Flags::BLOCKING)
-                    && !spec.key_specs.is_empty()
-                    && !matches!(name, "move" | "copy" | "migrate") =>
-            {
+            Some((_, spec)) if only_writes_keys(spec, words) => {
+                self.staging.note_command(packed.len());
                 self.applier.add_packed(offset, |batch| {
                     batch.extend_from_slice(packed);
                     Ok::<_, CommandError>(1)
@@ -91,8 +88,8 @@ impl<'s> Loader<'s> {
                 Ok(())
             }
             _ => Err(CommandError::new(format!(
-                "ERR '{}' is no write of a key in the selected database",
-                spec.map_or("an unknown command", |spec| spec.full_name)
+                "ERR command '{}' is not allowed in REPLACEDATA ADD",
+                spec.map_or("?", |spec| spec.full_name)
             ))),
         }
     }
@@ -137,6 +134,14 @@ impl<'s> Loader<'s> {
             .map_err(|error| io::Error::other(error.to_string()))?;
         self.applier.flush(in_flight)
     }
+}
+
+/// A command that reads could have a long reply, and replies are only read after each batch.
+fn only_writes_keys(spec: &Spec, words: Args<'_>) -> bool {
+    let mut keys = spec.accessed_keys(&words).peekable();
+    spec.flags.contains(Flags::WRITE)
+        && keys.peek().is_some()
+        && keys.all(|key| !key.flags.contains(KeyFlags::ACCESS))
 }
 
 impl Drop for Loader<'_> {

@@ -19,6 +19,9 @@ use crate::server::{Server, topology_settings};
 use crate::session::staging::Staging;
 use crate::write_path::QueueId;
 
+/// The setting of the topology with the id of the last committed replacement.
+const GENERATION_SETTING: &str = "data-generation";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub id: u64,
@@ -47,7 +50,7 @@ impl Mark {
         format!("{} {}", self.phase.word(), self.id)
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         format!("{} {} {}", self.name(), self.owner.0, BASE64.encode(&self.libraries))
     }
 
@@ -64,6 +67,24 @@ impl Mark {
 
 pub(super) fn this_node(server: &Server) -> NodeId {
     server.cluster.as_ref().and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+}
+
+/// Changes when the data of a cluster is replaced. A backup of several shards compares it before and after.
+pub(crate) fn generation(server: &Server) -> Option<String> {
+    topology_settings::get(server.cluster.as_ref()?, GENERATION_SETTING)
+}
+
+/// Called before the first old key is removed.
+pub(super) fn begin_generation(server: &Server, mark: &Mark) -> CommandResult {
+    let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_sharded()) else {
+        return Ok(());
+    };
+    topology_settings::replace(
+        cluster,
+        GENERATION_SETTING,
+        generation(server),
+        Some(mark.id.to_string()),
+    )
 }
 
 /// Reads the mark of a single server that starts. Data that was not committed will be discarded.
@@ -87,7 +108,7 @@ pub(super) fn read_stored(server: &Server) -> CommandResult {
 /// Restricts clients as the current mark demands, and returns that mark.
 pub(super) fn observe(server: &Server) -> Option<Mark> {
     let mut mark = None;
-    let is_newly_restricted = server.loading.restrict(|| {
+    let has_begun_loading = server.loading.restrict(|| {
         mark = Mark::current(server);
         match mark.as_ref().map(|mark| mark.phase) {
             None | Some(Phase::Discarding) => Access::Full,
@@ -95,10 +116,10 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
             Some(Phase::Removing | Phase::Moving) => Access::None,
         }
     });
-    if is_newly_restricted {
-        // A client in `BLPOP` would write later.
+    if has_begun_loading {
+        // The moved keys would wake clients in `BLPOP` before the data is complete.
         for client in server.clients.all() {
-            server.unblock(&client, UnblockReply::Error);
+            server.unblock(&client, UnblockReply::StateChanged);
         }
     }
     mark

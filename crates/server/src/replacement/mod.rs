@@ -21,11 +21,13 @@ pub(crate) mod step;
 pub(crate) mod supervisor;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_topology::Database;
+use aryavarth_topology::{Database, MAX_SETTING_VALUE};
 
 pub(crate) use self::loader::Loader;
+pub(crate) use self::mark::generation;
 use self::mark::{Mark, Phase};
 use crate::config::Switch;
 use crate::error::{CommandError, CommandResult};
@@ -35,15 +37,15 @@ use crate::session::staging::Staging;
 
 /// Interval between checks of the mark.
 const TICK: Duration = Duration::from_millis(5);
-/// Time for the other nodes of a cluster to learn of a new phase, and for their last writes.
-const NEWS_DELAY: Duration = Duration::from_secs(1);
+/// Time for the other nodes of a cluster to see a new phase and finish their writes.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 const BUSY: CommandError =
     CommandError::text("TRYAGAIN Another replacement of the data is running; nothing was done");
 const ENDED: CommandError =
     CommandError::text("ERR The replacement of the data has ended; the old data stays");
 
-/// A claim for [`begin`].
+/// Creates the state of a new replacement, with a random id.
 pub(crate) fn new_staging() -> Arc<Staging> {
     Arc::new(Staging::new(crate::data::random::random()))
 }
@@ -78,7 +80,7 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     mark::replace(server, None, Some(&preparing))?;
     // Jobs that began before may still write.
     server.jobs.writers().await_end();
-    await_news(server);
+    await_propagation(server);
     step::run_everywhere(server, &preparing)?;
     mark::replace(server, Some(&preparing), Some(&Mark::own(server, staging, Phase::Staging)))
 }
@@ -87,7 +89,7 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 /// meanwhile.
 ///
 /// # Errors
-/// If the old data stays. An error that begins with `UNKNOWN` leaves that open.
+/// If the commit fails. After `UNKNOWN`, it may have succeeded.
 pub(crate) fn commit(
     server: &Arc<Server>,
     staging: &Staging,
@@ -110,11 +112,33 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     let old = Mark::own(server, staging, Phase::Staging);
     let libraries = compile(server, staging)?.dump();
     let new = Mark { phase: Phase::Removing, libraries, ..old.clone() };
+    if server.cluster.is_some() && new.text().len() > MAX_SETTING_VALUE {
+        return Err(CommandError::text(
+            "ERR the libraries of the new data are too long for a cluster",
+        ));
+    }
+    check_room(server, staging)?;
     mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
         CommandError::new(format!(
             "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
         ))
     })
+}
+
+/// After the commit, clients cannot free space. So the disk must have room to write the longest value again, and for
+/// the records of the change stream.
+fn check_room(server: &Server, staging: &Staging) -> CommandResult {
+    let is_recorded_here = server.change_stream().is_some() && !server.is_sharded();
+    let recorded = if is_recorded_here { staging.bytes.load(Ordering::Relaxed) } else { 0 };
+    let (needed, free) =
+        (staging.longest.load(Ordering::Relaxed) + recorded, server.store.space()?.free);
+    if needed <= free {
+        return Ok(());
+    }
+    Err(CommandError::new(format!(
+        "MISCONF disk full: the new data needs {} more bytes to replace the old data, which stays",
+        needed - free
+    )))
 }
 
 fn compile(server: &Server, staging: &Staging) -> Result<Libraries, CommandError> {
@@ -158,8 +182,8 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
     true
 }
 
-fn await_news(server: &Server) {
+fn await_propagation(server: &Server) {
     if server.cluster.is_some() {
-        server.ends_within(NEWS_DELAY);
+        server.ends_within(PROPAGATION_DELAY);
     }
 }

@@ -21,7 +21,7 @@ const OTHER_PHASE: CommandError =
     CommandError::text("TRYAGAIN This node knows another phase of the replacement");
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
-/// The duty of a node to work in one phase.
+/// Stops the requests to other leaders when the mark leaves this phase.
 pub(super) struct InPhase<'s> {
     pub server: &'s Server,
     pub mark: Mark,
@@ -58,7 +58,8 @@ pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -
 fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
     server.exclusively(|| {
         let led = Led::with(server, shards)?;
-        // Later phases need this lock or another term. So a late request cannot remove keys that were moved.
+        // The next phase cannot run while this node holds the lock in this term. So a late request cannot
+        // remove keys that were moved.
         mark::confirm(server, mark)?;
         let staged = server.databases.all_staged();
         match mark.phase {
@@ -72,7 +73,7 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
     })
 }
 
-/// Runs `work`, after which replicas need a snapshot and clients forget the keys that they cache.
+/// Runs `work`. Forces a full resync of replicas, and invalidates the caches of clients.
 fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.feed.restart("the data is replaced");
     server.checkpoints.note_unlogged_change();

@@ -10,11 +10,13 @@ use std::time::Duration;
 use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};
-use super::{TICK, await_news, step};
+use super::{TICK, await_propagation, step};
+use crate::clock;
 use crate::error::CommandResult;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::server::replicated::SHARD;
+use crate::session::staging::Staging;
 
 /// Interval between checks while no data is replaced.
 const IDLE_TICK: Duration = Duration::from_millis(100);
@@ -70,7 +72,8 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         _ if !runs_steps(server) => return Ok(()),
         Phase::Discarding => step::run_everywhere(server, mark).map(|()| None)?,
         Phase::Removing => {
-            await_news(server);
+            mark::begin_generation(server, mark)?;
+            await_propagation(server);
             step::run_everywhere(server, mark)?;
             Some(Phase::Moving)
         }
@@ -95,7 +98,8 @@ fn runs_steps(server: &Server) -> bool {
 /// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
 fn is_abandoned(server: &Server, mark: &Mark) -> bool {
     if mark.owner == mark::this_node(server) {
-        return server.loading.claimed().is_none_or(|staging| staging.id != mark.id);
+        let claimed = server.loading.claimed().filter(|staging| staging.id == mark.id);
+        return claimed.is_none_or(|staging| end_if_silent(server, &staging));
     }
     let Some(cluster) = server.cluster.as_ref().filter(|_| runs_steps(server)) else {
         return false;
@@ -103,4 +107,18 @@ fn is_abandoned(server: &Server, mark: &Mark) -> bool {
     let view = cluster.views.newest();
     view.client_address(mark.owner).is_none()
         || view.nodes.get(&mark.owner).is_some_and(|it| *it != Reachability::Reachable)
+}
+
+/// Ends the replacement of a client that has sent nothing for `repl-timeout`, as all other clients can only read.
+fn end_if_silent(server: &Server, staging: &Staging) -> bool {
+    let seconds = server.config.current().redis.named("repl-timeout").parse().unwrap_or(60);
+    let is_late = |since: Duration| clock::monotonic() > since + Duration::from_secs(seconds);
+    if staging.idle_since.lock().is_some_and(is_late) {
+        tracing::warn!(
+            seconds,
+            "restore timed out: its client is silent for longer than repl-timeout"
+        );
+        staging.end();
+    }
+    staging.has_ended()
 }

@@ -116,7 +116,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
 fn refuse_writes(server: &Server, source: &Source) {
     server.replica.refuses_writes.store(true, Ordering::Relaxed);
     for client in server.clients.all() {
-        server.unblock(&client, UnblockReply::Error);
+        server.unblock(&client, UnblockReply::StateChanged);
     }
     tracing::info!(%source, "replica of a Redis: clients can only read");
 }

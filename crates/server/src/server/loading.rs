@@ -50,7 +50,7 @@ impl Loading {
         self.is_replacing.load(Ordering::Relaxed)
     }
 
-    /// Gives clients the access that `current` returns. Returns whether they had full access until now, and lose it.
+    /// Gives clients the access that `current` returns. Returns true if they get `-LOADING` from now on.
     pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
         let mut access = self.access.lock();
         let (old, new) = (*access, current());
@@ -62,7 +62,7 @@ impl Loading {
         if old == Access::None && old != new {
             self.end();
         }
-        old == Access::Full && old != new
+        new == Access::None && old != new
     }
 
     /// Reserves the staged databases. Returns false if another replacement on this server has them.

@@ -1,6 +1,7 @@
 //! The claim of a connection or a thread to the staged databases. `crate::replacement` uses it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
@@ -14,13 +15,24 @@ pub struct Staging {
     pub libraries: Mutex<Vec<Vec<u8>>>,
     /// The database in which the next `REPLACEDATA ADD` begins.
     pub database: Mutex<Database>,
+    /// Since when the server waits for the next `REPLACEDATA` of the client, by the monotonic clock.
+    pub idle_since: Mutex<Option<Duration>>,
+    /// Bytes of all commands so far.
+    pub bytes: AtomicU64,
+    /// Bytes of the longest command so far.
+    pub longest: AtomicU64,
     has_ended: AtomicBool,
 }
 
 impl Staging {
     pub fn new(id: u64) -> Staging {
-        let (libraries, database, has_ended) = Default::default();
-        Staging { id, libraries, database, has_ended }
+        let (libraries, database, idle_since, bytes, longest, has_ended) = Default::default();
+        Staging { id, libraries, database, idle_since, bytes, longest, has_ended }
+    }
+
+    pub fn note_command(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.longest.fetch_max(bytes as u64, Ordering::Relaxed);
     }
 
     /// Accepts no more data. Data that is not committed is discarded.

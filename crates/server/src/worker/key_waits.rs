@@ -19,6 +19,7 @@ use crate::session::key_wait::KeyWait;
 use crate::write_path::QueueId;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or replaces its data";
 
 impl Worker {
     /// Answers the clients whose time has passed, or runs their commands again, for about a [`STEP`].
@@ -60,6 +61,9 @@ impl Worker {
         match reply {
             UnblockReply::Timeout => self.answer_key_wait(token, |reply| reply.null_array()),
             UnblockReply::Error => self.answer_key_wait(token, |reply| reply.error(UNBLOCKED)),
+            UnblockReply::StateChanged => {
+                self.answer_key_wait(token, |reply| reply.error(STATE_CHANGED))
+            }
         }
     }
 

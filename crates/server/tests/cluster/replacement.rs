@@ -1,7 +1,9 @@
 //! A cluster that loses a node while its data is replaced has all old data or all new data.
 
+use std::process::Stdio;
+
 use crate::client::{Client, Connection, Outcome};
-use crate::nodes::Cluster;
+use crate::nodes::{Cluster, send_signal};
 use crate::replicated::{self, await_that, connect, expect, roles, shown};
 
 const KEYS: usize = 40;
@@ -98,4 +100,20 @@ fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
     survives(Cluster::start(3, None), |_| next.replace(next.get() + 1) % 3, &phases);
+}
+
+#[test]
+fn a_backup_of_several_shards_fails_if_the_data_is_replaced_meanwhile() {
+    let (cluster, directory) = (Cluster::start(1, 8), tempfile::tempdir().unwrap());
+    let value = "x".repeat(1 << 20);
+    (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
+    let target = directory.path().join("backup");
+    let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
+    let backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    await_that("no backup begins", || cluster.has_said(0, "backup of a shard started") > 0);
+    send_signal(&backup.id().to_string(), "-STOP");
+    expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
+    send_signal(&backup.id().to_string(), "-CONT");
+    let said = String::from_utf8(backup.wait_with_output().unwrap().stderr).unwrap();
+    assert!(said.contains("replaced during the backup") && !target.exists(), "{said}");
 }

@@ -116,33 +116,59 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
 
 #[test]
 fn a_full_disk_leaves_all_old_or_all_new_data() {
-    let (old, new) = (data("old", 20), data("new", 400));
-    let expected = [contents_of(&old), contents_of(&new)];
-    let mut outcomes = [0; 2];
-    for capacity in (600..1800).step_by(100) {
-        let disk = SimDisk::new();
-        disk.set_capacity(capacity << 10);
-        let machine = filled(&disk, Durability::Os, &old);
-        let mut client = machine.client();
-        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        let outcome = replace(&mut client, &new);
-        assert!(
-            outcome.as_ref().err().is_none_or(|it| it.to_string().contains("disk")),
-            "{outcome:?}"
-        );
-        let which = usize::from(outcome.is_ok());
-        assert_eq!(contents(&machine), expected[which], "{capacity} KiB");
-        outcomes[which] += 1;
-        await_clean(&machine);
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut noise = |length| Vec::from_iter(std::iter::repeat_with(|| random.u8(..)).take(length));
+    let [mut short_values, mut long_value] = [(); 2].map(|()| data("new", 1));
+    (0..400).for_each(|key| _ = short_values.set(key, noise(1000)));
+    long_value.set("long", noise(400_000));
+    let old = data("old", 20);
+    for (new, keep) in [(&short_values, 0), (&short_values, 3600), (&long_value, 0)] {
+        let (expected, mut outcomes) = ([contents_of(&old), contents_of(new)], [0; 2]);
+        for capacity in (900..2800).step_by(200) {
+            let disk = SimDisk::new();
+            disk.set_capacity(capacity << 10);
+            let machine =
+                Machine::start_with(&disk, |it| it.changes_keep.0 = Duration::from_secs(keep));
+            let mut client = machine.client();
+            client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            old.exec(&mut client).unwrap();
+            let error = replace(&mut client, new).err().map(|error| error.to_string());
+            assert!(
+                error.as_ref().is_none_or(|it| it.contains("disk")),
+                "{capacity} KiB: {error:?}"
+            );
+            let which = usize::from(error.is_none());
+            assert_eq!(contents(&machine), expected[which], "{capacity} KiB");
+            outcomes[which] += 1;
+            await_clean(&machine);
+        }
+        assert!(!outcomes.contains(&0), "{outcomes:?}");
     }
-    assert!(!outcomes.contains(&0), "{outcomes:?}");
+}
+
+#[test]
+fn a_server_with_fewer_databases_discards_uncommitted_data() {
+    let disk = SimDisk::new();
+    let machine = Machine::start(&disk, Durability::Always);
+    let mut loader = machine.client();
+    run(&mut loader, "REPLACEDATA BEGIN").unwrap();
+    add(&mut loader, &data("new", 1)).unwrap();
+    let image = disk.crashed_image(disk.plans()[0]);
+    await_clean(&Machine::start_with(&image, |config| config.databases = 2));
 }
 
 #[test]
 fn new_data_that_is_refused_or_abandoned_leaves_the_old_data() {
     let machine = filled(&SimDisk::new(), Durability::Os, &data("old", 20));
     let old = contents(&machine);
-    for line in ["FUNCTION LOAD garbage", "INCR large", "SELECT 99", "FLUSHALL", "MOVE large 1"] {
+    for line in [
+        "FUNCTION LOAD garbage",
+        "SADD large 1",
+        "GETEX old:0",
+        "SELECT 99",
+        "FLUSHALL",
+        "MOVE large 1",
+    ] {
         let mut new = data("new", 20);
         let words: Vec<&str> = line.split(' ').collect();
         new.cmd(words[0]).arg(&words[1..]);
@@ -157,5 +183,13 @@ fn new_data_that_is_refused_or_abandoned_leaves_the_old_data() {
     assert_eq!(code(&run(&mut machine.client(), "SET a 1").unwrap_err()), "READONLY");
     drop(loader);
     await_clean(&machine);
+    assert_eq!(contents(&machine), old);
+
+    let mut silent = machine.client();
+    for line in ["REPLACEDATA BEGIN", "RESET", "REPLACEDATA BEGIN", "CONFIG SET repl-timeout 1"] {
+        run(&mut silent, line).unwrap();
+    }
+    await_clean(&machine);
+    run(&mut silent, "REPLACEDATA COMMIT").unwrap_err();
     assert_eq!(contents(&machine), old);
 }

@@ -58,10 +58,15 @@ pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result
         has_failed: AtomicBool::new(false),
         shown: Mutex::new((Progress::new("backing up", Unit::Bytes), 0)),
     };
+    let generation = reader.generation()?;
     let mut shards = reader.copy_all(status.as_ref().map(first_slots).unwrap_or_default())?;
     // A single server, or shards that were split off after the status was read.
     while let Some(slot) = Slots::ALL.lowest_outside(shards.iter().map(|(slots, _)| *slots)) {
         shards.push(reader.copy(slot)?);
+    }
+    if shards.len() > 1 && reader.generation()? != generation {
+        let text = "the data of the cluster was replaced during the backup: run the backup again";
+        return Err(Failure::new(Exit::Unreachable, text));
     }
     let sum = |of: fn(&Size) -> u64| shards.iter().map(|(_, size)| of(size)).sum();
     Ok(Size { keys: sum(|it| it.keys), bytes: sum(|it| it.bytes) })
@@ -118,6 +123,10 @@ struct Reader<'b> {
 }
 
 impl Reader<'_> {
+    fn generation(&self) -> Result<Value> {
+        self.endpoint.connect()?.ask(&cmd("DUMPDATA").arg("GENERATION"), Effect::Reads)
+    }
+
     /// Copies one shard of each queue at a time.
     fn copy_all(&self, queues: Vec<Vec<u16>>) -> Result<Vec<(Slots, Size)>> {
         let copy = |slots: Vec<u16>| -> Result<Vec<_>> {

@@ -4,6 +4,7 @@
 //!  BEGIN slot [COPY] ─▶ shard, first slot, last slot, time, settings      MOVED: another node leads the shard
 //!  NEXT              ─▶ database, command, database, command, …           again and again; may be empty
 //!  NEXT              ─▶ the number of keys: the end
+//!  GENERATION        ─▶ a text that changes when the data of a sharded cluster is replaced
 //! ```
 //!
 //! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
@@ -18,6 +19,7 @@ use crate::command::definition::Command;
 use crate::data::context::Context;
 use crate::dump_files::Basis;
 use crate::error::{CommandError, CommandResult, whole};
+use crate::replacement;
 use crate::resp::{Args, Reply};
 use crate::session::dump::{Next, ShardDump, SharedDump};
 use crate::spec::arg;
@@ -42,10 +44,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
                 ],
             ),
             arg::token("next", "NEXT"),
+            arg::token("generation", "GENERATION"),
         ],
     )])];
 
-/// `DUMPDATA BEGIN slot [COPY]`, `DUMPDATA NEXT`
+/// `DUMPDATA BEGIN slot [COPY]`, `DUMPDATA NEXT`, `DUMPDATA GENERATION`
 fn dump_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     match args.len() {
         3 if args.is(1, "BEGIN") => begin(cx, slot(&args[2])?, Basis::Snapshot, reply),
@@ -53,6 +56,10 @@ fn dump_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
             begin(cx, slot(&args[2])?, Basis::Copy, reply)
         }
         2 if args.is(1, "NEXT") => next(cx, reply),
+        2 if args.is(1, "GENERATION") => {
+            reply.bulk(replacement::generation(cx.server()).unwrap_or_default().as_bytes());
+            Ok(())
+        }
         _ => Err(CommandError::Syntax),
     }
 }

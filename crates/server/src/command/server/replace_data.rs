@@ -17,7 +17,6 @@ use crate::spec::arg;
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
     .arity(-2)
     .flags("admin noscript no_multi")
-    .categories("keyspace write")
     .docs(
         "Loads new data beside the old data, and then replaces all keys and functions in one step",
         "7.4.0",
@@ -60,6 +59,7 @@ fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         return Err(CommandError::Syntax);
     }
     let staging = cx.session.staging.take().ok_or(NOT_BEGUN)?;
+    *staging.idle_since.lock() = None;
     if args.is(1, "ABORT") {
         return cx.offload_ok(reply, move |server| {
             replacement::abort(server, &staging);
@@ -84,16 +84,22 @@ fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     }
     let staging = Arc::clone(cx.session.staging.insert(replacement::new_staging()));
     let deadline = clock::monotonic() + BUSY_TIMEOUT;
+    let address = cx.session.client.origin.peer();
     cx.offload_ok(reply, move |server| {
-        replacement::begin(server, &staging, || clock::monotonic() < deadline)
+        replacement::begin(server, &staging, || clock::monotonic() < deadline)?;
+        tracing::info!(address, "restore started: clients can only read");
+        *staging.idle_since.lock() = Some(clock::monotonic());
+        Ok(())
     })
 }
 
 fn add(server: &Arc<Server>, staging: &Staging, commands: &[u8]) -> CommandResult {
+    *staging.idle_since.lock() = None;
     let mut database = staging.database.lock();
     let mut loader = Loader::open(server, staging, *database)?;
     loader.add(commands, 0)?;
     let refused = loader.flush(0).map_err(CommandError::because)?;
     *database = loader.database;
+    *staging.idle_since.lock() = Some(clock::monotonic());
     refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
 }

@@ -57,7 +57,7 @@ impl Led {
     }
 
     /// # Errors
-    /// Also unless this node leads these shards, which are given as [`ShardSlots`] show themselves.
+    /// As [`now`](Led::now), or if this node does not lead all `shards`. Each has the form `id:first-last`.
     pub fn with(server: &Server, shards: &[Vec<u8>]) -> Result<Led, CommandError> {
         let led = Led::now(server)?;
         let own = shard_slots(server).filter(|it| led.terms.contains_key(&it.shard));

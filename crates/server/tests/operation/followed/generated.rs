@@ -145,9 +145,8 @@ fn every_command_that_writes_is_generated() {
     let writes: Vec<String> = run(&mut client(&service), "COMMAND LIST FILTERBY ACLCAT write");
     let text = format!("{WRITES} {}", RARE.join(" ")).to_lowercase();
     let words: BTreeSet<&str> = text.split(['|', ' ', '\n']).collect();
-    // They are for clusters, write the same record as `FUNCTION LOAD`, or cause a new snapshot.
-    let others =
-        ["cluster|repair", "restore-asking", "function|delete", "function|restore", "replacedata"];
+    // They are for clusters, or write the same record as `FUNCTION LOAD`.
+    let others = ["cluster|repair", "restore-asking", "function|delete", "function|restore"];
     let is_missing = |name: &&String| {
         !name.split('|').all(|word| words.contains(word)) && !others.contains(&name.as_str())
     };
