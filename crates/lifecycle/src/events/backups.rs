@@ -90,9 +90,11 @@ pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
 /// The same with a moment of the continuous backup.
 pub fn roll_back_to_time(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let moment = timestamp(now() + 200);
+    // The first full backup must be older than the moment.
     await_backup(world)?;
-    undo_mistakes(world, &[&world.site.backups, "--until", &moment])
+    let moment = timestamp(now() + 200);
+    let history = await_backup(world)?;
+    undo_mistakes(world, &[&world.site.backups, "--history", &history, "--until", &moment])
 }
 
 fn undo_mistakes(world: &World<'_>, source: &[&str]) -> Result {
@@ -104,7 +106,8 @@ fn undo_mistakes(world: &World<'_>, source: &[&str]) -> Result {
     world.command_line(&[&restore, source].concat()).map(drop)
 }
 
-/// Waits until the continuous backup has all writes so far. Returns the list of backups.
+/// Waits until the continuous backup has all writes so far. Returns its history: a store that
+/// was loaded from the files of a Redis has begun another one.
 fn await_backup(world: &World<'_>) -> Result<String> {
     // The clock of a cluster may be a little ahead.
     let goal = timestamp(now() + 200);
@@ -112,10 +115,13 @@ fn await_backup(world: &World<'_>) -> Result<String> {
         linger(300);
         let listing = world.command_line(&["backups", &world.site.backups, "--list-only"]);
         let listing = listing.map_err(Failure::transient)?;
-        let ranges = listing.lines().filter(|line| line.starts_with("restorable"));
-        let mut ends = ranges.filter_map(|line| line.split(" to ").nth(1));
-        let has_arrived = ends.any(|end| *end >= *goal);
-        if has_arrived { Ok(listing) } else { Err(Failure::Disturbed(listing)) }
+        let has_arrived = |history: &&str| {
+            let ranges = history.lines().filter(|line| line.starts_with("restorable"));
+            ranges.filter_map(|line| line.split(" to ").nth(1)).any(|end| *end >= *goal)
+        };
+        let history = listing.split("history").find(has_arrived);
+        let id = history.and_then(|it| it.split_whitespace().next()).map(str::to_owned);
+        id.ok_or(Failure::Disturbed(listing))
     })
 }
 
@@ -126,16 +132,15 @@ fn timestamp(milliseconds: i64) -> String {
 
 pub fn restore_continuous(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    await_backup(world)?;
+    let history = await_backup(world)?;
     world.site.kill();
-    continue_with(world, &["restore", &world.site.backups.clone()])
+    continue_with(world, &["restore", &world.site.backups.clone(), "--history", &history])
 }
 
 /// The site starts again with empty disks and the same `backup-to`. The backup must survive that.
 pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let listing = await_backup(world)?;
-    let history = listing.lines().find_map(|line| line.strip_prefix("history")).unwrap_or_default();
+    let history = await_backup(world)?;
     world.site.kill();
     for node in &world.site.nodes {
         std::fs::remove_dir_all(&node.dir)?;
@@ -147,5 +152,5 @@ pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
         Err(failure) => return Err(failure),
     }
     world.site.kill();
-    continue_with(world, &["restore", &world.site.backups.clone(), "--history", history.trim()])
+    continue_with(world, &["restore", &world.site.backups.clone(), "--history", &history])
 }

@@ -129,7 +129,7 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     };
     let is_current = server.checkpoints.count() > 0
         && unsaved_changes(server) == 0
-        && Header::of(&dump_path(&config)).sequence == Some(server.store.last_version());
+        && Header::of(&dump_path(&config)).sequence == Some(server.checkpoints.saved());
     // After `SAVE`, a Redis can continue here although no save is wanted now.
     if !is_wanted && (!is_current || keeps_append_only) {
         return Ok(());

@@ -7,6 +7,8 @@
 //! That clock governs removal, and what the commands of the source see. Clients read by the running
 //! clock (`ReadClock`), so they see no key after its deadline.
 
+use std::time::Duration;
+
 use aryavarth::{KvStore, UnixMillis};
 
 use super::{Following, Master};
@@ -19,6 +21,8 @@ const MARGIN: u64 = 500;
 const STOPPED_AT: u64 = 1_000;
 /// Milliseconds by which the clocks of the other nodes of a cluster stay behind. They learn late of a stop.
 const MARGIN_OF_OTHERS: u64 = 2_000;
+/// The clock is further ahead only after a node of the cluster had a wrong time.
+const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
 /// Finds out whether one connection to a master has a backlog.
 pub(super) struct Pace {
@@ -30,6 +34,13 @@ pub(super) struct Pace {
 /// Stops the clock.
 pub(super) fn hold(store: &KvStore) {
     store.clock().set_hold(Some(store.now()));
+}
+
+/// Waits while the clock is ahead, as it can be for two seconds after a crash. Otherwise a key would expire here
+/// before the source extends its life.
+pub(super) fn await_present(store: &KvStore, following: &Following) {
+    let ahead = store.now().0.saturating_sub(store.clock().running().0);
+    following.end.pause(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
 /// Lets the clock advance as far as the slowest master allows.

@@ -46,6 +46,7 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
     let (mut discovery, mut pause) = (Discovery::new(&following.source), PAUSE);
     // Jobs that began before may still write.
     server.jobs.writers().await_end();
+    expiry::await_present(&server.store, following);
     while !following.end.is_given() {
         let config = server.config.current();
         let masters = discovery.masters(&config);

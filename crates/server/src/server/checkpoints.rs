@@ -89,6 +89,11 @@ impl Checkpoints {
         self.unlogged.load(Ordering::Relaxed)
     }
 
+    /// The last write that the dump file has.
+    pub fn saved(&self) -> Sequence {
+        Sequence(self.saved.load(Ordering::Relaxed))
+    }
+
     /// The dump file has the writes up to `sequence`, and this many of the unlogged changes.
     pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
         self.saved.store(sequence.0, Ordering::Relaxed);

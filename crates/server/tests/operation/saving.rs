@@ -65,6 +65,23 @@ fn the_rounds_of_a_backup_are_no_changes() {
 }
 
 #[test]
+fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
+    let (directory, backups) = (directory(&[]), directory(&[]));
+    let url = format!("file://{}", backups.path().display());
+    let options: [&[&str]; 2] = [&["backup-to", &url], &["backup-lag", "500ms"]];
+    let service = Service::start_with_redis_options(directory.path(), &options);
+    let (mut client, store) = (client(&service), &service.server().store);
+    eventually("rounds pass without a change", || {
+        redis::cmd("SAVE").exec(&mut client).unwrap();
+        let saved = store.last_version();
+        eventually("a round", || store.last_version() > saved);
+        info(&mut client, "rdb_changes_since_last_save") == "0"
+    });
+    service.end().unwrap();
+    assert!(directory.path().join(aryavarth_server::config::HANDOVER).exists());
+}
+
+#[test]
 fn a_failed_save_is_visible() {
     let directory = directory(&[]);
     fs::create_dir(directory.path().join("dump.rdb.tmp")).unwrap();
