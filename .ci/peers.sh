@@ -23,8 +23,10 @@ lifecycle() {
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
 }
 
+# Optimised servers run several times as many seeds.
 lifecycle_with_fresh_seeds() {
-    run_lifecycle --minutes 60 --all-pairs --jobs 2
+    cargo build --release --workspace --bins
+    run_lifecycle --programs "$TARGET/release" --minutes 60 --all-pairs --jobs 2
 }
 
 need_languages() {
