@@ -301,7 +301,10 @@ pub fn take_empty_directory(path: &Path) -> Result<bool> {
     };
     match entries.find(is_content) {
         None => Ok(is_new),
-        Some(_) => Err(Failure::new(Exit::NotEmpty, format!("{} is not empty", path.display()))),
+        Some(_) => {
+            let text = format!("{} is not empty: name a new or empty directory", path.display());
+            Err(Failure::new(Exit::NotEmpty, text))
+        }
     }
 }
 

@@ -42,6 +42,10 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
     let mut writer = Writer { applier: Applier::open(server).map_err(failed)?, database: 0 };
     plan.replay(archive, &mut |entry| writer.run(entry.database, &entry.command))?;
     writer.flush(0)?;
+    if !prefix.is_empty() {
+        // An import of these keys must not replace newer functions.
+        writer.run(0, &cmd("FUNCTION").arg("FLUSH").packed())?;
+    }
     // Only now, as a key with the prefix may have been renamed from any other.
     let (snapshot, mut kept) = (server.store.snapshot().map_err(failed)?, 0);
     let now = server.store.clock().running();

@@ -207,7 +207,27 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
         command: arguments.command.name(),
         server: arguments.server,
     };
+    if let Location::Server(endpoint) = &context.location {
+        refuse_database(&endpoint.address, &arguments.command)?;
+    }
     dispatch(arguments.command, &context, output).map_err(|failure| context.advise(failure))
+}
+
+/// Fails with [`Exit::Usage`] if an address chooses a database for a command that concerns all.
+fn refuse_database(address: &Address, command: &Command) -> Result<()> {
+    let replaces = match command {
+        Command::Backup(_) => false,
+        Command::Restore(restore) => restore.replace,
+        Command::Migrate(migrate) => migrate.replace,
+        _ => return Ok(()),
+    };
+    // The URLs of most applications end with /0.
+    let Some(number) = address.database.filter(|number| *number > 0 || replaces) else {
+        return Ok(());
+    };
+    let name = command.name();
+    let text = format!("`{name}` applies to all databases: remove /{number} from the address");
+    Err(Failure::new(Exit::Usage, text))
 }
 
 fn location(

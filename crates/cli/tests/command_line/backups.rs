@@ -93,6 +93,42 @@ fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
 }
 
 #[test]
+fn limits_of_clients_do_not_apply_to_a_restore() {
+    let (place, to) = (Place::new(), Place::new());
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(3 << 20).collect();
+    client.call(&[b"SET", b"long", &value]);
+    at(port, &place, &["backup", to.path("copy").to_str().unwrap()]).success();
+    let (_server, mut client, port) = serve_with(&to, &[]);
+    let limits = "CONFIG SET proto-max-bulk-len 1mb client-query-buffer-limit 1mb";
+    assert_eq!(shown(&run(&mut client, limits)), "+OK");
+    at(port, &to, &["restore", "copy"]).success();
+    assert!(run(&mut client, "GET long") == crate::server_kill::Reply::Bulk(Some(value)));
+}
+
+#[test]
+fn a_backup_and_a_restore_touch_only_what_was_named() {
+    let (place, to) = (Place::new(), Place::new());
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    client.call(&[b"FUNCTION", b"LOAD", library]);
+    run(&mut client, "MSET user:1 ann other 2");
+    for mistyped in ["s3//bucket/a", "s3:bucket", "gs;//bucket", " s3://bucket"] {
+        at(port, &to, &["backup", mistyped]).code(2).stderr(contains("URL"));
+    }
+    at(port, &to, &["backup", "copy"]).success();
+    let (url, copy) = (format!("redis://127.0.0.1:{port}/3"), to.path("copy"));
+    let old = format!("127.0.0.1:{port}");
+    for words in [["restore", copy.to_str().unwrap()], ["migrate", &old]] {
+        let refused =
+            crate::aryavarth().args(["--addr", &url]).args(words).arg("--replace").assert();
+        refused.code(2).stderr(contains("all databases"));
+    }
+    to.text(&["restore", "copy", "--prefix", "user:"]);
+    assert_eq!(to.text(&["export", "-"]).lines().count(), 1);
+}
+
+#[test]
 fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
     const KEYS: u64 = 200;
     let (place, to) = (Place::new(), Place::new());

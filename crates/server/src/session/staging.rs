@@ -15,6 +15,8 @@ pub struct Staging {
     pub libraries: Mutex<Vec<Vec<u8>>>,
     /// The database in which the next `REPLACEDATA ADD` begins.
     pub database: Mutex<Database>,
+    /// The bytes of `REPLACEDATA PART` that precede those of the next `ADD`.
+    pub parts: Mutex<Vec<u8>>,
     /// Since when the server waits for the next `REPLACEDATA` of the client, by the monotonic clock.
     pub idle_since: Mutex<Option<Duration>>,
     /// Bytes of all commands so far.
@@ -26,8 +28,9 @@ pub struct Staging {
 
 impl Staging {
     pub fn new(id: u64) -> Staging {
-        let (libraries, database, idle_since, bytes, longest, has_ended) = Default::default();
-        Staging { id, libraries, database, idle_since, bytes, longest, has_ended }
+        let (libraries, database, parts, idle_since, bytes, longest, has_ended) =
+            Default::default();
+        Staging { id, libraries, database, parts, idle_since, bytes, longest, has_ended }
     }
 
     pub fn note_command(&self, bytes: usize) {

@@ -22,7 +22,7 @@ use indicatif::HumanBytes;
 use serde_json::json;
 
 pub use self::list::list;
-use self::place::Place;
+use self::place::{Place, refuse_mistyped_url};
 pub use self::restore::restore;
 use self::store::StoreCommands;
 use super::{Context, Location};
@@ -51,6 +51,7 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
     let style = output.style();
     let (size, time) = match Place::of(&arguments.to) {
         Place::Local(path) => {
+            refuse_mistyped_url(&path)?;
             refuse_foreign_directory(&path)?;
             let is_new = take_empty_directory(&path)?;
             let scratch = Scratch::create(&path, "backup", is_new)?;
@@ -101,6 +102,7 @@ fn copy_store(store: &StoreCommands, backup: &OneOff) -> Result<Size> {
 /// Runs `backup --hard-links`.
 fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     refuse_url(to)?;
+    refuse_mistyped_url(to)?;
     let store = context.read_directory(context.directory()?)?;
     let report = copy_to(to, || store.backup(to))?.map_err(|error| {
         // The hint for a store in use is about the source.

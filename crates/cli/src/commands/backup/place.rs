@@ -10,7 +10,8 @@ use aryavarth_settings::is_url;
 use percent_encoding::percent_decode_str;
 
 use crate::commands::serve;
-use crate::failure::Result;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
 
 pub enum Place {
     /// A path, or a `file://` URL.
@@ -52,4 +53,16 @@ impl Place {
         let (replies, requests) = child.stdout.zip(child.stdin).expect("both are pipes");
         Ok(Archive::new(Piped::new(replies, requests)))
     }
+}
+
+/// Fails with [`Exit::Usage`] if a path looks like a mistyped URL, such as `s3//bucket`.
+pub fn refuse_mistyped_url(path: &Path) -> Result<()> {
+    let text = path.to_string_lossy().trim_start().to_lowercase();
+    let rest = ["s3", "gs", "az", "file"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    if !rest.is_some_and(|rest| rest.starts_with([':', ';']) || rest.starts_with("//")) {
+        return Ok(());
+    }
+    // Not quoted, as a URL may contain a password.
+    let text = "the target looks like a mistyped URL: write s3://BUCKET/PREFIX, or begin a local path with ./";
+    Err(Failure::new(Exit::Usage, text))
 }

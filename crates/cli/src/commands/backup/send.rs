@@ -9,8 +9,8 @@ use crate::failure::{Failure, Result};
 use crate::progress::{Progress, Unit};
 use crate::remote::{Effect, Endpoint, Link, databases};
 
-/// Bytes after which a request takes no further command.
-const BATCH: usize = 1 << 20;
+/// Maximum bytes in a request. The limits of a server cannot be set below 1 MiB.
+const BATCH: usize = 1000 << 10;
 /// Minimum timeout of a request. The last one waits until all shards have the new data.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -35,7 +35,7 @@ impl OldData {
             () => return Ok(()),
         };
         let text = format!("{} has {found}; nothing was restored", endpoint.address);
-        let advice = "--replace replaces all its keys and functions by those of the backup";
+        let advice = "--replace replaces all its keys and functions; to add some keys, restore to a --dir, then `export` and `import`";
         Err(Failure::new(Exit::NotEmpty, text).hinted(Exit::NotEmpty, advice))
     }
 }
@@ -84,7 +84,11 @@ impl Replacement {
 
     fn flush(&mut self) -> Result<()> {
         if self.database.take().is_some() {
-            self.link.ask(&cmd("REPLACEDATA").arg("ADD").arg(&self.batch), Effect::Reads)?;
+            let mut parts = self.batch.chunks(BATCH).peekable();
+            while let Some(part) = parts.next() {
+                let step = if parts.peek().is_some() { "PART" } else { "ADD" };
+                self.link.ask(&cmd("REPLACEDATA").arg(step).arg(part), Effect::Reads)?;
+            }
             self.sent += self.batch.len() as u64;
             self.progress.update(self.sent, None);
             self.batch.clear();

@@ -1,4 +1,6 @@
 //! `REPLACEDATA`: replaces all keys and functions in one step, for `aryavarth restore`.
+//!
+//! `ADD` takes encoded commands. If they exceed the limits of a request, `PART` sends their first bytes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +8,7 @@ use std::time::Duration;
 use crate::clock;
 use crate::command::definition::Command;
 use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, READ_ONLY_REPLICA};
+use crate::error::{CommandError, CommandResult};
 use crate::replacement::{self, Loader, step};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -26,6 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
         "action",
         &[
             arg::token("begin", "BEGIN"),
+            arg::string("bytes").token("PART"),
             arg::string("commands").token("ADD"),
             arg::token("commit", "COMMIT"),
             arg::token("abort", "ABORT"),
@@ -35,10 +38,13 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
 /// How long `BEGIN` waits for the end of an earlier replacement.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Maximum bytes of one `ADD` with its parts: the longest value, with its key and its encoding.
+const MAX_COMMANDS: usize = aryavarth::limits::MAX_VALUE_LENGTH + (16 << 20);
+
 const NOT_BEGUN: CommandError =
     CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
 
-/// `REPLACEDATA BEGIN|ADD commands|COMMIT|ABORT`, and `REPLACEDATA STEP phase shard …` of another node.
+/// `REPLACEDATA BEGIN|PART bytes|ADD commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
 fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is = |word, length| args.is(1, word) && args.len() == length;
     if cx.session.sender == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
@@ -49,10 +55,15 @@ fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     if is("BEGIN", 2) {
         return begin(cx, reply);
     }
-    if is("ADD", 3) {
-        let (staging, commands) = (cx.session.staging.clone().ok_or(NOT_BEGUN)?, args[2].to_vec());
+    if is("PART", 3) || is("ADD", 3) {
+        let (staging, bytes) = (cx.session.staging.clone().ok_or(NOT_BEGUN)?, args[2].to_vec());
+        let is_last = args.is(1, "ADD");
         return cx.offload_ok(reply, move |server| {
-            add(server, &staging, &commands).inspect_err(|_| replacement::abort(server, &staging))
+            *staging.idle_since.lock() = None;
+            let kept = keep_part(&staging, &bytes);
+            let outcome = kept.and_then(|()| if is_last { add(server, &staging) } else { Ok(()) });
+            *staging.idle_since.lock() = Some(clock::monotonic());
+            outcome.inspect_err(|_| replacement::abort(server, &staging))
         });
     }
     if !is("COMMIT", 2) && !is("ABORT", 2) {
@@ -77,7 +88,9 @@ fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
         return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
     }
     if cx.server().replica.refuses_writes() {
-        return Err(READ_ONLY_REPLICA);
+        return Err(CommandError::text(
+            "READONLY The server is a replica: end that with `migrate finish` or REPLICAOF NO ONE",
+        ));
     }
     if cx.session.staging.as_ref().is_some_and(|staging| !staging.has_ended()) {
         return Err(CommandError::text("ERR A replacement is already running on this connection"));
@@ -93,13 +106,20 @@ fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     })
 }
 
-fn add(server: &Arc<Server>, staging: &Staging, commands: &[u8]) -> CommandResult {
-    *staging.idle_since.lock() = None;
+fn keep_part(staging: &Staging, bytes: &[u8]) -> CommandResult {
+    let mut parts = staging.parts.lock();
+    if parts.len() + bytes.len() > MAX_COMMANDS {
+        return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
+    }
+    parts.extend_from_slice(bytes);
+    Ok(())
+}
+
+fn add(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     let mut database = staging.database.lock();
     let mut loader = Loader::open(server, staging, *database)?;
-    loader.add(commands, 0)?;
+    loader.add(&std::mem::take(&mut *staging.parts.lock()), 0)?;
     let refused = loader.flush(0).map_err(CommandError::because)?;
     *database = loader.database;
-    *staging.idle_since.lock() = Some(clock::monotonic());
     refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))
 }
