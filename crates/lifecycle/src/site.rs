@@ -1,8 +1,9 @@
 //! Our side of a run: one server, or the three nodes of a replicated server or of a cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::client::{Client, Words, call, info};
+use crate::client::{Client, Words, call, info, text};
 use crate::failure::{Failure, Result, eventually, retry};
 use crate::process::{self, Server, address, free_port};
 use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
@@ -126,7 +127,16 @@ impl Site {
                 process::run(&self.command_line, &arguments).map_err(Failure::transient)
             })?;
         }
-        self.await_start()
+        self.await_start()?;
+        if !self.configuration.has("topology=sharded") {
+            return Ok(());
+        }
+        // The first node leads all shards at first, and hands them over soon after.
+        eventually("a shard at each node", || {
+            let slots = call(self.port(), "CLUSTER SLOTS")?;
+            let leaders = slots.elements().iter().filter_map(|range| range.elements().get(2));
+            Ok(leaders.map(text).collect::<BTreeSet<_>>().len() == self.nodes.len())
+        })
     }
 
     pub fn start(&mut self) -> Result {
@@ -139,7 +149,7 @@ impl Site {
         self.await_health()
     }
 
-    /// Waits until each shard has all its replicas, and no leadership is about to move.
+    /// Waits until each shard has all its replicas.
     pub fn await_health(&mut self) -> Result {
         if self.nodes.len() == 1 {
             return Ok(());
