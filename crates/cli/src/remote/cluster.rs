@@ -194,12 +194,13 @@ pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>
         if visit(link)? == Flow::Stop {
             return Ok(());
         }
+        // Only this node knows for sure which shards it has shown.
+        if !Leaders::of(link)?.is_some_and(|now| now.agrees_with(&leaders)) {
+            let text = "leaders have changed meanwhile, so keys may be missing: try again";
+            return Err(Failure::new(Exit::Unreachable, text.to_owned()));
+        }
     }
-    if Leaders::of(link)?.is_some_and(|now| now.agrees_with(&leaders)) {
-        return Ok(());
-    }
-    let text = "leaders have changed meanwhile, so keys may be missing: try again";
-    Err(Failure::new(Exit::Unreachable, text.to_owned()))
+    Ok(())
 }
 
 fn range(entry: &Value) -> Option<(usize, usize, NodeAddress)> {

@@ -230,7 +230,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             CommandId::EXEC => self.session.queued().any(|(it, _)| it.is_about_all_keys),
             _ => self.session.transaction.is_none() && self.spec.is_about_all_keys,
         };
-        is_about_all && is_of_leaders && Scope::is_hindered(self.server)
+        is_about_all
+            && is_of_leaders
+            && (Scope::is_hindered(self.server) || Scope::is_advertised_wrongly(self.server))
     }
 
     /// Whether commands of this session are forwarded.

@@ -68,6 +68,18 @@ impl Scope {
         })
     }
 
+    /// Whether `CLUSTER SLOTS` of this node still names it as the leader of a shard that it has handed over.
+    pub(crate) fn is_advertised_wrongly(server: &Server) -> bool {
+        let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_sharded()) else {
+            return false;
+        };
+        let view = cluster.views.newest();
+        let is_named =
+            |shard: &ShardId| view.myself.is_some_and(|it| view.leaders.get(shard) == Some(&it));
+        let mut shards = cluster.shards.slots().map().into_iter().flat_map(|map| map.shards());
+        shards.any(|shard| is_named(&shard) && cluster.shards.of(shard).lease().is_none())
+    }
+
     /// The keys of all shards that this node has a replica of.
     pub(crate) fn held(server: &Server) -> Scope {
         Scope::by(server, |shards, shard| shards.of(shard).group().is_some())
