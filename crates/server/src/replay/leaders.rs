@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long replies are awaited after the duty has ended. The next writer waits longer before it begins.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
-/// The reason for which this node writes to all shards. At most one node has it at a time.
+/// The permission of this node to write to all shards. At most one node holds it at a time.
 pub(crate) trait Duty {
     /// # Errors
     /// Why this node may not write now.
