@@ -26,8 +26,6 @@ mod full;
 mod history;
 mod log;
 mod names;
-#[cfg(feature = "object-storage")]
-mod object_storage;
 mod one_off;
 mod pipe;
 mod plan;
@@ -44,8 +42,6 @@ pub use full::{Copied, Pieces, Schedule, upkeep};
 pub use history::{History, Writer};
 pub use log::{Log, Mark, Read, Shard, Shipped};
 pub use names::{Attempt, Full, Part, Slots};
-#[cfg(feature = "object-storage")]
-pub use object_storage::ObjectStorage;
 pub use one_off::OneOff;
 pub use pipe::{Piped, serve};
 pub use plan::{Plan, Until};

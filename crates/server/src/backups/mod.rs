@@ -18,7 +18,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth_archive::{Archive, Error, ObjectStorage, Result, Schedule, upkeep};
+use aryavarth_archive::{Archive, Error, Result, Schedule, upkeep};
+use aryavarth_object_storage::ObjectStorage;
 
 use self::led_shard::LedShard;
 pub(crate) use self::shard_dump::Stopped;

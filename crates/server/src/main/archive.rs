@@ -9,10 +9,9 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use aryavarth_archive::{
-    Archive, Directory, Error, History, Moment, ObjectStorage, Plan, Result, Until, serve,
-};
+use aryavarth_archive::{Archive, Directory, Error, History, Moment, Plan, Result, Until, serve};
 use aryavarth_exit::exit::Exit;
+use aryavarth_object_storage::ObjectStorage;
 use aryavarth_server::end_process_on_panic;
 use aryavarth_server::restore::restore;
 use aryavarth_settings::is_url;

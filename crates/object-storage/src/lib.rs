@@ -1,10 +1,14 @@
 //! [`Storage`] in S3, Google Cloud Storage, Azure or a directory. Each call blocks.
 //!
 //! Credentials come only from the environment or the platform, never from the URL.
+//!
+//! This is a crate and no feature of `archive`: Cargo would switch a feature on for the command line, too.
+#![allow(missing_docs, reason = "only the server uses this crate")]
 
 use std::pin::pin;
 use std::time::Duration;
 
+use aryavarth_archive::{Directory, Error, Result, Storage};
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -14,8 +18,6 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 use url::Url;
-
-use crate::{Directory, Error, Result, Storage};
 
 /// The options that a URL may have. None is a credential.
 const OPTIONS: [&str; 5] =
