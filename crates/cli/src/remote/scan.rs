@@ -8,6 +8,7 @@ use aryavarth::UnixMillis;
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth_resp::{Command, Value, cmd};
 
+use super::kind::ServerKind;
 use super::link::{Effect, Link};
 use super::replies::{bytes, elements, integer};
 use crate::failure::Result;
@@ -45,17 +46,25 @@ pub struct Pages {
     selection: Selection,
     /// The cursor of the next page. `None` after the last page.
     cursor: Option<Vec<u8>>,
+    /// Whether the server knows `STRICT`, without which it skips corrupt records.
+    is_strict: bool,
 }
 
 impl Pages {
     pub fn of(selection: Selection) -> Pages {
-        Pages { selection, cursor: Some(b"0".to_vec()) }
+        Pages { selection, cursor: Some(b"0".to_vec()), is_strict: false }
     }
 
     /// The next keys. A page may be empty. `None` after the last page.
     pub fn next(&mut self, link: &mut Link) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
+        if cursor == b"0" {
+            self.is_strict = ServerKind::ask(link).is_some_and(|kind| kind != ServerKind::Redis);
+        }
         let mut scan = cmd("SCAN").arg(cursor).arg("COUNT").number(PAGE);
+        if self.is_strict {
+            scan = scan.arg("STRICT");
+        }
         if let Some(pattern) = &self.selection.pattern {
             scan = scan.arg("MATCH").arg(pattern);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use assert_cmd::assert::Assert;
@@ -389,4 +390,26 @@ fn a_format_that_cannot_keep_everything_counts_the_loss() {
     place.text(&["keyspaces", "create", "people"]);
     place.text(&["--keyspace", "people", "set", "a", "1"]);
     place.run(&["export", "all.jsonl"]).code(9).stderr(contains("1 other keyspace"));
+}
+
+#[test]
+fn no_way_out_of_a_server_skips_a_corrupt_record() {
+    let mut from = Node::start(Place::new());
+    run(&mut from.client, "SET needle value");
+    run(&mut from.client, "SET other value");
+    let directory = bytes(items(run(&mut from.client, "CONFIG GET dir")).remove(1));
+    for entry in fs::read_dir(String::from_utf8(directory).unwrap() + "/segments").unwrap() {
+        let file = fs::File::options().read(true).write(true).open(entry.unwrap().path()).unwrap();
+        let mut start = vec![0; 1 << 16];
+        let length = file.read_at(&mut start, 0).unwrap();
+        if let Some(at) = start[..length].windows(6).position(|it| it == b"needle") {
+            file.write_all_at(b"N", at as u64).unwrap();
+        }
+    }
+    for way in [&["export", "a.jsonl"], &["export", "a.rdb"]] {
+        at(from.port, &Place::new(), way).failure().stderr(contains("corrupt"));
+    }
+    let to = Place::new();
+    let mut import = crate::aryavarth();
+    import.current_dir(to.path("")).args(["import", "--from", &from.url()]).assert().failure();
 }

@@ -17,7 +17,7 @@ pub(crate) use self::count::{KeyCounts, key_counts, record_counts, samples_deadl
 pub(crate) use self::random::show_random;
 pub(crate) use self::remove::{remove, remove_in_transaction, remove_led, remove_of_shards};
 pub(crate) use self::rewrite::{Led, all_shards};
-pub(crate) use self::scan::{Matches, Scan, Types, show_matching, show_page};
+pub(crate) use self::scan::{Matches, OnCorruption, Scan, Types, show_matching, show_page};
 pub(crate) use self::slot::{show_count_in_slot, show_keys_in_slot};
 use crate::clients::Client;
 use crate::data::context::{Context, Mode};

@@ -13,6 +13,7 @@
 
 use aryavarth::{Keyspace, KeyspaceNumber};
 use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot};
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::Server;
 use crate::cluster::{LocalShards, reserved};
@@ -98,6 +99,18 @@ impl Scope {
             Scope::All => 1,
             Scope::Shards(shards) => shards.chosen.iter().filter(|it| **it).count() as u64,
         }
+    }
+
+    /// A hash of the included shards and their slots. `None` on a single server.
+    pub(crate) fn fingerprint(&self) -> Option<u64> {
+        let Scope::Shards(Shards { map, chosen }) = self else { return None };
+        let mut hash = Xxh3Default::new();
+        let included = map.shards().filter(|shard| chosen[usize::from(shard.0)]);
+        for slots in included.filter_map(|shard| map.slots_of(shard)) {
+            hash.update(&slots.start().to_be_bytes());
+            hash.update(&slots.end().to_be_bytes());
+        }
+        Some(hash.digest())
     }
 
     /// Whether no shard was split between two scopes.

@@ -45,6 +45,7 @@ mod replicas;
 mod replicated;
 mod rolled_back_disks;
 mod rolling_restarts;
+mod scans;
 mod sentinel;
 mod transactions;
 mod unreliable_connections;

@@ -3,20 +3,22 @@
 //! A cursor of `SCAN` is the number of a [`ScanPosition`]. A key that exists from the first call to
 //! the last is returned at least once. In a transaction, the call with cursor 0 returns uncommitted
 //! keys, and no call returns keys that the transaction has removed. In a cluster, the keys are
-//! those of the command's [`Scope`](crate::server::scope::Scope).
+//! those of the command's [`Scope`].
 //!
 //! Each store has its own order of keys. So on a replicated server, where a client may reach another
-//! node at any time, a cursor also names its node.
+//! node at any time, a cursor also names its node. In a sharded cluster it names the shards of its scan,
+//! which must not continue without one of them.
 
 use aryavarth::ScanPosition;
 
 use crate::command::definition::Command;
 use crate::command::element_scan::parse_cursor;
-use crate::data::all_keys::{self, Scan, Types};
+use crate::data::all_keys::{self, OnCorruption, Scan, Types};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
+use crate::server::scope::Scope;
 use crate::session::ReadFrom;
 use crate::spec::arg;
 use crate::value::types::ValueType;
@@ -52,45 +54,52 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::pattern("pattern").token("MATCH").optional(),
             arg::integer("count").token("COUNT").optional(),
             arg::string("type").token("TYPE").optional().since("6.0.0"),
+            arg::token("strict", "STRICT").optional(),
         ]),
 ];
 
 /// The default of `COUNT`, as in Redis.
 const DEFAULT_COUNT: usize = 10;
 
-/// Number of bits of a cursor that are the position. The node's mark takes 16 more, so a cursor fits
+/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
 /// into a double, as in JavaScript and Lua.
 const POSITION_BITS: u32 = 36;
-const NODE_MARKS: u64 = u16::MAX as u64;
+const MARKS: u64 = u16::MAX as u64;
 
 const CURSOR_OF_OTHER_NODE: CommandError =
     CommandError::text("ERR invalid cursor: another node has returned it");
+const CURSOR_OF_OTHER_SHARDS: CommandError = CommandError::text(
+    "TRYAGAIN The shards of this node changed during the scan; try again from cursor 0",
+);
 
 /// `KEYS pattern`
 fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     all_keys::show_matching(cx, &args[1], reply)
 }
 
-/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
 fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let asked = parse(args, position(cx, &args[1])?, node_mark(cx.server()) << POSITION_BITS)?;
-    all_keys::show_page(cx, asked, reply)
+    let scope = Scope::of(cx.server(), cx.session.reads);
+    let mark = mark(cx.server(), &scope);
+    let asked = parse(args, position(cx, parse_cursor(&args[1])?, mark)?, mark << POSITION_BITS)?;
+    all_keys::show_page(cx, scope, asked, reply)
 }
 
-/// The part of a cursor that names this node; 0 unless the server is replicated.
-fn node_mark(server: &Server) -> u64 {
-    server.replicated_node().map_or(0, |node| node.0 % NODE_MARKS + 1)
+/// The part of a cursor that names this node or its shards; 0 on a single server.
+fn mark(server: &Server, scope: &Scope) -> u64 {
+    let named = server.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
+    named.map_or(0, |number| number % MARKS + 1)
 }
 
 /// Where the scan with this cursor continues.
-fn position(cx: &Context<'_, '_>, cursor: &[u8]) -> Result<ScanPosition, CommandError> {
-    let (cursor, mark) = (parse_cursor(cursor)?, node_mark(cx.server()));
+fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition, CommandError> {
     if mark == 0 || cursor >> POSITION_BITS == mark {
         // A cursor from another server may be past the end.
         let position = ScanPosition::from_number(cursor - (mark << POSITION_BITS));
         return Ok(position.unwrap_or(ScanPosition::LAST));
     }
     match cx.session.reads {
+        _ if cursor != 0 && cx.server().is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
         // A client that alternates between followers would begin again for ever.
         ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
         // After a change of the leader, the scan begins again. It may return a key twice anyway.
@@ -99,10 +108,21 @@ fn position(cx: &Context<'_, '_>, cursor: &[u8]) -> Result<ScanPosition, Command
 }
 
 fn parse(args: Args<'_>, from: ScanPosition, cursor_base: u64) -> Result<Scan, CommandError> {
-    let mut asked =
-        Scan { from, count: DEFAULT_COUNT, pattern: None, types: Types::All, cursor_base };
+    let mut asked = Scan {
+        from,
+        count: DEFAULT_COUNT,
+        pattern: None,
+        types: Types::All,
+        on_corruption: OnCorruption::Skip,
+        cursor_base,
+    };
     let mut number = 2;
     while number < args.len() {
+        if args.is(number, "STRICT") {
+            asked.on_corruption = OnCorruption::Fail;
+            number += 1;
+            continue;
+        }
         let Some(value) = args.get(number + 1) else { return Err(CommandError::Syntax) };
         if args.is(number, "COUNT") {
             let count = whole(value)?;

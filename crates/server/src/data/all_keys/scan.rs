@@ -75,8 +75,16 @@ pub(crate) struct Scan {
     pub count: usize,
     pub pattern: Option<Vec<u8>>,
     pub types: Types,
+    pub on_corruption: OnCorruption,
     /// Added to the number of the next position, to make a cursor of it.
     pub cursor_base: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnCorruption {
+    /// Leaves out the key. An error has no cursor, so the client could not reach later keys.
+    Skip,
+    Fail,
 }
 
 /// The types that `TYPE` selects.
@@ -101,11 +109,11 @@ impl Types {
 /// Replies with the next cursor and some keys.
 pub(crate) fn show_page(
     cx: &mut Context<'_, '_>,
+    scope: Scope,
     asked: Scan,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (view, scope) = (View::of(cx), Scope::of(cx.server(), cx.session.reads));
-    let asker = Asker::of(cx);
+    let (view, asker) = (View::of(cx), Asker::of(cx));
     let is_short = asked.count <= AT_ONCE && asker.keyspace.len() <= LARGE_STORE;
     if is_short && !view.has_to_wait() {
         return Ok(go_over((cx.server(), &asker), &view, &scope, &asked, reply)?);
@@ -143,7 +151,9 @@ fn go_over(
         }
     })?;
     if let Some(error) = scanned.corruption {
-        // An error would have no cursor, and so end the client's way through the keys here.
+        if asked.on_corruption == OnCorruption::Fail {
+            return Err(error);
+        }
         tracing::error!(%error, "SCAN left out a key that cannot be read");
     }
     reply.array(2);
