@@ -59,6 +59,11 @@ impl Origin {
         }
     }
 
+    /// Whether the value of an option such as `enable-debug-command` includes this client.
+    pub fn is_enabled_by(&self, value: &str) -> bool {
+        value == "yes" || value == "local" && self.is_local()
+    }
+
     /// The address that failed logins are counted for.
     pub fn address(&self) -> IpAddr {
         match self {

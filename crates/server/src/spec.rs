@@ -52,6 +52,8 @@ pub struct Spec {
     pub docs: Docs,
     /// It names no keys and concerns all of them, as `DBSIZE`.
     pub is_about_all_keys: bool,
+    /// What it does with the values of all keys, without naming them, as `PSYNC` does.
+    pub all_values: Option<KeyFlags>,
     /// It names no keys and does the same on every node, so that nodes may forward it.
     pub is_same_everywhere: bool,
     /// It uses neither keys nor the state of its connection, so it can run on any thread.
@@ -134,6 +136,7 @@ impl Spec {
             },
             is_about_all_keys: false,
             is_same_everywhere: false,
+            all_values: None,
             is_about_server: false,
             runs_in_multi: false,
             counts_hits: false,
@@ -206,6 +209,31 @@ impl Spec {
         !self.key_specs.is_empty()
             || self.categories.intersects(about_data)
             || self.is_same_everywhere
+    }
+
+    /// Refuses a command that a file, a backup or the source of a replica may not run, such as
+    /// `ACL SETUSER`. The error is the reply.
+    pub fn check_replayable(&self) -> Result<(), String> {
+        /// The commands that a Redis logs or replicates, although they are no writes.
+        const OTHERS: [&str; 11] = [
+            "multi",
+            "exec",
+            "select",
+            "ping",
+            "publish",
+            "spublish",
+            "pfcount",
+            "eval",
+            "evalsha",
+            "script|load",
+            "script|flush",
+        ];
+        let name = self.full_name;
+        let changes_data = self.flags.contains(Flags::WRITE) && !name.starts_with("cluster|");
+        if changes_data || OTHERS.contains(&name) {
+            return Ok(());
+        }
+        Err(format!("NOPERM '{name}' changes no data, so a file or a source may not run it"))
     }
 }
 

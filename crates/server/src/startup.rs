@@ -160,6 +160,7 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
+    dump_files::names::check_settings(&config).map_err(Error::OldData)?;
     own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;
     if config.cluster == Switch::Yes {
         refuse_old_data(&config, sources, &directory)?;

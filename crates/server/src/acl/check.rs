@@ -4,6 +4,7 @@ use std::fmt;
 
 use aryavarth_topology::Database;
 
+use super::databases::Databases;
 use super::log::Reason;
 use super::selector::Selector;
 use super::store::AclStore;
@@ -22,6 +23,8 @@ pub enum Denial {
     Database,
     /// The command.
     Command,
+    /// The values of all keys, which the command reads or writes without naming them.
+    AllValues,
     /// A key: the index of the argument.
     Key(usize),
     /// A channel: the index of the argument.
@@ -35,6 +38,10 @@ impl Denial {
             Denial::Command => format!(
                 "NOPERM User {} has no permissions to run the '{}' command",
                 lossy(user.name()),
+                spec.full_name
+            ),
+            Denial::AllValues => format!(
+                "NOPERM '{}' needs permission for all keys in all databases",
                 spec.full_name
             ),
             Denial::Database => "NOPERM No permissions to access database".to_owned(),
@@ -53,6 +60,9 @@ impl Denial {
             Denial::Database => {
                 format!("User {name} has no permissions to access the database of '{object}'")
             }
+            Denial::AllValues => {
+                format!("User {name} has no permissions to access all keys, as '{object}' does")
+            }
             Denial::Key(_) => {
                 format!("User {name} has no permissions to access the '{object}' key")
             }
@@ -65,7 +75,7 @@ impl Denial {
     /// What `ACL LOG` names as the object.
     pub fn object<'a, A: Arguments + ?Sized>(self, spec: &Spec, arguments: &'a A) -> &'a [u8] {
         match self {
-            Denial::Database | Denial::Command => spec.full_name.as_bytes(),
+            Denial::Database | Denial::Command | Denial::AllValues => spec.full_name.as_bytes(),
             Denial::Key(index) | Denial::Channel(index) => arguments.argument(index),
         }
     }
@@ -74,7 +84,7 @@ impl Denial {
     pub fn reason(self) -> Reason {
         match self {
             Denial::Database => Reason::Database,
-            Denial::Command => Reason::Command,
+            Denial::Command | Denial::AllValues => Reason::Command,
             Denial::Key(_) => Reason::Key,
             Denial::Channel(_) => Reason::Channel,
         }
@@ -123,9 +133,15 @@ impl User {
         selected: Database,
     ) -> bool {
         self.all_selectors().any(|selector| {
-            selector.allows_reading_all_keys()
+            selector.allows_every_key(KeyFlags::ACCESS)
                 && selector.permits(spec, arguments, selected).is_ok()
         })
+    }
+
+    /// Whether the user may see the values of all keys in the reply of this command.
+    pub fn sees_all_values(&self, spec: &Spec) -> bool {
+        self.all_selectors()
+            .any(|it| it.allows_some(spec) && it.permits_all_values(spec, KeyFlags::ACCESS))
     }
 
     fn examine<A: Arguments + ?Sized>(
@@ -159,6 +175,9 @@ impl Selector {
         if !spec.flags.contains(Flags::NOAUTH) && !self.allows_command(spec, first) {
             return Err(Denial::Command);
         }
+        if spec.all_values.is_some_and(|flags| !self.permits_all_values(spec, flags)) {
+            return Err(Denial::AllValues);
+        }
         if !self.allows_all_keys() {
             let mut keys = spec.accessed_keys(arguments);
             let denied =
@@ -174,9 +193,12 @@ impl Selector {
             None => Ok(()),
         }
     }
-}
 
-impl Selector {
+    fn permits_all_values(&self, spec: &Spec, flags: KeyFlags) -> bool {
+        self.databases == Databases::All
+            && (self.allows_every_key(flags) || self.is_dedicated_to(spec))
+    }
+
     fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
         let specs = spec.key_specs.as_slice();
         // `XREADGROUP` changes the stream, but only needs permission to read it.

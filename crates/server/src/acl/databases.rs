@@ -53,7 +53,7 @@ impl Databases {
                     |index: &usize| arguments.argument(*index).eq_ignore_ascii_case(b"DB");
                 allows_selected && (3..count).filter(is_option).all(|at| allows_argument(at + 1))
             }
-            "flushall" | "changes" | "dumpdata" => false,
+            "flushall" => false,
             _ => allows_selected || !uses_data(spec),
         }
     }

@@ -250,7 +250,7 @@ impl Selector {
         if container.contains(&b'|') {
             return Err(RuleError::FirstArgument);
         }
-        if argument.is_empty() {
+        if argument.is_empty() || has_spaces(argument) {
             return Err(RuleError::Syntax);
         }
         if commands.subcommands(spec).next().is_none() {
@@ -313,16 +313,27 @@ impl Selector {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
+    /// Whether it has no key pattern, and a rule names the command. Redis' users for replicas,
+    /// Sentinels and exporters look like this: `+psync +replconf +ping`.
+    pub fn is_dedicated_to(&self, spec: &Spec) -> bool {
+        let container = spec.full_name.split('|').next().unwrap_or_default();
+        let grants = |rule: &CommandRule| {
+            rule.permission == Permission::Allow
+                && [spec.full_name, container].iter().any(|name| *name.as_bytes() == *rule.text)
+        };
+        self.patterns.is_empty() && self.rules.iter().any(grants)
+    }
+
     /// Whether it allows every key.
     pub fn allows_all_keys(&self) -> bool {
         self.all_keys
     }
 
-    /// Whether it allows reading every key.
-    pub fn allows_reading_all_keys(&self) -> bool {
+    /// Whether it allows this use of every key.
+    pub fn allows_every_key(&self, flags: KeyFlags) -> bool {
         self.all_keys
             || self.patterns.iter().any(|KeyPattern { pattern, access }| {
-                access.covers(KeyFlags::ACCESS) && pattern.text() == b"*"
+                access.covers(flags) && pattern.text() == b"*"
             })
     }
 

@@ -203,6 +203,18 @@ impl Command {
         self
     }
 
+    /// It shows values of keys that it does not name, so its user needs permission to read all keys.
+    pub const fn reads_all_values(mut self) -> Command {
+        self.spec.all_values = Some(KeyFlags::ACCESS);
+        self
+    }
+
+    /// It can give any key a value, so its user needs permission to write all keys.
+    pub const fn writes_all_values(mut self) -> Command {
+        self.spec.all_values = Some(KeyFlags::UPDATE);
+        self
+    }
+
     /// It names no keys and does the same on every node.
     pub const fn same_everywhere(mut self) -> Command {
         self.spec.is_same_everywhere = true;

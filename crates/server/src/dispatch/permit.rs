@@ -39,7 +39,7 @@ impl Turn<'_> {
             check_forwardable(spec)?;
         }
         if session.sender == Sender::Server {
-            check_replayable(spec)?;
+            spec.check_replayable().map_err(CommandError::new)?;
         }
         if session.sender.is_trusted() {
             return Ok(());
@@ -215,31 +215,6 @@ pub(super) fn takes_memory(session: &Session, spec: &Command) -> bool {
         Some(_) if !spec.runs_in_multi => true,
         _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
     }
-}
-
-/// Refuses a command of a file or a source that does not change data, such as `ACL SETUSER`.
-fn check_replayable(spec: &Spec) -> CommandResult {
-    /// The commands that a Redis logs or replicates, although they are no writes.
-    const OTHERS: [&str; 11] = [
-        "multi",
-        "exec",
-        "select",
-        "ping",
-        "publish",
-        "spublish",
-        "pfcount",
-        "eval",
-        "evalsha",
-        "script|load",
-        "script|flush",
-    ];
-    if spec.flags.contains(Flags::WRITE) || OTHERS.contains(&spec.full_name) {
-        return Ok(());
-    }
-    Err(CommandError::new(format!(
-        "NOPERM '{}' changes no data, so a file or a source may not run it",
-        spec.full_name
-    )))
 }
 
 /// Refuses to run a command on another node if it concerns only the node that the client is

@@ -23,7 +23,7 @@ use super::own_files::{foreign_files, replace};
 use crate::config::{Config, Switch};
 
 /// Has a line for each file of a Redis that the store has superseded.
-const SEEN: &str = "redis-files-seen";
+pub(super) const SEEN: &str = "redis-files-seen";
 /// Number of bytes at each end of a file in its fingerprint. A dump file ends with a checksum of all others.
 const SAMPLE: u64 = 4096;
 

@@ -7,6 +7,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
@@ -58,11 +59,18 @@ impl Mark {
     /// Creates the mark on the disk, or takes over that of an interrupted load.
     fn set(path: &Path) -> Result<Mark, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
-        let options = File::options().create(true).truncate(false).write(true).open(path);
+        let options =
+            File::options().create(true).truncate(false).read(true).write(true).open(path);
         let mut file = options.map_err(failed)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             let path = path.parent().unwrap_or(path).to_owned();
             return Err(LoadError::Locked { path });
+        }
+        // A crash may have left a part of the text, or zeros.
+        let mut start = [0; 16];
+        file.read_at(&mut start, 0).map_err(failed)?;
+        if start.iter().zip(EXPLANATION.bytes()).any(|(found, own)| ![0, own].contains(found)) {
+            return Err(LoadError::ForeignMark { path: path.to_owned() });
         }
         let written = file.write_all(EXPLANATION.as_bytes()).and_then(|()| file.sync_all());
         written.and_then(|()| sync_directory(path)).map_err(failed)?;

@@ -43,6 +43,8 @@ pub enum LoadError {
     Refused { path: PathBuf, offset: u64, detail: String },
     #[error("another server loads the data of Redis in {}: wait for it, or stop it", path.display())]
     Locked { path: PathBuf },
+    #[error("{} has a reserved name, but other content: move it elsewhere", path.display())]
+    ForeignMark { path: PathBuf },
     #[error("cannot use {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }

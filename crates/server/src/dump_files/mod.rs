@@ -18,6 +18,7 @@ mod divergence;
 mod dump;
 mod found;
 mod load;
+pub(crate) mod names;
 mod own_connection;
 pub(crate) mod own_files;
 mod save;

@@ -28,7 +28,7 @@ use super::save::dump_path;
 use crate::clock;
 use crate::config::{Config, HANDOVER, Switch};
 
-const ORIGINALS: &str = "redis-originals";
+pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
                              next start of Aryavarth loads them. To keep its own store instead, move them away.\n";
 /// The setting that marks a dump file of this server.

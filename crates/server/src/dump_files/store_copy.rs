@@ -12,7 +12,7 @@ use aryavarth::{Keyspace, KvStore, Options};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The folder in the directory of the store.
-const FOLDER: &str = "backup-copy";
+pub(super) const FOLDER: &str = "backup-copy";
 static FOLDER_LOCK: Mutex<()> = Mutex::new(());
 
 /// The right to use the folder.

@@ -79,6 +79,11 @@ impl<'s> Shards<'s> {
         offset: u64,
     ) -> io::Result<()> {
         let (spec, database) = (self.server.acl.commands.of_request(words), self.database);
+        // The leaders trust this node, and do not know that the command is a source's.
+        if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
+            self.refused.push(Refused { offset, error });
+            return Ok(());
+        }
         let slots = spec.into_iter().flat_map(|it| it.keys(&words)).map(|at| Slot::of(&words[at]));
         let range = slots.fold(None, |range: Option<(Slot, Slot)>, slot| {
             Some(range.map_or((slot, slot), |(low, high)| (low.min(slot), high.max(slot))))

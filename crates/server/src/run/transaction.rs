@@ -227,7 +227,7 @@ fn permit(cx: &mut Context<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResul
     let reason = match denial {
         Denial::Command => "no permission to execute the command or subcommand",
         Denial::Database => "no permission to access the database",
-        Denial::Key(_) => "no permission to touch the specified keys",
+        Denial::Key(_) | Denial::AllValues => "no permission to touch the specified keys",
         Denial::Channel(_) => {
             "no permission to access one of the channels used as arguments to the command"
         }

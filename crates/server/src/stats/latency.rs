@@ -85,6 +85,14 @@ pub struct SlowCommand {
     pub user: String,
 }
 
+impl SlowCommand {
+    /// Leaves only the name of the command.
+    pub fn hide_arguments(&mut self) {
+        let words = self.command.split('|').chain(["(redacted)"]);
+        self.args = OwnedRequest::of(words.map(str::as_bytes));
+    }
+}
+
 /// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
 pub fn slow_words(args: Args<'_>) -> OwnedRequest {
     let shown = if args.len() > SLOW_WORDS { SLOW_WORDS - 1 } else { args.len() };

@@ -9,7 +9,9 @@ mod console;
 #[path = "../support/delay.rs"]
 mod delay;
 mod eviction;
+mod file_names;
 mod followed;
+mod key_permissions;
 mod maxmemory;
 mod old_data;
 #[path = "../support/ports.rs"]

@@ -185,6 +185,30 @@ fn the_data_stays_if_the_server_refuses_a_part_of_the_snapshot() {
 }
 
 #[test]
+fn a_source_cannot_administer_the_server() {
+    let service = Service::start(&[("skip-unreadable", "yes"), ("slowlog-log-slower-than", "0")]);
+    let (listener, port) = source();
+    let mut user = client(&service);
+    run(&mut user, "ECHO evidence").unwrap();
+    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+    let (mut replica, _) = Replica::accept(&listener);
+    let snapshot = snapshot();
+    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
+    replica.send(&snapshot);
+    let mut stream = redis::pipe();
+    stream.cmd("ACL").arg(&["SETUSER", "intruder", "on"]);
+    stream.cmd("CONFIG").arg(&["SET", "requirepass", "intruder"]);
+    stream.cmd("EVAL").arg("redis.call('SLOWLOG', 'RESET')").arg(0);
+    stream.cmd("EVAL").arg("redis.call('SET', 'a', redis.call('GET', 'string'))").arg(0);
+    let stream = stream.get_packed_pipeline();
+    replica.send(&stream);
+    replica.await_offset(stream.len());
+    assert!(!run(&mut client(&service), "ACL USERS").unwrap().contains("intruder"));
+    assert!(run(&mut user, "SLOWLOG GET -1").unwrap().contains("evidence"));
+    assert_eq!(user.get::<_, String>("a").unwrap(), "value");
+}
+
+#[test]
 fn a_server_that_follows_itself_keeps_its_data() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();

@@ -62,7 +62,7 @@ impl Service {
         Ok(service)
     }
 
-    fn open_in(
+    pub fn open_in(
         directory: &Path,
         mut sources: Sources,
         settings: &[(&str, &str)],

@@ -163,7 +163,9 @@ impl Loader<'_> {
     }
 
     fn user(&mut self, values: &[&str], place: &Place) -> Result<(), Refused> {
-        let is_split = |word: &&str| word.contains(char::is_whitespace) && !word.starts_with('(');
+        let is_split = |word: &&str| {
+            word.contains(|it: char| it.is_ascii_whitespace()) && !word.starts_with('(')
+        };
         if values.iter().any(is_split) {
             return Err("a rule of a user contains a space: use an `aclfile`".into());
         }

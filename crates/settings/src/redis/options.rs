@@ -112,6 +112,11 @@ pub static GROUPS: &[Group] = &[
         options: &[fixed("enable-debug-command", PERMISSION, "yes")],
     },
     Group {
+        has_effect: true,
+        why: "which clients may change `dbfilename`, as in Redis; yes also lets other machines send `BGSAVE TO` with a path outside `dir`",
+        options: &[fixed("enable-protected-configs", PERMISSION, "no")],
+    },
+    Group {
         has_effect: false,
         why: "the log is the database: each write is in it, whatever these say",
         options: &[
@@ -326,7 +331,6 @@ pub static GROUPS: &[Group] = &[
         options: &[
             live("sanitize-dump-payload", Word(&["no", "yes", "clients"]), "no"),
             fixed("enable-module-command", PERMISSION, "no"),
-            fixed("enable-protected-configs", PERMISSION, "no"),
         ],
     },
     Group {

@@ -21,13 +21,13 @@ pub fn rewritten<'a>(
     for name in changed {
         let new = match (name, config.redis.named(name)) {
             ("replicaof", "") => Vec::new(),
-            ("replicaof", source) => vec![format!("replicaof {source}")],
+            ("replicaof", source) => vec![line_of_words("replicaof", source)],
             _ => vec![directive(name, config)],
         };
         put(&mut lines, name, new);
     }
     if let Users::Replace(users) = users {
-        put(&mut lines, "user", users.iter().map(|user| format!("user {user}")).collect());
+        put(&mut lines, "user", users.iter().map(|user| line_of_words("user", user)).collect());
     }
     let mut text = lines.join("\n");
     text.push('\n');
@@ -74,11 +74,18 @@ fn directive(name: &str, config: &Config) -> String {
 }
 
 fn line(name: &str, value: &str, has_several: bool) -> String {
-    let is_plain = |character: char| {
-        character.is_ascii_graphic() && !['"', '\'', '\\', '#'].contains(&character)
-    };
-    if !value.is_empty() && value.chars().all(|c| is_plain(c) || (has_several && c == ' ')) {
-        return format!("{name} {value}");
+    if has_several { line_of_words(name, value) } else { format!("{name} {}", quoted(value)) }
+}
+
+fn line_of_words(name: &str, words: &str) -> String {
+    words.split(' ').fold(name.to_owned(), |line, word| line + " " + &quoted(word))
+}
+
+/// One argument of a line, whatever characters it has.
+fn quoted(value: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_graphic() && !['"', '\'', '\\'].contains(&it);
+    if !value.is_empty() && value.chars().all(is_plain) {
+        return value.to_owned();
     }
     let mut quoted = String::with_capacity(value.len() + 2);
     for character in value.chars() {
@@ -86,8 +93,9 @@ fn line(name: &str, value: &str, has_several: bool) -> String {
             '"' | '\\' => quoted.extend(['\\', character]),
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
+            '\0' => quoted.push_str("\\x00"),
             character => quoted.push(character),
         }
     }
-    format!("{name} \"{quoted}\"")
+    format!("\"{quoted}\"")
 }

@@ -51,6 +51,12 @@ impl Access {
         self.permits_in(Database::FIRST, words)
     }
 
+    /// Whether the user may run this command, and see the values of all keys in its reply.
+    pub fn sees_all_values(&self, words: &[&str]) -> bool {
+        let known = self.login().zip(registry::resolve(words));
+        known.is_some_and(|(login, spec)| login.last_seen().sees_all_values(spec))
+    }
+
     /// Whether the user may run this command in a database.
     pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));

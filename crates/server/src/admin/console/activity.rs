@@ -38,7 +38,7 @@ pub async fn show(
 }
 
 fn slow_commands(server: &Server, access: &Access) -> Value {
-    let has_details = access.permits(&["SLOWLOG", "GET"]);
+    let has_details = access.sees_all_values(&["SLOWLOG", "GET"]);
     let row = |slow: &SlowCommand| {
         let mut row = json!({
             "id": slow.id,

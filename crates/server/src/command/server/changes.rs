@@ -17,6 +17,7 @@ use crate::value::integer;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
     .arity(-2)
+    .reads_all_values()
     .flags("admin noscript no_multi")
     .docs(
         "Return the committed changes of keys after a position, or wait for them",

@@ -9,6 +9,7 @@ use crate::command::definition::Command;
 use crate::command::help;
 use crate::config::Users;
 use crate::data::context::Context;
+use crate::dump_files::names;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
@@ -83,6 +84,9 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     }
     let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let server = cx.server();
+    let (config, client) = (server.config.current(), &cx.session.client.origin);
+    let checked = pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair));
+    checked.map_err(|error| CommandError::new(error.to_string()))?;
     let changes = server.config.set(&pairs, |changes| server.reconfigure(changes));
     changes.map_err(|error| CommandError::new(error.to_string()))?;
     reply.ok();

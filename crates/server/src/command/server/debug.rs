@@ -31,12 +31,8 @@ const DISABLED: CommandError = CommandError::text(
 
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let is_enabled = match cx.server().config.current().redis.named("enable-debug-command") {
-        "no" => false,
-        "local" => cx.session.client.origin.is_local(),
-        _ => true,
-    };
-    if !is_enabled {
+    let config = cx.server().config.current();
+    if !cx.session.client.origin.is_enabled_by(config.redis.named("enable-debug-command")) {
         return Err(DISABLED);
     }
     let subcommand = args[1].to_ascii_lowercase();

@@ -26,6 +26,7 @@ use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
     .arity(-2)
+    .reads_all_values()
     .flags("admin noscript no_multi")
     .docs(
         "Read the shard of a slot as of one moment, in parts, for `aryavarth backup`",

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use crate::cluster::NotWhole;
 use crate::command::definition::Command;
 use crate::data::context::{Context, Mode};
-use crate::dump_files::{self, AtShutdown};
+use crate::dump_files::{self, AtShutdown, names};
 use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
 use crate::metrics::Outcome;
 use crate::resp::{Args, Reply};
@@ -76,6 +76,9 @@ fn last_save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
     Ok(())
 }
 
+/// Maximum length of a path, in bytes.
+const MAX_PATH: usize = 4096;
+
 const BUSY: CommandError = CommandError::text("ERR Background save already in progress");
 
 /// `SAVE`
@@ -128,9 +131,13 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
             "ERR BGSAVE TO needs a local directory: the setting backup-to writes to object storage",
         ));
     }
-    let directory = PathBuf::from(directory);
+    if directory.len() > MAX_PATH {
+        return Err(CommandError::text("ERR the path of the directory is too long"));
+    }
+    let (directory, client) = (PathBuf::from(directory), cx.session.client.origin.clone());
     let written = cx.propose_gathered();
     cx.offload_ok(reply, move |server| {
+        let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;
         server.await_all(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
         let back_up = || server.store.backup(&directory);

@@ -9,6 +9,7 @@ use crate::resp::{Args, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
     .arity(1)
+    .reads_all_values()
     .flags("admin noscript loading stale")
     .docs("Listen for all requests received by the server in real time", "1.0.0", "")];
 

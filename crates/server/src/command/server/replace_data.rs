@@ -18,6 +18,7 @@ use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
     .arity(-2)
+    .writes_all_values()
     .flags("admin noscript no_multi")
     .docs(
         "Loads new data beside the old data, and then replaces all keys and functions in one step",

@@ -13,6 +13,7 @@ use crate::spec::arg;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replica_of)
         .arity(3)
+        .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
         .docs(
             "Configures a server as replica of another, or promotes it to a master",
@@ -22,6 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("host"), arg::integer("port")]),
     Command::new("slaveof", replica_of)
         .arity(3)
+        .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
         .docs("Sets a server as a replica of another, or promotes it to a master", "1.0.0", "O(1)")
         .deprecated("5.0.0", "`REPLICAOF`")

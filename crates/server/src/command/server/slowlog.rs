@@ -62,7 +62,11 @@ fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         },
         _ => return Err(CommandError::WrongArguments("slowlog|get")),
     };
-    let commands = cx.server().slow_log.newest(count);
+    let mut commands = cx.server().slow_log.newest(count);
+    let user = cx.session.login.last_seen();
+    if !user.sees_all_values(cx.spec) {
+        commands.iter_mut().for_each(|it| it.hide_arguments());
+    }
     reply.array(commands.len());
     commands.iter().for_each(|command| write_slow(reply, command));
     Ok(())

@@ -29,16 +29,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-1)
         .flags("admin noscript loading stale allow_busy")
         .docs("An internal command for configuring the replication stream", "3.0.0", "O(1)"),
-    Command::new("sync", sync).arity(1).flags("admin noscript no_async_loading no_multi").docs(
-        "An internal command used in replication",
-        "1.0.0",
-        "",
-    ),
-    Command::new("psync", sync).arity(-3).flags("admin noscript no_async_loading no_multi").docs(
-        "An internal command used in replication",
-        "2.8.0",
-        "",
-    ),
+    Command::new("sync", sync)
+        .arity(1)
+        .reads_all_values()
+        .flags("admin noscript no_async_loading no_multi")
+        .docs("An internal command used in replication", "1.0.0", ""),
+    Command::new("psync", sync)
+        .arity(-3)
+        .reads_all_values()
+        .flags("admin noscript no_async_loading no_multi")
+        .docs("An internal command used in replication", "2.8.0", ""),
 ];
 
 /// `REPLCONF name value …`

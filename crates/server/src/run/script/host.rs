@@ -190,7 +190,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
         let (session, server) = (&mut *self.cx.session, self.cx.turn.server);
         if session.sender.is_trusted() {
-            return Ok(());
+            // The script comes from a file or a source, which may use the data and nothing else.
+            let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
+            return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
         }
         let Err(denial) = denial::check(&server.acl, session, spec, args) else {
             return Ok(());
