@@ -62,7 +62,8 @@ impl Archive {
         Ok(Catalog::of(&self.list(&format!("shard-{shard}"))?))
     }
 
-    pub(crate) fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<()> {
+    /// Writes an object with its checksum.
+    pub fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<()> {
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&checksum(name, &bytes));
         self.storage.put(&self.path(name), bytes)

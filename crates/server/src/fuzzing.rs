@@ -6,13 +6,19 @@
 //! ```
 //!
 //! No input may cause a panic or a hang. The server must answer every request with valid RESP, and
-//! its store must stay readable.
+//! its store must stay readable. `fuzz/README.md` lists the other targets.
 
+mod backup;
+mod data_files;
+mod lua;
 mod parse;
+mod redis_conf;
 mod script;
+mod tunnel;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
@@ -27,6 +33,12 @@ use crate::worker::{IdleState, ManualWorker};
 
 use self::parse::End;
 use self::script::{Script, random};
+
+pub use self::backup::backup;
+pub use self::data_files::{aof, rdb, replication};
+pub use self::lua::lua;
+pub use self::redis_conf::redis_conf;
+pub use self::tunnel::tunnel;
 
 /// Small, so that inputs reach them.
 const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: Caller::Known };
@@ -112,6 +124,11 @@ pub fn conversation(bytes: &[u8]) {
     let (output, end) = connection.finish();
     let is_whole = idle_state == IdleState::Listening && end == IdleState::Closed;
     check_output(&script, &output, is_whole);
+    stop(&server, committer);
+}
+
+/// Closes the store of a server, and checks that it is readable.
+fn stop(server: &Server, committer: JoinHandle<()>) {
     server.write_queues.flush();
     server.sync_queue.stop();
     committer.join().expect("the committer does not panic");
@@ -119,6 +136,20 @@ pub fn conversation(bytes: &[u8]) {
     let readable = server.store.iter().filter(Result::is_ok).count();
     assert_eq!(readable as u64, server.store.len(), "entries that can be read");
     server.store.clone().close().expect("nothing fails on a machine without faults");
+}
+
+/// Sends bytes to the Sentinel port. Returns the number of replies.
+///
+/// # Panics
+/// If it replies with anything but RESP.
+pub fn sentinel(bytes: &[u8]) -> usize {
+    let replies = |password| {
+        let output = crate::sentinel::fuzzing::converse(bytes, password);
+        let (replies, end) = parse::replies(&output);
+        assert_eq!(end, End::Whole, "{}", output.escape_ascii());
+        replies
+    };
+    replies(None) + replies(Some("secret"))
 }
 
 /// A server without threads, on a simulated disk.

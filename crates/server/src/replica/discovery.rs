@@ -35,9 +35,9 @@ pub(super) struct Discovery {
     pub has_failover: bool,
 }
 
-struct Contact {
-    stream: BufReader<Box<dyn Transport>>,
-    host: String,
+pub(super) struct Contact {
+    pub stream: BufReader<Box<dyn Transport>>,
+    pub host: String,
 }
 
 impl Discovery {
@@ -53,8 +53,17 @@ impl Discovery {
     /// # Errors
     /// Why the contact names no masters.
     pub fn masters(&mut self, config: &Config) -> Result<Masters, Failure> {
+        self.masters_by(Contact::open(&self.contacts[0], config), config)
+    }
+
+    /// As [`masters`](Discovery::masters), after the attempt to connect.
+    pub fn masters_by(
+        &mut self,
+        contact: Result<Contact, Failure>,
+        config: &Config,
+    ) -> Result<Masters, Failure> {
         let asked = self.contacts[0].clone();
-        let found = Contact::open(&asked, config).and_then(|mut contact| {
+        let found = contact.and_then(|mut contact| {
             let info = contact.info(config)?;
             let mode = field(&info, "redis_mode").or_else(|| field(&info, "server_mode"));
             match mode {

@@ -75,13 +75,23 @@ impl Link {
     /// Connects and logs in.
     pub fn open(master: &Arc<Master>, config: &Config, pace: Pace) -> Result<Input, Failure> {
         master.set_link(LinkState::Connecting);
-        let option = |name| config.redis.named(name);
         let keep = |socket| master.status.lock().socket = Some(socket);
         let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
         if master.end.is_given() {
             // The signal may have come before there was a socket to shut down.
             return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
         }
+        Link::over(stream, master, config, pace)
+    }
+
+    /// Logs in on a new connection.
+    pub fn over(
+        stream: Box<dyn Transport>,
+        master: &Arc<Master>,
+        config: &Config,
+        pace: Pace,
+    ) -> Result<Input, Failure> {
+        let option = |name| config.redis.named(name);
         let now = clock::monotonic();
         let link = Link {
             stream,
@@ -171,6 +181,9 @@ pub(super) trait Conversation {
 
     /// The header of a snapshot.
     fn snapshot_length(&mut self) -> Result<Length, Failure>;
+
+    /// Reads what follows a snapshot with this header.
+    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure>;
 }
 
 impl Conversation for Input {
@@ -206,6 +219,16 @@ impl Conversation for Input {
     fn snapshot_length(&mut self) -> Result<Length, Failure> {
         let header = line(self)?;
         length(&header).ok_or_else(|| refused(&header))
+    }
+
+    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure> {
+        let Length::Until(end) = length else { return Ok(()) };
+        let mut found = vec![0; end.len()];
+        self.read_exact(&mut found)?;
+        if found != end {
+            return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
+        }
+        Ok(())
     }
 }
 

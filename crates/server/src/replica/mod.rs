@@ -15,6 +15,8 @@ mod cluster_mark;
 mod discovery;
 mod expiry;
 mod follow;
+#[cfg(feature = "simulation")]
+pub(crate) mod fuzzing;
 mod link;
 mod round;
 pub(crate) mod sentinels;

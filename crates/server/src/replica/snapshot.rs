@@ -1,6 +1,5 @@
 //! Loads the snapshot of a master beside the old data, while it arrives.
 
-use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,7 +7,7 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_topology::Database;
 
 use super::follow::{Failure, check, check_flush};
-use super::link::{Input, Length};
+use super::link::{Conversation, Input, Length};
 use crate::dump_files::{Refused, command_for};
 use crate::error::CommandError;
 use crate::replacement::Loader;
@@ -45,13 +44,7 @@ pub(super) fn stage(
         }
     }
     let database = snapshot.stream_database();
-    if let Length::Until(end) = length {
-        let mut found = vec![0; end.len()];
-        input.read_exact(&mut found)?;
-        if found != end {
-            return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
-        }
-    }
+    input.snapshot_end(length)?;
     check_flush(server, loader.flush(0))?;
     Ok(database)
 }

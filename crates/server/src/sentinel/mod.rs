@@ -23,6 +23,8 @@
 mod connection;
 mod event_loop;
 mod events;
+#[cfg(feature = "simulation")]
+pub(crate) mod fuzzing;
 mod overview;
 mod queries;
 mod session;

@@ -85,7 +85,6 @@ impl ManualWorker {
     }
 
     /// The replies so far.
-    #[cfg(test)]
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         self.look(Duration::ZERO);
         std::mem::take(&mut self.output)

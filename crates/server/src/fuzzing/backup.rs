@@ -1,0 +1,62 @@
+//! Logical backups. The objects get correct checksums, as an attacker would compute them.
+//!
+//! ```text
+//!  name \n content │ 0xFE │ name \n content …
+//! ```
+
+use std::collections::BTreeMap;
+
+use aryavarth_archive::{Archive, Error, History, Plan, Result, Storage, Until};
+use aryavarth_topology::Position;
+use parking_lot::Mutex;
+
+use super::data_files::check_count;
+
+#[derive(Default)]
+struct Objects(Mutex<BTreeMap<String, Vec<u8>>>);
+
+impl Storage for Objects {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.0.lock().insert(name.to_owned(), bytes);
+        Ok(())
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        Ok(self.0.lock().get(name).cloned())
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        self.0.lock().remove(name);
+        Ok(())
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>> {
+        Ok(self.0.lock().keys().filter(|name| name.starts_with(folder)).cloned().collect())
+    }
+}
+
+/// Lists, verifies and replays a backup. Returns the number of commands.
+pub fn backup(bytes: &[u8]) -> usize {
+    let root = Archive::new(Objects::default());
+    for object in bytes.split(|byte| *byte == 0xFE) {
+        let mut parts = object.splitn(2, |byte| *byte == b'\n');
+        let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
+        root.put(&name, parts.next().unwrap_or_default().to_vec()).expect("it is in memory");
+    }
+    let Ok(History { archive, catalog, .. }) = root.select(None) else { return 0 };
+    archive.verify(&catalog).expect("it is in memory");
+    let moments = Plan::windows(&catalog).into_iter().flat_map(|window| {
+        [Until::Time(*window.start()), Until::Position(Position { time: *window.end(), number: 1 })]
+    });
+    let mut commands = 0;
+    for plan in moments.chain([Until::End]).filter_map(|until| Plan::new(&catalog, until).ok()) {
+        // Any error is a valid outcome.
+        let _ = plan.settings(&archive);
+        let _ = plan.replay(&archive, &mut |entry| {
+            check_count(&entry.command, 1);
+            commands += 1;
+            Ok::<(), Error>(())
+        });
+    }
+    commands
+}

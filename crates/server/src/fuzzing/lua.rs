@@ -1,0 +1,82 @@
+//! Scripts, and the libraries of Lua.
+//!
+//! ```text
+//!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
+//! ```
+
+use aryavarth_scripting::{Host, Interpreter, LogLevel, Random, Script, Verdict};
+
+use crate::resp::{OwnedRequest, Protocol, Reply, is_one_reply};
+
+/// Calls of the libraries that parse their arguments. Most changes of a script only break its syntax.
+const CALLS: [&str; 8] = [
+    "local v = cjson.decode(ARGV[1]) return {v, cjson.encode(v), cmsgpack.pack(v)}",
+    "local v = {cmsgpack.unpack(ARGV[1])} return {v, cmsgpack.pack(v), cjson.encode(v)}",
+    "return {{cmsgpack.unpack_limit(unpack(ARGV))}, {cmsgpack.unpack_one(unpack(ARGV))}}",
+    "return {{struct.unpack(unpack(ARGV))}, struct.size(ARGV[1])}",
+    "return struct.pack(unpack(ARGV))",
+    "local s, p, r, n = unpack(ARGV) return {{s:find(p, n)}, {s:gfind(p)()}, s:gsub(p, r, n)}",
+    "return string.format(unpack(ARGV))",
+    "return {_G[ARGV[1]][ARGV[2]](unpack(ARGV, 3))}",
+];
+/// Small, so that scripts reach it.
+const MEMORY: usize = 1 << 20;
+/// Number of checks after which a script is stopped.
+const CHECKS: usize = 100;
+
+/// Runs a script. Returns 1 if it has a reply.
+///
+/// # Panics
+/// If the reply is no RESP.
+pub fn lua(bytes: &[u8]) -> usize {
+    let mut parts = bytes.split(|byte| *byte == 0xFE);
+    let code = match parts.next().unwrap_or_default() {
+        [choice] => CALLS[usize::from(*choice) % CALLS.len()].as_bytes(),
+        code => code,
+    };
+    let Ok(script) = Script::new(code) else { return 0 };
+    let (words, mut output) = (OwnedRequest::of(parts), Vec::new());
+    let mut interpreter = Interpreter::new(MEMORY).expect("the memory is enough");
+    let mut reply = Reply::new(&mut output, [Protocol::Two, Protocol::Three][bytes.len() % 2]);
+    let outcome =
+        interpreter.eval(&script, words.args().split_at(0), &mut Echo::default(), &mut reply);
+    assert!(outcome.is_err() || is_one_reply(&output), "{}", output.escape_ascii());
+    usize::from(outcome.is_ok())
+}
+
+/// Replies to each command with its words.
+#[derive(Default)]
+struct Echo {
+    checks: usize,
+    random: Random,
+}
+
+impl Host for Echo {
+    fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
+        reply.array(words.args().len());
+        words.args().iter().for_each(|word| reply.bulk(word));
+    }
+
+    fn may_run(&mut self, _: &OwnedRequest) -> Option<bool> {
+        Some(true)
+    }
+
+    fn log(&mut self, _: LogLevel, _: &str) {}
+
+    fn check(&mut self) -> Verdict {
+        self.checks += 1;
+        if self.checks < CHECKS { Verdict::Continue } else { Verdict::Stop }
+    }
+
+    fn check_time(&mut self) -> Verdict {
+        self.check()
+    }
+
+    fn longest_block(&self) -> usize {
+        usize::MAX
+    }
+
+    fn random(&self) -> &Random {
+        &self.random
+    }
+}

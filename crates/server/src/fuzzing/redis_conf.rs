@@ -1,0 +1,28 @@
+//! The configuration file of `redis-server`.
+
+use crate::config::{Config, LiveConfig, RedisArguments, Sources};
+use crate::resp::split_inline;
+
+/// Loads the settings, and shows them as `CONFIG GET *` does. Returns their number.
+pub fn redis_conf(bytes: &[u8]) -> usize {
+    let input = String::from_utf8_lossy(bytes).into_owned();
+    if input.lines().any(leaves_process) {
+        return 0;
+    }
+    let redis = Some(RedisArguments { input, ..RedisArguments::default() });
+    let sources = Sources { redis, ..Sources::default() };
+    match Config::load(&sources) {
+        Ok(config) => LiveConfig::new(config, &sources).get(&[b"*"], |_, _| true).len(),
+        Err(error) => {
+            assert!(!error.to_string().is_empty());
+            0
+        }
+    }
+}
+
+/// Whether a line would search the real disk, or ask a name server.
+fn leaves_process(line: &str) -> bool {
+    let mut words = Vec::new();
+    let _ = split_inline(line.trim().as_bytes(), |word| words.push(word.to_ascii_lowercase()));
+    words.first().is_some_and(|name| name == b"include" || name == b"bind")
+}

@@ -1,0 +1,38 @@
+//! The frames that one node of a replicated server sends to another.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+
+use crate::clients::ClientId;
+use crate::net::tunnel::{Link, Owner};
+use crate::session::handover::Handover;
+
+/// Receives messages that 0xFE separates, and echoes the data of each tunnel. Returns the number of
+/// sessions.
+pub fn tunnel(bytes: &[u8]) -> usize {
+    let (link, owner) = (Arc::<Link>::default(), Owner { worker: 0, client: ClientId(1) });
+    let (mut tunnels, mut sessions) = (Vec::new(), 0);
+    for message in bytes.split(|byte| *byte == 0xFE) {
+        // As on a follower, where a client may connect at any time.
+        if message.is_empty() {
+            tunnels.extend(link.open(owner, b""));
+        }
+        let Some(received) = link.receive(message) else { break };
+        for (tunnel, session) in received.opened {
+            sessions += usize::from(Handover::decode(&session).is_some());
+            tunnel.set_owner(owner);
+            tunnels.push(tunnel);
+        }
+        tunnels.retain(|tunnel| {
+            let mut data = [0; 16];
+            match tunnel.read(&mut data) {
+                Ok(length) => length > 0 && tunnel.write(&data[..length]).is_ok(),
+                Err(_) => !tunnel.has_peer_finished(),
+            }
+        });
+        while link.next_message().now_or_never().flatten().is_some() {}
+    }
+    assert_eq!(link.close().len(), tunnels.len());
+    sessions
+}

@@ -1,0 +1,64 @@
+//! A connection of the Sentinel port, for a fuzzer.
+
+use std::io::{Read, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use aryavarth_topology::{ClusterId, NodeId, NodeName};
+
+use super::connection::{Connection, NextTurn};
+use super::events::Announcer;
+use super::overview::{Health, Instance, Overview};
+use super::queries::Queries;
+use super::session::{Environment, Session};
+use crate::acl::FailedLogins;
+use crate::config::MasterName;
+use crate::net::socket::Socket;
+
+/// Sends the bytes in pieces, with a failover after each. Returns all replies and events.
+pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
+    let (mut client, socket) = UnixStream::pair().expect("the system has sockets");
+    client.set_nonblocking(true).and(socket.set_nonblocking(true)).expect("they are open");
+    let socket = Socket::Unix(mio::net::UnixStream::from_std(socket));
+    let (mut now, mut output) = (Duration::ZERO, Vec::new());
+    let mut connection = Connection::new(socket, Session::new(1, Ipv4Addr::LOCALHOST.into()), now);
+    let (names, failed_logins) = (&MasterName::usual(), &FailedLogins::default());
+    let mut announcer = Announcer::default();
+    for (piece, leader) in bytes.chunks(97).zip((1..=3).cycle()) {
+        client.write_all(piece).expect("the earlier pieces were read");
+        let overview = &overview(leader);
+        connection.publish(&announcer.advance(overview, names));
+        loop {
+            let queries = Queries { overview, names };
+            let env = Environment { queries, password, failed_logins, process: "", clients: 1, now };
+            let next = connection.take_turn(&env);
+            // It ends with `WouldBlock`.
+            let _ = client.read_to_end(&mut output);
+            match next {
+                NextTurn::At(time) => now = now.max(time),
+                NextTurn::OnEvent => break,
+                NextTurn::Never => return output,
+            }
+        }
+    }
+    output
+}
+
+/// Three nodes, of which the last is down.
+fn overview(leader: u64) -> Overview {
+    let instance = |node: u64| Instance {
+        id: NodeName::of(ClusterId(7), NodeId(node)),
+        address: format!("host:{node}").parse().expect("it is an address"),
+        health: if node == 3 { Health::Down } else { Health::Up },
+    };
+    Overview {
+        myself: Some(instance(1).id),
+        master: Some(instance(leader)),
+        replicas: (1..=3).filter(|node| *node != leader).map(instance).collect(),
+        sentinels: (2..=3).map(instance).collect(),
+        voters: 3,
+        reachable_voters: 2,
+        term: leader,
+    }
+}

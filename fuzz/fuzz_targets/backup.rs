@@ -1,0 +1,7 @@
+//! Bytes as the objects of a logical backup.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    aryavarth_server::fuzzing::backup(bytes);
+});

@@ -1,0 +1,7 @@
+//! Bytes as `redis.conf`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    aryavarth_server::fuzzing::redis_conf(bytes);
+});

@@ -1,0 +1,7 @@
+//! Bytes as frames between two nodes of a replicated server.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    aryavarth_server::fuzzing::tunnel(bytes);
+});
