@@ -10,7 +10,7 @@
 //! | functions | why |
 //! |---|---|
 //! | `pcall` `coroutine.resume` | would catch the error that stops the script |
-//! | `coroutine.*` | each coroutine counts its instructions from zero |
+//! | `coroutine.*` | each coroutine counts its instructions from zero; a lack of memory for its arguments would end the process |
 //! | `unpack` | its check of the number of results overflows |
 //! | `string.rep` `table.insert` … | take long, and no instructions are counted meanwhile |
 //! | `loadstring` | compiles a text of any length |
@@ -22,11 +22,10 @@ use std::ffi::{CStr, c_int};
 use std::rc::Rc;
 
 use mlua::ffi::{self, lua_CFunction, lua_State};
-use mlua::{Function, LightUserData, Lua, Table, Value};
+use mlua::{Function, LightUserData, Lua, Value};
 
-use crate::memory::{self, CHECK_INTERVAL};
+use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, Refusable};
 use crate::redis::{STOPPED, Shared, WORK_INTERVAL};
-use crate::strings;
 
 /// Steps that resuming a coroutine counts for: it may run nearly as many instructions as there are
 /// between two checks.
@@ -41,6 +40,10 @@ const COMPILING: usize = 16;
 const MAX_RESULTS: i64 = 8000;
 /// Number of elements that are sorted without counting.
 const SORTED_AT_ONCE: usize = 1000;
+/// Number of gaps that a list may have in any case when its elements are moved.
+const MOVED_GAPS: usize = 1 << 20;
+/// Bytes of an element of a list.
+const ELEMENT_SIZE: usize = 16;
 /// The lowest position at which `table.insert` inserts.
 const LOWEST_POSITION: i64 = -1000;
 
@@ -49,46 +52,20 @@ const ORIGINAL: c_int = ffi::lua_upvalueindex(1);
 /// The upvalue that is a pointer to the [`Shared`] state.
 pub(crate) const SHARED: c_int = ffi::lua_upvalueindex(2);
 
-/// The library, the name, and the guard.
-const GUARDS: [(&str, &str, lua_CFunction); 20] = [
-    ("", "pcall", call_and_stop),
-    ("", "collectgarbage", collect),
-    ("", "loadstring", compile),
-    ("", "rawset", set_raw),
-    ("", "unpack", unpack),
-    ("coroutine", "resume", resume),
-    ("coroutine", "wrap", wrap),
-    ("string", "rep", repeat),
-    ("string", "format", copy),
-    ("string", "lower", copy),
-    ("string", "reverse", copy),
-    ("string", "upper", copy),
-    ("string", "find", strings::find),
-    ("string", "match", strings::match_once),
-    ("string", "gmatch", strings::match_all),
-    ("string", "gsub", strings::replace),
-    ("table", "concat", copy),
-    ("table", "insert", insert),
-    ("table", "remove", remove),
-    ("table", "sort", sort),
-];
-
-/// Replaces functions of Lua by guarded ones. `shared` must live as long as scripts run.
-pub(crate) fn install(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<()> {
+/// Puts a guard in front of a function of Lua. `shared` must live as long as scripts run.
+pub(crate) fn in_front_of(
+    lua: &Lua,
+    original: Value,
+    guard: lua_CFunction,
+    shared: &Rc<Shared>,
+) -> mlua::Result<Function> {
     let pointer = LightUserData(Rc::as_ptr(shared).cast_mut().cast());
-    for (library, name, guard) in GUARDS {
-        let globals = lua.globals();
-        let table = if library.is_empty() { globals } else { globals.raw_get::<Table>(library)? };
-        let original = table.raw_get::<Value>(name)?;
-        let push = move |state: *mut lua_State| {
-            // SAFETY: the two upvalues are on the stack of a valid state.
-            unsafe { ffi::lua_pushcclosure(state, guard, 2) }
-        };
-        // SAFETY: `push` takes both arguments from the stack, and leaves one result.
-        let guarded: Function = unsafe { lua.exec_raw((original, pointer), push)? };
-        table.raw_set(name, guarded)?;
-    }
-    Ok(())
+    let push = move |state: *mut lua_State| {
+        // SAFETY: the two upvalues are on the stack of a valid state.
+        unsafe { ffi::lua_pushcclosure(state, guard, 2) }
+    };
+    // SAFETY: `push` takes both arguments from the stack, and leaves one result.
+    unsafe { lua.exec_raw((original, pointer), push) }
 }
 
 /// The shared state, to which an upvalue points.
@@ -119,7 +96,7 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
             raise(state, STOPPED);
         }
         if shared.memory.is_exceeded() {
-            raise(state, c"not enough memory");
+            raise(state, NO_MEMORY);
         }
         shared.memory.switch_to(state);
     }
@@ -138,13 +115,22 @@ pub(crate) unsafe fn raise(state: *mut lua_State, why: &CStr) -> c_int {
 ///
 /// # Safety
 /// As for [`shared`] and [`raise`].
-unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) {
+pub(crate) unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) {
     // SAFETY: as above.
     unsafe {
         if shared(state, upvalue).works(steps) {
             raise(state, STOPPED);
         }
     }
+}
+
+/// Counts a call from C as an instruction: it may read a whole string or table, too.
+///
+/// # Safety
+/// As for [`count`], in a guard.
+pub(crate) unsafe fn count_call(state: *mut lua_State) {
+    // SAFETY: as above.
+    unsafe { count(state, SHARED, WORK_INTERVAL / shared(state, SHARED).memory.interval()) }
 }
 
 /// Calls a function of C in the frame of the running one.
@@ -163,8 +149,8 @@ unsafe fn call(state: *mut lua_State, function: c_int) -> c_int {
 
 /// Calls a function that returns `false` and an error when it catches one. Raises the error again
 /// if the script was stopped.
-unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues of `install`. The same holds below. No value of
+pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this with the upvalues of `in_front_of`. The same holds below. No value of
     // these functions needs to be dropped, so errors of Lua may leave them at any call.
     unsafe {
         let results = call(state, ORIGINAL);
@@ -178,7 +164,7 @@ unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         count(state, SHARED, RESUMING);
@@ -187,22 +173,32 @@ unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Notes that a coroutine runs from now on.
+/// Makes room for the arguments of a coroutine, and notes that it runs from now on.
 ///
 /// # Safety
-/// As for [`shared`]. If there is a coroutine at `index`, the running function resumes it.
+/// As for [`count`]. If there is a coroutine at `index`, the running function resumes it.
 unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
     // SAFETY: as above.
     unsafe {
         let coroutine = ffi::lua_tothread(state, index);
-        if !coroutine.is_null() {
-            shared(state, upvalue).memory.switch_to(coroutine);
+        if coroutine.is_null() {
+            return;
         }
+        // Lua would raise the error in the coroutine, where nothing catches it yet.
+        let memory = &shared(state, upvalue).memory;
+        let grow = || ffi::lua_checkstack(coroutine, ffi::lua_gettop(state));
+        if !memory.is_exceeded() && memory.refusing(Refusable::Nothing, grow) == 0 {
+            raise(state, c"too many arguments to resume");
+        }
+        if memory.is_exceeded() {
+            raise(state, NO_MEMORY);
+        }
+        memory.switch_to(coroutine);
     }
 }
 
 /// `coroutine.wrap`: its result is guarded, too. That does not catch errors.
-unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`. The function of Lua leaves a closure, whose only upvalue is
     // the coroutine.
     unsafe {
@@ -228,7 +224,7 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         let results = call(state, ORIGINAL);
@@ -238,7 +234,7 @@ unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
 }
 
 /// `unpack(list, first, last)`: Lua computes the number of elements as an `int`, which overflows.
-unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -256,7 +252,7 @@ unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
 }
 
 /// In front of functions that take as long as the string that they return.
-unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`. There is a result.
     unsafe {
         let results = call(state, ORIGINAL);
@@ -266,7 +262,7 @@ unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
 }
 
 /// `string.rep(text, count)`: an empty text would be appended two billion times.
-unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         let mut length = 0;
@@ -281,7 +277,7 @@ unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
 }
 
 /// `loadstring(text, name)`
-unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         let mut length = 0;
@@ -296,7 +292,7 @@ unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
 }
 
 /// `rawset(table, key, value)`
-unsafe extern "C-unwind" fn set_raw(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn set_raw(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         note_raw_write(state);
@@ -320,7 +316,7 @@ unsafe fn note_raw_write(state: *mut lua_State) {
 }
 
 /// `table.insert(list, [position,] value)` moves all elements behind the position.
-unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         note_raw_write(state);
@@ -337,7 +333,7 @@ unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
 }
 
 /// `table.remove(list, [position])`
-unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -358,14 +354,42 @@ unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
 unsafe fn count_moved(state: *mut lua_State, position: i64) {
     // SAFETY: as above.
     unsafe {
-        let moved = ffi::lua_objlen(state, 1) as i64 - position;
-        count(state, SHARED, usize::try_from(moved).unwrap_or(0));
+        let moved = usize::try_from(ffi::lua_objlen(state, 1) as i64 - position).unwrap_or(0);
+        // A table with the 31 keys 1, 2, 4 … has a length of a billion, and nothing stops the move.
+        if moved > MOVED_GAPS + shared(state, SHARED).memory.used() / ELEMENT_SIZE {
+            raise(state, c"the list has too many gaps");
+        }
+        count(state, SHARED, moved);
+    }
+}
+
+/// `table.foreach(table, function)`, `table.foreachi(…)`: a function of C runs no instructions.
+pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int {
+    // SAFETY: as in `call_and_stop`.
+    unsafe {
+        if ffi::lua_iscfunction(state, 2) != 0 {
+            count_callback(state);
+        }
+        call(state, ORIGINAL)
+    }
+}
+
+/// Replaces the second argument by [`counted`].
+///
+/// # Safety
+/// As for [`count`], in a guard.
+unsafe fn count_callback(state: *mut lua_State) {
+    // SAFETY: as above.
+    unsafe {
+        ffi::lua_settop(state, 2);
+        ffi::lua_pushvalue(state, SHARED);
+        ffi::lua_pushcclosure(state, counted, 2);
     }
 }
 
 /// `table.sort(list, [comparator])`: some lists take quadratic time. Without a comparator in Lua,
 /// comparisons are counted here.
-unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -373,17 +397,15 @@ unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
         let takes_long = ffi::lua_objlen(state, 1) > SORTED_AT_ONCE
             || shared(state, SHARED).memory.interval() < CHECK_INTERVAL;
         if ffi::lua_iscfunction(state, 2) != 0 || (!has_comparator && takes_long) {
-            ffi::lua_settop(state, 2);
-            ffi::lua_pushvalue(state, SHARED);
-            ffi::lua_pushcclosure(state, is_less, 2);
+            count_callback(state);
         }
         call(state, ORIGINAL)
     }
 }
 
-/// Compares by the comparator in C that is its first upvalue, if there is one.
-unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`. Lua sorts with two arguments.
+/// Calls the function of C that is its first upvalue. Without one, compares as `<` does.
+unsafe extern "C-unwind" fn counted(state: *mut lua_State) -> c_int {
+    // SAFETY: as in `call_and_stop`. Lua passes two arguments.
     unsafe {
         // Strings are compared byte by byte.
         let length = |index| match ffi::lua_type(state, index) {
@@ -392,6 +414,7 @@ unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
         };
         count(state, SHARED, 10 + length(1).min(length(2)) / COMPARED_AT_ONCE);
         if ffi::lua_isnil(state, ORIGINAL) == 0 {
+            count_call(state);
             ffi::lua_pushvalue(state, ORIGINAL);
             ffi::lua_insert(state, 1);
             ffi::lua_call(state, 2, 1);

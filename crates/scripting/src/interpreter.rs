@@ -7,20 +7,19 @@ use std::panic::resume_unwind;
 use std::rc::Rc;
 
 use aryavarth_resp::{Args, Protocol, Reply};
-use mlua::{
-    ChunkMode, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString, Table, Value, ffi,
-};
+use mlua::{ChunkMode, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString, Value, ffi};
 
 use crate::convert;
 use crate::host::Host;
 use crate::json::SharedOptions;
 use crate::library::{FunctionInfo, Library};
 use crate::memory::{self, Allocator};
+use crate::native::message;
 use crate::redis::{self, Shared};
 use crate::run::{Input, RunFailure, Runner};
 use crate::sandbox::Sandbox;
 use crate::script::{Script, after_first_line};
-use crate::{bits, guards, json, msgpack, random, structs};
+use crate::{allowed, bits, guards, json, msgpack, random, strings, structs};
 
 /// Maximum number of compiled scripts. Beyond it, all are compiled again when they are needed.
 const MAX_COMPILED: usize = 4096;
@@ -31,8 +30,17 @@ const MAX_LIBRARIES: usize = 1024;
 pub const MAX_CODE: usize = 16 << 20;
 /// Bytes of memory that an interpreter keeps between scripts, unless half of its limit is less.
 const KEPT: usize = 32 << 20;
-/// The names of chunks.
-const CHUNKS: [&str; 3] = ["@user_script", "@user_function", "=sandbox"];
+/// Strings that always exist. Lua frees the name of a chunk while it reads the chunk, unless
+/// something else has the same string (CVE-2025-49844). And it creates these messages where a lack of
+/// memory would end the process.
+const PINNED: [&str; 6] = [
+    "@user_script",
+    "@user_function",
+    "=sandbox",
+    "C stack overflow",
+    "cannot resume non-suspended coroutine",
+    "error in error handling",
+];
 /// References that `mlua` has room for from the beginning. It cannot have more than 8000.
 const REFERENCES: usize = 7500;
 /// Lua collects garbage when the memory in use reaches this percentage of what the last collection
@@ -66,7 +74,7 @@ impl RunError {
 pub struct Interpreter {
     pub(crate) shared: Rc<Shared>,
     json: SharedOptions,
-    sandbox: Sandbox,
+    pub(crate) sandbox: Sandbox,
     /// Compiled scripts by their hash.
     scripts: HashMap<String, RegistryKey>,
     /// The functions of each library, by the hash of its code.
@@ -76,12 +84,10 @@ pub struct Interpreter {
     place: Rc<Cell<Option<(String, i64)>>>,
     /// Maximum bytes of memory.
     limit: usize,
-    /// Lua frees the name of a chunk while it reads the chunk, unless somebody else has the same
-    /// string (CVE-2025-49844).
-    _chunk_names: Vec<LuaString>,
+    _pinned: Vec<LuaString>,
     /// That of `mlua`.
     allocator: Allocator,
-    lua: Lua,
+    pub(crate) lua: Lua,
 }
 
 impl Drop for Interpreter {
@@ -103,12 +109,12 @@ impl Interpreter {
     fn create(limit: usize) -> mlua::Result<Interpreter> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let names = CHUNKS.iter().map(|name| lua.create_string(name));
-        let chunk_names = names.collect::<mlua::Result<Vec<LuaString>>>()?;
+        let names = PINNED.iter().map(|name| lua.create_string(name));
+        let pinned = names.collect::<mlua::Result<Vec<LuaString>>>()?;
         reserve_memory(&lua)?;
         let (shared, json) = (Rc::new(Shared::new(limit)), SharedOptions::new());
         let globals = lua.globals();
-        guards::install(&lua, &shared)?;
+        allowed::restrict(&lua, &shared)?;
         let place = Rc::new(Cell::new(None));
         let noted = Rc::clone(&place);
         let handler = lua.create_function(move |lua, error: Value| {
@@ -116,21 +122,20 @@ impl Interpreter {
             Ok(error)
         })?;
         random::install(&lua, &globals.raw_get("math")?, &shared)?;
-        let os = lua.create_table()?;
-        os.raw_set("clock", globals.raw_get::<Table>("os")?.raw_get::<Value>("clock")?)?;
         let libraries = vec![
             ("redis", redis::for_scripts(&lua, &shared)?),
             ("cjson", json::library(&lua, &json, &shared)?),
             ("cmsgpack", msgpack::library(&lua, &shared)?),
             ("struct", structs::library(&lua, &shared)?),
             ("bit", bits::library(&lua)?),
-            ("os", os),
         ];
         let loading = redis::for_loading(&lua, &shared)?;
         let sandbox = Sandbox::new(&lua, libraries, loading)?;
         let runner = Runner::new(&lua, sandbox.visible(), &handler)?;
         add_ballast(&lua)?;
         lua.gc_set_pause(COLLECT_AT);
+        // SAFETY: the state is valid.
+        unsafe { ffi::lua_atpanic(runner.state(), unprotected_error) };
         // SAFETY: `shared` does not move, and the interpreter stops to use it when it is dropped.
         let allocator = unsafe {
             let used = lua.used_memory().saturating_sub(BALLAST);
@@ -147,7 +152,7 @@ impl Interpreter {
             runner,
             place,
             limit,
-            _chunk_names: chunk_names,
+            _pinned: pinned,
             allocator,
             lua,
         })
@@ -349,6 +354,16 @@ impl std::fmt::Debug for Interpreter {
     }
 }
 
+/// Called for an error outside of a protected call. If this returned, Lua would end the process
+/// without a message.
+unsafe extern "C-unwind" fn unprotected_error(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the error is on the stack.
+    let is_text = unsafe { ffi::lua_type(state, -1) } == ffi::LUA_TSTRING;
+    // SAFETY: as above. A string is read without an allocation.
+    let text = if is_text { unsafe { strings::text_at(state, -1) } } else { b"" };
+    panic!("unprotected error of Lua: {}", text.escape_ascii());
+}
+
 /// Allocates what `mlua` allocates outside of protected calls. If that fails, Lua ends the process, so
 /// it is done before there is a limit.
 fn reserve_memory(lua: &Lua) -> mlua::Result<()> {
@@ -403,25 +418,7 @@ fn raised(error: &Value) -> RunError {
             let is_counted = table.raw_get::<bool>(convert::COUNTED).unwrap_or(false);
             RunError::Raised { text, is_counted }
         }
-        Value::Error(error) => failure(error),
         Value::String(text) => RunError::new(format!("ERR {}", text.to_string_lossy())),
         other => RunError::new(format!("ERR {}", other.to_string().unwrap_or_default())),
-    }
-}
-
-fn failure(error: &mlua::Error) -> RunError {
-    RunError::new(format!("ERR {}", message(error)))
-}
-
-/// The message without a traceback, on one line.
-fn message(error: &mlua::Error) -> String {
-    match error {
-        mlua::Error::SyntaxError { message, .. }
-        | mlua::Error::RuntimeError(message)
-        | mlua::Error::MemoryError(message) => {
-            message.lines().next().unwrap_or_default().to_owned()
-        }
-        mlua::Error::CallbackError { cause, .. } => message(cause),
-        other => other.to_string().lines().next().unwrap_or_default().to_owned(),
     }
 }

@@ -11,6 +11,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `interpreter` | compiles scripts once, and runs them |
+//! | `allowed` | the list of the functions of Lua that exist |
 //! | `sandbox` | the globals of scripts, which they cannot change |
 //! | `native` | functions in Rust that raise errors of Lua |
 //! | `guards` | functions in front of those of Lua that could run without end |
@@ -24,6 +25,7 @@
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
+mod allowed;
 mod bits;
 mod commands;
 mod convert;

@@ -14,7 +14,7 @@
 
 use std::alloc::{self, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::rc::Rc;
 
@@ -32,6 +32,20 @@ const LONG: usize = 4 << 10;
 /// would end the process. The next check ends the script.
 const ALWAYS_ALLOCATED: usize = 64;
 
+pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
+
+/// Which blocks may be refused. Lua raises an error then. That ends the process outside of a
+/// protected call, and corrupts the state of `mlua` if it jumps over its frames.
+#[derive(Clone, Copy)]
+pub(crate) enum Refusable {
+    /// While Lua runs a script.
+    All,
+    /// While `mlua` runs. It protects what it allocates, but each of its calls can run the garbage
+    /// collector, which replaces the table of all strings: by a new block of a power of two.
+    AllButStringTable,
+    Nothing,
+}
+
 /// Counts the blocks of an interpreter.
 pub(crate) struct Memory {
     used: Cell<usize>,
@@ -46,6 +60,9 @@ pub(crate) struct Memory {
     has_refused: Cell<bool>,
     /// The thread of Lua that runs; null without a script.
     running: Cell<*mut lua_State>,
+    refusable: Cell<Refusable>,
+    /// The address of the thread's stack when the script began.
+    stack_start: Cell<usize>,
 }
 
 impl Memory {
@@ -58,7 +75,22 @@ impl Memory {
             allowed: Cell::new(usize::MAX),
             has_refused: Cell::new(false),
             running: Cell::new(ptr::null_mut()),
+            refusable: Cell::new(Refusable::AllButStringTable),
+            stack_start: Cell::new(0),
         }
+    }
+
+    /// Runs `work`, which no error of Lua may leave.
+    pub(crate) fn refusing<R>(&self, refusable: Refusable, work: impl FnOnce() -> R) -> R {
+        let before = self.refusable.replace(refusable);
+        let result = work();
+        self.refusable.set(before);
+        result
+    }
+
+    /// Bytes of the thread's stack that the script uses.
+    pub(crate) fn stack_used(&self) -> usize {
+        self.stack_start.get().abs_diff(stack_address())
     }
 
     /// Bytes that Lua uses.
@@ -89,6 +121,7 @@ impl Memory {
     /// Begins a script whose blocks have up to `allowed` bytes.
     pub(crate) fn begin(&self, allowed: usize) {
         self.allowed.set(allowed);
+        self.stack_start.set(stack_address());
     }
 
     /// Ends the script.
@@ -131,11 +164,16 @@ impl Memory {
         if new <= old || new <= ALWAYS_ALLOCATED {
             return true;
         }
+        let is_needed = match self.refusable.get() {
+            Refusable::All => false,
+            Refusable::AllButStringTable => old == 0 && new.is_power_of_two(),
+            Refusable::Nothing => true,
+        };
         if self.refuses(new) {
             self.has_refused.set(true);
-            return false;
+            return is_needed;
         }
-        self.used.get() - old + new <= self.limit
+        is_needed || self.used.get().saturating_sub(old) + new <= self.limit
     }
 
     /// Counts a block whose size has changed.
@@ -154,6 +192,11 @@ impl Memory {
             unsafe { self.adjust(running) }
         }
     }
+}
+
+fn stack_address() -> usize {
+    let local = 0_u8;
+    ptr::from_ref(std::hint::black_box(&local)).addr()
 }
 
 /// Counts all further blocks of an interpreter, which uses `used` bytes now. Returns the allocator

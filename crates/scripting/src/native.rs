@@ -9,10 +9,17 @@
 //! A function of mlua cannot raise a table, as the functions of Redis do. It also needs a reference for
 //! each argument, of which there are too few for a long `unpack`. So a function in C is in front of
 //! it, which packs the arguments into a table and raises the error.
+//!
+//! # Invariants
+//! - No function returns an error to mlua. That would give the script a userdata with a finalizer,
+//!   which mlua cannot find again as the key of a table.
 
 use std::ffi::c_int;
 
 use mlua::{Function, Lua, Table, Value, ffi};
+
+use crate::guards::raise;
+use crate::memory::{self, NO_MEMORY, Refusable};
 
 /// The arguments of a call.
 pub(crate) struct Arguments {
@@ -50,6 +57,7 @@ const ONE: i32 = 0;
 const MANY: i32 = 1;
 const RAISE: i32 = 2;
 const RAISE_WITH_POSITION: i32 = 3;
+const RAISE_NO_MEMORY: i32 = 4;
 
 /// Creates a function for scripts.
 pub(crate) fn function(
@@ -57,15 +65,17 @@ pub(crate) fn function(
     native: impl Fn(&Lua, &Arguments) -> NativeResult + 'static,
 ) -> mlua::Result<Function> {
     let inner = lua.create_function(move |lua, (table, count): (Table, usize)| {
-        match native(lua, &Arguments { table, count }) {
-            Ok(Returned::One(value)) => Ok((ONE, value, 1)),
-            Ok(Returned::Many(table, count)) => Ok((MANY, Value::Table(table), count)),
-            Err(Failure::Value(value)) => Ok((RAISE, value, 1)),
-            Err(Failure::Message(message)) => {
-                Ok((RAISE_WITH_POSITION, Value::String(lua.create_string(message)?), 1))
-            }
-            Err(Failure::Lua(error)) => Err(error),
-        }
+        let raise = |message: String| match lua.create_string(message) {
+            Ok(message) => (RAISE_WITH_POSITION, Value::String(message), 1),
+            Err(_) => (RAISE_NO_MEMORY, Value::Nil, 1),
+        };
+        Ok(match native(lua, &Arguments { table, count }) {
+            Ok(Returned::One(value)) => (ONE, value, 1),
+            Ok(Returned::Many(table, count)) => (MANY, Value::Table(table), count),
+            Err(Failure::Value(value)) => (RAISE, value, 1),
+            Err(Failure::Message(message)) => raise(message),
+            Err(Failure::Lua(error)) => raise(message(&error)),
+        })
     })?;
     // SAFETY: `push_raise_or_return` takes the one argument from the stack, and leaves one result.
     unsafe { lua.exec_raw::<Function>(inner, push_raise_or_return) }
@@ -81,7 +91,8 @@ fn push_raise_or_return(state: *mut ffi::lua_State) {
 #[expect(clippy::multiple_unsafe_ops_per_block, reason = "a function of C, line by line")]
 unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua guarantees 20 free slots of the stack above the arguments. No value of this
-    // function needs to be dropped, so an error of Lua may leave it at any call.
+    // function needs to be dropped, so an error of Lua may leave it at any call. Only scripts call
+    // it, so the interpreter has the allocator of `memory::install`.
     unsafe {
         let count = ffi::lua_gettop(state);
         ffi::lua_createtable(state, count, 0);
@@ -92,7 +103,13 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
         ffi::lua_pushnumber(state, count.into());
-        ffi::lua_call(state, 2, 3);
+        let (memory, call) = (&memory::shared(state).memory, || ffi::lua_pcall(state, 2, 3, 0));
+        if memory.is_exceeded() {
+            return raise(state, NO_MEMORY);
+        }
+        if memory.refusing(Refusable::AllButStringTable, call) != ffi::LUA_OK {
+            ffi::lua_error(state);
+        }
         let (kind, count) = (ffi::lua_tonumber(state, 1), ffi::lua_tonumber(state, 3));
         ffi::lua_settop(state, 2);
         match kind as i32 {
@@ -106,6 +123,7 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
                 count
             }
             RAISE => ffi::lua_error(state),
+            RAISE_NO_MEMORY => raise(state, NO_MEMORY),
             _ => {
                 ffi::luaL_where(state, 1);
                 ffi::lua_insert(state, 2);
@@ -202,5 +220,17 @@ impl Arguments {
     fn unexpected(&self, value: &Value, index: usize, function: &str, expected: &str) -> Failure {
         let actual = if index > self.count { "no value" } else { type_name(value) };
         bad_argument(index, function, &format!("{expected} expected, got {actual}"))
+    }
+}
+
+/// The message without a traceback, on one line.
+pub(crate) fn message(error: &mlua::Error) -> String {
+    match error {
+        mlua::Error::SyntaxError { message, .. }
+        | mlua::Error::RuntimeError(message)
+        | mlua::Error::MemoryError(message) => {
+            message.lines().next().unwrap_or_default().to_owned()
+        }
+        other => other.to_string().lines().next().unwrap_or_default().to_owned(),
     }
 }

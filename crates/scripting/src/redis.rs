@@ -193,6 +193,10 @@ impl Shared {
         if self.works(ELEMENT + more / COPIED_AT_ONCE) {
             return Err(Exceeded("the script was stopped"));
         }
+        // Small blocks are never refused.
+        if self.memory.is_exceeded() {
+            return Err(Exceeded("not enough memory"));
+        }
         match length > self.memory.room() {
             true => Err(Exceeded("the result is longer than script-memory-limit allows")),
             false => Ok(()),

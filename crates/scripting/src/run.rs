@@ -17,6 +17,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, RegistryKey, Table, Value};
 
 use crate::convert::ReplyWriter;
+use crate::memory::Refusable;
 use crate::redis::{Exceeded, Shared};
 use crate::strings::push_text;
 
@@ -117,7 +118,7 @@ impl Runner {
             shared.memory.switch_to(self.state);
             ffi::lua_rawgeti(self.state, ffi::LUA_REGISTRYINDEX, self.enter.id().into());
             ffi::lua_pushlightuserdata(self.state, pointer);
-            ffi::lua_pcall(self.state, 1, 0, 0)
+            shared.memory.refusing(Refusable::All, || ffi::lua_pcall(self.state, 1, 0, 0))
         };
         if status != ffi::LUA_OK {
             return Err(RunFailure::Message(self.pop_message()));

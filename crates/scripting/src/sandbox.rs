@@ -12,31 +12,9 @@
 //! Lua 5.1 has no read-only tables, and `rawset` ignores metatables. So the empty tables are
 //! emptied again after a script that has used such a function on them.
 
-use mlua::{Function, Lua, String as LuaString, Table, Value, Variadic};
+use mlua::{Function, Lua, String as LuaString, Table, Value};
 
 use crate::native::{self, Failure, Returned};
-
-/// Functions of Lua that scripts may call. Files, bytecode and the environments of other functions
-/// are out of reach.
-const BUILTINS: [&str; 17] = [
-    "_VERSION",
-    "assert",
-    "error",
-    "gcinfo",
-    "getmetatable",
-    "ipairs",
-    "next",
-    "pairs",
-    "rawequal",
-    "rawget",
-    "rawset",
-    "select",
-    "setmetatable",
-    "tonumber",
-    "tostring",
-    "type",
-    "unpack",
-];
 
 /// Replacements for functions of Lua: `pcall` returns the message of an error of `redis.call`, as
 /// before Redis 7; `xpcall` calls the handler after the error, not while a hook raises it, as hooks
@@ -45,27 +23,27 @@ const BUILTINS: [&str; 17] = [
 /// While Lua reads a chunk, it does not keep the chunk's name, which it copies up to the first zero
 /// (CVE-2025-49844). So that copy must be an argument of `loadstring`.
 const REPLACEMENTS: &str = r#"
-local pcall, loadstring, load, collectgarbage, type, tostring = ...
+local pcall, loadstring, collectgarbage, type = pcall, loadstring, collectgarbage, type
 local byte, find, sub, concat = string.byte, string.find, string.sub, table.concat
-
-local function readable(problem)
-  if type(problem) == 'userdata' then return tostring(problem) end
-  return problem
-end
 
 local function caught(ok, problem, ...)
   if ok then return ok, problem, ... end
   if type(problem) == 'table' and type(problem.err) == 'string' then
     return false, problem.err
   end
-  return false, readable(problem)
+  return false, problem
 end
 
 local function handled(handler, ok, ...)
   if ok then return ok, ... end
-  local returned, result = pcall(handler, readable((...)))
+  local returned, result = pcall(handler, (...))
   if returned then return false, result end
   return false, 'error in error handling'
+end
+
+local function before_zero(text)
+  local zero = type(text) == 'string' and find(text, '\0', 1, true)
+  return zero and sub(text, 1, zero - 1) or text
 end
 
 local function load_text(text, name)
@@ -75,11 +53,7 @@ local function load_text(text, name)
     if #text >= 2^24 then return nil, 'chunk is too long' end
   end
   if name == nil then name = text end
-  if type(name) == 'string' then
-    local zero = find(name, '\0', 1, true)
-    if zero then name = sub(name, 1, zero - 1) end
-  end
-  return loadstring(text, name)
+  return loadstring(text, before_zero(name))
 end
 
 return {
@@ -87,7 +61,9 @@ return {
   xpcall = function(call, handler) return handled(handler, pcall(call)) end,
   loadstring = load_text,
   load = function(reader, name)
-    if type(reader) ~= 'function' then return load(reader, name) end
+    if type(reader) ~= 'function' then
+      error("bad argument #1 to 'load' (function expected, got " .. type(reader) .. ")", 2)
+    end
     local parts = {}
     while true do
       local part = reader()
@@ -97,6 +73,7 @@ return {
     return load_text(concat(parts), name or '=(load)')
   end,
   collectgarbage = function(option, size)
+    option = before_zero(option)
     if option == 'stop' or option == 'setpause' or option == 'setstepmul' then return 0 end
     return collectgarbage(option, size)
   end,
@@ -141,20 +118,18 @@ impl Sandbox {
             )))
         })?;
         let visible = lua.create_table()?;
-        for name in BUILTINS {
-            visible.raw_set(name, globals.raw_get::<Value>(name)?)?;
+        let mut tables: Vec<(String, Table)> =
+            libraries.into_iter().map(|(name, table)| (name.to_owned(), table)).collect();
+        for pair in globals.pairs::<String, Value>() {
+            match pair? {
+                (name, Value::Table(library)) => tables.push((name, library)),
+                (name, value) => visible.raw_set(name, value)?,
+            }
         }
-        let replaced = ["pcall", "loadstring", "load", "collectgarbage", "type", "tostring"];
-        let replaced = replaced.map(|name| globals.raw_get::<Value>(name).unwrap_or_default());
-        let replacements = lua.load(REPLACEMENTS).set_name("=sandbox").into_function()?;
-        let replacements: Table = replacements.call(Variadic::from_iter(replaced))?;
+        let replacements: Table = lua.load(REPLACEMENTS).set_name("=sandbox").call(())?;
         for pair in replacements.pairs::<Value, Value>() {
             let (name, function) = pair?;
             visible.raw_set(name, function)?;
-        }
-        let mut tables = libraries;
-        for name in ["string", "math", "table", "coroutine"] {
-            tables.push((name, globals.raw_get::<Table>(name)?));
         }
         for (name, library) in tables {
             let (front, _) = front(lua, &library, &read_only)?;

@@ -8,11 +8,14 @@ use std::mem::MaybeUninit;
 use memchr::memmem;
 use mlua::ffi::{self, lua_State};
 
-use crate::guards::{SHARED, raise, shared};
+use crate::guards::{self, SHARED, raise, shared};
 use crate::patterns::{Capture, Length, Matcher};
 
 /// Characters without which a pattern is plain text.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
+/// Bytes of the thread's stack from which `gsub` is refused. Lua allows 200 nested calls, and their
+/// buffers would fill the 2 MiB of an ordinary thread.
+const MAX_STACK: usize = 1 << 20;
 
 /// An argument or an upvalue that is a string. A number becomes one.
 ///
@@ -39,7 +42,7 @@ fn unanchored(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 pub(crate) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues of `guards::install`. The same holds below. No value
+    // SAFETY: Lua calls this with the upvalues of `guards::in_front_of`. The same holds below. No value
     // of these functions needs to be dropped, so errors of Lua may leave them at any call.
     unsafe { search(state, true) }
 }
@@ -141,6 +144,9 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
             let why = c"string/function/table expected";
             return ffi::luaL_argerror(state, 3, why.as_ptr());
         }
+        if shared(state, SHARED).memory.stack_used() > MAX_STACK {
+            return raise(state, c"C stack overflow");
+        }
         let mut buffer = MaybeUninit::<ffi::luaL_Buffer>::uninit();
         let buffer = buffer.as_mut_ptr();
         ffi::luaL_buffinit(state, buffer);
@@ -191,11 +197,14 @@ unsafe fn add_replacement(
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
+                guards::count_call(state);
                 ffi::lua_pushvalue(state, 3);
                 let count = push_match(state, text, captures, place);
                 ffi::lua_call(state, count, 1);
             }
             ffi::LUA_TTABLE => {
+                // Its `__index` may be a function of C.
+                guards::count_call(state);
                 push_capture(state, text, captures, 0, place);
                 ffi::lua_gettable(state, 3);
             }
@@ -226,6 +235,8 @@ unsafe fn add_text(
     // SAFETY: as above.
     unsafe {
         let mut rest = text_at(state, 3);
+        // Empty captures take time, but no memory.
+        guards::count(state, SHARED, rest.len());
         while let Some(escape) = memchr::memchr(b'%', rest) {
             append(buffer, &rest[..escape]);
             match rest.get(escape + 1).copied().unwrap_or(0) {

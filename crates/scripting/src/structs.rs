@@ -182,7 +182,7 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeRe
     let data = arguments.string(lua, 2, "unpack")?;
     let data = data.as_bytes();
     let start = arguments.number_or(lua, 3, "unpack", 1.0)?;
-    if start < 1.0 {
+    if start < 1.0 || start.is_nan() {
         return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
     }
     let mut position = start as usize - 1;

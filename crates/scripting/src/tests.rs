@@ -2,7 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests measure the real time")]
 
+mod hostile;
 mod limits;
+mod reach;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
