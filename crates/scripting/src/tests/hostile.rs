@@ -182,7 +182,8 @@ fn any_function_takes_any_arguments() {
                 let body = format!(
                     "local v = {{0/0, 1/0, -2^63, 2^31, -1, '', 'b', {{1}}, type}}
                      for i = 1, 10 do for j = 1, 10 do
-                       pcall({library}.{name}, v[{first}], v[i], v[j])
+                       local _, result = pcall({library}.{name}, v[{first}], v[i], v[j])
+                       assert(type(result) ~= 'userdata', 'it has panicked')
                      end end return 1"
                 );
                 assert_eq!(run(&mut interpreter, &body, Protocol::Two), ":1", "{library}.{name}");
