@@ -63,6 +63,7 @@ pub use aryavarth_values as value;
 pub use admin::{ask_addresses, ask_health};
 pub use command::rename_commands;
 pub use error::{Error, Result};
+pub use os::crashes::log_crashes;
 pub use os::panics::end_process_on_panic;
 pub use os::signals;
 pub use server::Server;

@@ -93,7 +93,8 @@ fn serve(
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
     let logging = logging::init(&config);
     end_process_on_panic(Exit::Panicked.code().into());
-    let started = watch_signals().map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+    let started = aryavarth_server::log_crashes(&config).and_then(|()| watch_signals());
+    let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     let running = start_node(config, sources, start).map_err(failure)?;
     running.server().set_logging(logging);
     started.set(running.server());
@@ -205,8 +206,12 @@ fn watch_signals() -> io::Result<Arc<Started>> {
         let server = known.server.get().map(Weak::upgrade);
         let ends = signal == Signal::End;
         match server {
-            None if ends => std::process::exit(i32::from(Exit::Done.code())),
+            None if ends => {
+                tracing::info!("stopped by a signal during the start");
+                std::process::exit(i32::from(Exit::Done.code()));
+            }
             Some(_) if ends && asked.get().is_some_and(|at| at.elapsed() >= SAME_SIGNAL) => {
+                tracing::warn!("stopped at once by a second signal");
                 std::process::exit(i32::from(Exit::OutcomeUnknown.code()));
             }
             None => known.reload_later(),

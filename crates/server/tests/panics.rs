@@ -1,12 +1,15 @@
-//! A panic in any thread of a server ends its process, at once and with its own exit code.
+//! A panic in any thread of a server ends its process, at once and with its own exit code. A crash
+//! is logged, too.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
 #[path = "support/ports.rs"]
 mod ports;
 
+use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use self::ports::free_port;
 const EXIT_CODE: i32 = 15;
 /// What the child gets by the environment.
 const THREAD: &str = "THREAD_THAT_PANICS";
+const CRASH: &str = "SIGNAL_OF_CRASH";
 const DIRECTORY: &str = "DIRECTORY_OF_SERVER";
 
 fn ends_process(thread: &str) {
@@ -55,6 +59,37 @@ fn a_panic_in_a_thread_of_a_server_ends_the_process() {
 fn a_panic_in_a_thread_of_a_node_ends_the_process() {
     for thread in ["raft", "raft-sync"] {
         ends_process(&format!("aryavarth-{thread}"));
+    }
+}
+
+#[test]
+fn a_crash_is_the_last_line_of_the_log_file() {
+    for (crash, signal) in [("SIGSEGV", libc::SIGSEGV), ("SIGABRT", libc::SIGABRT)] {
+        let directory = tempfile::tempdir().unwrap();
+        let child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", "crashing_child", "--ignored"])
+            .env(CRASH, crash)
+            .current_dir(directory.path())
+            .output()
+            .unwrap();
+        assert_eq!(child.status.signal(), Some(signal));
+        let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
+        assert!(log.starts_with(&format!("ERROR process crashed by {crash}")), "{log}");
+    }
+}
+
+#[test]
+#[ignore = "the process that the other tests start"]
+fn crashing_child() {
+    fn recurse(depth: u64) -> u64 {
+        if black_box(depth) == 0 { 0 } else { black_box(recurse(depth + 1)) }
+    }
+    let mut config = Config::default();
+    logging::open_log(config.logfile.insert("log".into())).unwrap();
+    aryavarth_server::log_crashes(&config).unwrap();
+    match std::env::var(CRASH).unwrap().as_str() {
+        "SIGSEGV" => _ = std::thread::spawn(|| recurse(1)).join(),
+        _ => _ = black_box(Vec::<u8>::with_capacity(1 << 60)),
     }
 }
 
