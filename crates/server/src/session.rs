@@ -260,6 +260,11 @@ impl Session {
         self.client.database.store(database.0, Ordering::Relaxed);
     }
 
+    /// Adopts the database that a transaction has selected on another thread.
+    pub fn adopt_database(&mut self) {
+        self.database = Database(self.client.database.load(Ordering::Relaxed));
+    }
+
     pub fn speak(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number() as u64, Ordering::Relaxed);

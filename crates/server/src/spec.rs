@@ -161,9 +161,12 @@ impl Spec {
 
     /// Whether it runs a script that may write.
     pub const fn runs_script(&self) -> bool {
-        self.categories.contains(Categories::SCRIPTING)
-            && !self.key_specs.is_empty()
-            && !self.flags.contains(Flags::READONLY)
+        self.is_script() && !self.flags.contains(Flags::READONLY)
+    }
+
+    /// Whether it is `EVAL`, `FCALL`, or one of their variants.
+    pub const fn is_script(&self) -> bool {
+        self.categories.contains(Categories::SCRIPTING) && !self.key_specs.is_empty()
     }
 
     /// Whether it may change data.

@@ -16,6 +16,7 @@ use crate::clients::memory::Charge;
 use crate::clock;
 use crate::error::CommandError;
 use crate::net::{ColdReads, WorkerHandle};
+use crate::scripting::running::Allowance;
 use crate::server::Server;
 use crate::session::Sender;
 use crate::stats::WorkerStats;
@@ -84,6 +85,8 @@ pub struct Turn<'s> {
     pub(crate) copies: Charge<'s>,
     /// Whether a script runs the current command.
     pub(crate) runs_script: bool,
+    /// For the scripts of the current transaction.
+    pub(crate) allowance: Allowance,
     /// Messages that the current command publishes.
     pub(crate) published: Vec<Publication>,
     /// The memory of the messages and events that transactions and scripts hold back until they end.
@@ -142,6 +145,7 @@ impl<'s> Turn<'s> {
             known_start: KnownRank::default(),
             copies: server.charge(sender),
             runs_script: false,
+            allowance: Allowance::default(),
             published: Vec::new(),
             held_back: server.charge(sender),
             refused_write: None,

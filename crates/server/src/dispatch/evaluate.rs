@@ -30,7 +30,7 @@ use crate::server::data_limit::Storing;
 use crate::session::waiting::{Leading, NeededLeadership};
 use crate::session::{ReplyMode, Sender, Session};
 use crate::spec::CommandId;
-use crate::spec::flags::{Categories, Flags};
+use crate::spec::flags::Flags;
 use crate::stats::Kind;
 use crate::write_path::{BatchId, QueueId, QueueIds, State};
 
@@ -324,6 +324,8 @@ impl Turn<'_> {
     ) -> Flow {
         let (start, protocol) = (output.end(), session.protocol);
         let kind = timing::kind_of(session, spec);
+        let has_script = spec.id == CommandId::EXEC
+            && session.transaction.as_ref().is_some_and(|transaction| transaction.has_script());
         if let NeededLeadership::Of(leading) = needed {
             self.source = Source::Leader(leading.term);
         }
@@ -432,9 +434,7 @@ impl Turn<'_> {
                     true => self.server.jobs.writer(job),
                     false => job,
                 };
-                let is_script =
-                    spec.categories.contains(Categories::SCRIPTING) && !spec.key_specs.is_empty();
-                if is_script {
+                if spec.is_script() || has_script {
                     self.server.jobs.run_script(self.server, self.worker, session, job, unfinished);
                 } else {
                     self.server.jobs.run(self.worker, session, job, unfinished);

@@ -7,6 +7,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
@@ -123,6 +124,11 @@ impl Detached {
         drop(turn);
         drop(private);
         (outcome, Effects { ahead: log.take(), batch, notes, messages })
+    }
+
+    /// Changes the database of the connection. Its worker adopts it with the reply.
+    pub fn select(&self, database: Database) {
+        self.client.database.store(database.0, Ordering::Relaxed);
     }
 
     /// Proposes effects, if there are any. `keys` are those that the caller has locked.

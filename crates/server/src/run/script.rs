@@ -20,13 +20,16 @@ use std::time::Duration;
 
 use aryavarth_scripting::{Flags, Host, Interpreter, RunError, Script};
 
+pub(super) use self::long::ENDING;
+
 use self::host::{Place, Rights, ScriptHost};
 use super::Resolver;
+use crate::clock;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY};
-use crate::resp::{Args, Reply};
+use crate::resp::{Args, OwnedRequest, Reply};
 use crate::scripting::functions::{self, Loaded};
-use crate::scripting::running::Kind;
+use crate::scripting::running::{Allowance, Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
 use crate::server::Server;
 use crate::spec::flags::Flags as CommandFlags;
@@ -125,8 +128,12 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     program.check(cx)?;
-    if cx.mode == Mode::Single && matches!(&program, Program::Script(script) if is_long(script)) {
-        return long::start(cx, program, (args, keys), resolver, reply);
+    let allowance = if cx.mode == Mode::Single { Allowance::Trial } else { cx.turn.allowance };
+    let is_long = matches!(&program, Program::Script(script) if is_long(script));
+    if allowance == Allowance::Spent {
+        return Err(NOT_RUN);
+    } else if allowance == Allowance::Trial && is_long {
+        return after_stop(cx, program, (args, keys), resolver, reply);
     }
     program.prepare(cx.server())?;
     // From here on, the queue is locked, so no other write comes between.
@@ -139,18 +146,25 @@ pub(crate) fn run(
     let savepoint = cx.queue().savepoint();
     let published = cx.turn.published.len();
     let (server, earlier, start) = (cx.server(), cx.depends, reply.buffer().len());
-    let longest = longest_on_worker(server.config.hot().busy_reply_threshold());
     let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
     let rights = Rights::new(cx.spec, program.flags(), first_key);
-    // A transaction cannot wait for another thread.
-    let place = Place::worker(cx.mode == Mode::Single, longest);
+    let running = (allowance == Allowance::Full)
+        .then(|| Arc::new(Running::new(program.kind(), program.name(), OwnedRequest::copy(args))));
+    let _listed = running.as_ref().map(|running| server.scripting.running.add(running));
+    let longest = longest_in_transaction(server.config.hot().busy_reply_threshold());
+    let place = match running.clone() {
+        Some(running) => Place::Transaction { running, longest },
+        None => Place::Worker { checks: 0, since: clock::monotonic() },
+    };
     let database = cx.session.database;
     let mut host = ScriptHost::new(cx, savepoint.operations, rights, place, resolver);
     let mut outcome = program.run(server, (args, keys), &mut host, reply);
     if host.is_locked_out() {
         outcome = Ok(Err(RunError::Stopped));
     }
-    let can_move = outcome.as_ref().is_ok_and(|outcome| host.finish(outcome));
+    if let Ok(outcome) = &outcome {
+        host.finish(outcome);
+    }
     // `SELECT` changes the database of the script only.
     cx.session.select(database);
     match outcome? {
@@ -162,17 +176,32 @@ pub(crate) fn run(
             cx.turn.published.truncate(published);
             cx.depends = earlier;
             reply.buffer().truncate(start);
-            if can_move {
-                long::start(cx, program, (args, keys), resolver, reply)
-            } else {
-                Err(TOO_LONG)
-            }
+            after_stop(cx, program, (args, keys), resolver, reply)
+                .map_err(|error| running.and_then(|running| running.killed()).unwrap_or(error))
         }
     }
 }
 
-/// How long a script in `MULTI` may run, as it keeps the worker from everything else.
-fn longest_on_worker(busy_reply_threshold: Option<Duration>) -> Duration {
+/// Starts a program again on another thread. A transaction can only move as a whole.
+fn after_stop(
+    cx: &mut Context<'_, '_>,
+    program: Program,
+    words: (Args<'_>, usize),
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if cx.mode == Mode::Single {
+        return long::start(cx, program, words, resolver, reply);
+    }
+    match std::mem::replace(&mut cx.turn.allowance, Allowance::Spent) {
+        // The transaction starts again, so the statistics must not count an error.
+        Allowance::Trial => Ok(()),
+        Allowance::Full | Allowance::Spent => Err(TOO_LONG),
+    }
+}
+
+/// How long a script in `MULTI` may run.
+pub(super) fn longest_in_transaction(busy_reply_threshold: Option<Duration>) -> Duration {
     busy_reply_threshold.unwrap_or(DEFAULT_LONGEST)
 }
 
@@ -180,6 +209,9 @@ const NO_CLUSTER: CommandError =
     CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const MAY_WRITE: CommandError =
     CommandError::text("ERR Can not execute a script with write flag using *_ro command.");
+const NOT_RUN: CommandError = CommandError::text(
+    "ERR The script was not run: earlier scripts of the transaction ran too long",
+);
 const TOO_LONG: CommandError = CommandError::text(
     "ERR The script was stopped, and has written nothing: in MULTI, it may run no longer than \
      busy-reply-threshold",
@@ -192,7 +224,7 @@ mod tests {
     #[test]
     fn a_script_in_a_transaction_always_has_a_time_limit() {
         let threshold = Duration::from_millis(20);
-        assert_eq!(longest_on_worker(Some(threshold)), threshold);
-        assert_eq!(longest_on_worker(None), Duration::from_secs(5));
+        assert_eq!(longest_in_transaction(Some(threshold)), threshold);
+        assert_eq!(longest_in_transaction(None), Duration::from_secs(5));
     }
 }

@@ -10,6 +10,7 @@
 
 mod long;
 mod role_change;
+mod scripted;
 
 pub(crate) use self::long::is_long;
 
@@ -24,6 +25,7 @@ use crate::data::context::{After, Context};
 use crate::data::turn::Source;
 use crate::error::{CommandError, CommandResult, NO_REPLICAS};
 use crate::resp::{Args, Reply};
+use crate::scripting::running::Allowance;
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
 use crate::session::{Session, Transaction};
@@ -102,6 +104,12 @@ pub(crate) fn run(
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
     let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.now());
+    if are_unchanged && !transaction.has_errors && transaction.has_script() {
+        let outcome = check_log(cx.queue(), &transaction)
+            .and_then(|()| scripted::run(cx, transaction, resolver, reply));
+        forget_watched(cx);
+        return outcome;
+    }
     forget_watched(cx);
     if transaction.has_errors {
         return Err(DISCARDED);
@@ -127,6 +135,17 @@ fn run_all(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    run_while(cx, transaction, resolver, reply, |_| true)
+}
+
+/// As [`run_all`], but asks `continues` after each command.
+fn run_while(
+    cx: &mut Context<'_, '_>,
+    transaction: &Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+    mut continues: impl FnMut(&mut Allowance) -> bool,
+) -> CommandResult {
     check_keys(cx, transaction)?;
     cx.first_own = cx.queue().gathered().0;
     let start = reply.buffer().len();
@@ -135,6 +154,9 @@ fn run_all(
         // All writes are done, and the replies to reads would be dropped.
         if !cx.overflows(reply, start) || !spec.flags.contains(Flags::READONLY) {
             run_queued(cx, resolver(args).expect("only known commands are queued"), args, reply);
+        }
+        if !continues(&mut cx.turn.allowance) {
+            break;
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `running` | the scripts on a thread of their own, for `SCRIPT KILL` and `FUNCTION STATS` |
+//! | `running` | the scripts that run for long, for `SCRIPT KILL` and `FUNCTION STATS` |
 //! | `functions` | the libraries of functions |
 //! | `cache` | the scripts that clients can run by their hash |
 

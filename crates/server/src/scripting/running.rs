@@ -1,4 +1,4 @@
-//! The scripts that run on a thread of their own.
+//! The scripts that run for long.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,18 @@ use crate::resp::OwnedRequest;
 pub(crate) enum Kind {
     Script,
     Function,
+}
+
+/// How the next script of a transaction runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Allowance {
+    /// For a few milliseconds, as the transaction can start again on a thread for scripts.
+    Trial,
+    /// Until it is killed, or for `busy-reply-threshold`.
+    #[default]
+    Full,
+    /// Not at all: an earlier script was stopped. So one `SCRIPT KILL` ends many endless ones.
+    Spent,
 }
 
 /// A running script.
@@ -44,6 +56,12 @@ impl Running {
 
     pub fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Relaxed)
+    }
+
+    /// The error of the script, if it was killed.
+    pub fn killed(&self) -> Option<CommandError> {
+        let text = format!("ERR Script killed by user with SCRIPT KILL... script: {}", self.name);
+        self.is_killed().then(|| CommandError::new(text))
     }
 
     pub fn note_write(&self) {

@@ -34,6 +34,10 @@ impl Transaction {
         keys
     }
 
+    pub fn has_script(&self) -> bool {
+        self.commands().any(|(spec, _)| spec.is_script())
+    }
+
     pub fn may_write(&self) -> bool {
         self.commands().any(|(spec, _)| spec.may_write())
     }

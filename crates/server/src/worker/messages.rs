@@ -85,6 +85,7 @@ impl Worker {
             let protocol = connection.session.protocol;
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
+        connection.session.adopt_database();
         if done.may_retry {
             connection.output.note_retry();
         }

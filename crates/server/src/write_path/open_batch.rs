@@ -179,6 +179,7 @@ impl State {
     /// be open, and the effects must not have replaced earlier ones.
     pub fn roll_back(&mut self, savepoint: Savepoint) {
         self.open.batch.truncate(savepoint.operations);
+        self.open.fixed = self.open.fixed.min(savepoint.operations);
         self.open.notes.truncate(savepoint.notes);
         self.open.overlay.truncate(savepoint.operations);
         self.elements.forget();

@@ -16,6 +16,10 @@ impl WatchFlag {
         self.0.load(Ordering::Acquire)
     }
 
+    pub fn lower(&self) {
+        self.0.store(false, Ordering::Release);
+    }
+
     pub fn raise(&self) {
         self.0.store(true, Ordering::Release);
     }

@@ -8,6 +8,7 @@ mod clients;
 mod console;
 #[path = "../support/delay.rs"]
 mod delay;
+mod endless_scripts;
 mod eviction;
 mod file_names;
 mod followed;

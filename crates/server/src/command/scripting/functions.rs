@@ -184,9 +184,18 @@ fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let library = Library::new(&code).map_err(CommandError::because)?;
     let name = library.name().to_owned();
     let add = move |server: &Server, libraries: &mut Libraries| {
+        check_not_closing(server)?;
         libraries.add(&server.config, &code, replaces || is_repeated(server, libraries, &code))
     };
     change(cx, reply, add, Some(name))
+}
+
+/// Each library may run for half a second, and a shutdown must not wait for many of them.
+fn check_not_closing(server: &Server) -> CommandResult {
+    match server.is_closing() {
+        true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
+        false => Ok(()),
+    }
 }
 
 /// Whether a client may have sent this library to another master first.
@@ -291,6 +300,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
                 let name = library.name();
                 return Err(CommandError::because(format!("Library {name} already exists")));
             }
+            check_not_closing(server)?;
             libraries.add(&server.config, code, replaces)?;
         }
         Ok(())

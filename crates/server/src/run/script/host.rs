@@ -31,20 +31,17 @@ const LONGEST_ON_WORKER: usize = 1 << 20;
 
 /// Where a script runs.
 pub(super) enum Place {
+    /// On a worker, from which it can move.
     Worker {
         checks: u32,
         since: Duration,
-        /// Whether it can start again elsewhere. Otherwise it ends after `longest`.
-        can_move: bool,
-        longest: Duration,
     },
     OwnThread(Arc<Running>),
-}
-
-impl Place {
-    pub fn worker(can_move: bool, longest: Duration) -> Place {
-        Place::Worker { checks: 0, since: clock::monotonic(), can_move, longest }
-    }
+    /// In a transaction that stays on its thread.
+    Transaction {
+        running: Arc<Running>,
+        longest: Duration,
+    },
 }
 
 /// What a script may do.
@@ -113,12 +110,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         self.is_locked_out
     }
 
-    /// Called after the script. Returns whether it can start again elsewhere.
-    pub fn finish(mut self, outcome: &Result<(), RunError>) -> bool {
+    /// Called after the script.
+    pub fn finish(mut self, outcome: &Result<(), RunError>) {
         if !matches!(outcome, Err(RunError::Raised { is_counted: true, .. })) {
             self.count_error();
         }
-        matches!(self.place, Place::Worker { can_move: true, .. })
     }
 
     fn count_error(&mut self) {
@@ -301,39 +297,38 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn check(&mut self) -> Verdict {
         let is_over = match &mut self.place {
-            Place::Worker { checks, since, can_move, longest } => {
+            Place::Worker { checks, .. } => {
                 *checks += 1;
-                let took = clock::monotonic().saturating_sub(*since);
-                match can_move {
-                    true => *checks > CHECKS_ON_WORKER || took > TIME_ON_WORKER,
-                    false => took > *longest,
-                }
+                *checks > CHECKS_ON_WORKER
             }
-            Place::OwnThread(running) => {
+            Place::OwnThread(_) => {
                 // Otherwise the store could free no space until the script ends.
                 self.cx.turn.reader.interrupted(|| ());
-                // Nothing is written before the end, so a shutdown need not wait for it.
-                running.is_killed() || self.cx.turn.server.is_closing()
+                false
             }
+            Place::Transaction { .. } => false,
         };
-        if is_over || self.is_locked_out { Verdict::Stop } else { Verdict::Continue }
+        if is_over || self.is_locked_out { Verdict::Stop } else { self.check_time() }
     }
 
     fn check_time(&mut self) -> Verdict {
+        let took = |since: Duration| clock::monotonic().saturating_sub(since);
+        // Nothing is written before the end, so a shutdown need not wait for it.
+        let must_end = |running: &Running| running.is_killed() || self.cx.turn.server.is_closing();
         let is_over = match &self.place {
-            Place::Worker { since, can_move, longest, .. } => {
-                let most = if *can_move { TIME_ON_WORKER } else { *longest };
-                clock::monotonic().saturating_sub(*since) > most
+            Place::Worker { since, .. } => took(*since) > TIME_ON_WORKER,
+            Place::OwnThread(running) => must_end(running),
+            Place::Transaction { running, longest } => {
+                must_end(running) || took(running.since) > *longest
             }
-            Place::OwnThread(running) => running.is_killed(),
         };
         if is_over { Verdict::Stop } else { Verdict::Continue }
     }
 
     fn longest_block(&self) -> usize {
         match self.place {
-            Place::Worker { can_move: true, .. } => LONGEST_ON_WORKER,
-            Place::Worker { can_move: false, .. } | Place::OwnThread(_) => usize::MAX,
+            Place::Worker { .. } => LONGEST_ON_WORKER,
+            Place::Transaction { .. } | Place::OwnThread(_) => usize::MAX,
         }
     }
 

@@ -24,7 +24,7 @@ use crate::server::Server;
 use crate::server::write_lock::WriteLock;
 use crate::write_path::{Locked, QueueIds};
 
-const ENDING: CommandError =
+pub(crate) const ENDING: CommandError =
     CommandError::retry("TRYAGAIN The server stops; the script has written nothing");
 
 /// A script, with all it needs of the connection.
@@ -62,7 +62,7 @@ impl Long {
         drop(listed);
         let outcome = outcome?;
         if outcome == Err(RunError::Stopped) {
-            return Err(if running.is_killed() { killed(name) } else { ENDING });
+            return Err(running.killed().unwrap_or(ENDING));
         }
         // An error does not undo the effects before it.
         let messages = std::mem::take(&mut effects.messages);
@@ -95,8 +95,4 @@ impl Long {
             outcome
         })
     }
-}
-
-fn killed(name: &str) -> CommandError {
-    CommandError::new(format!("ERR Script killed by user with SCRIPT KILL... script: {name}"))
 }

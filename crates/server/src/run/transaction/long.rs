@@ -1,4 +1,4 @@
-//! Runs transactions with many arguments on another thread, so that other clients need not wait.
+//! Runs transactions with many arguments or long scripts on another thread, so that others need not wait.
 //!
 //! ```text
 //!  EXEC ─▶ other thread: lock the keys, wait for earlier writes ───▶ watched keys unchanged?
@@ -17,6 +17,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::resp::Reply;
 use crate::run::Resolver;
 use crate::run::detached::{Detached, publish_after_commit};
+use crate::run::script::ENDING;
+use crate::scripting::running::Allowance;
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
@@ -73,6 +75,9 @@ impl LongTransaction {
     }
 
     fn keys_to_lock(&self) -> Locked {
+        if self.transaction.has_script() {
+            return Locked::AllForScript;
+        }
         match self.transaction.commands().any(|(spec, _)| spec.may_use_undeclared_keys()) {
             true => Locked::All,
             false => Locked::keys(self.keys()),
@@ -96,9 +101,11 @@ impl LongTransaction {
             &self.transaction,
         )?;
         let (outcome, mut effects) = self.detached.run(server, Mode::Transaction, |cx| {
-            super::run_all(cx, &self.transaction, self.resolver, reply)
+            super::run_all(cx, &self.transaction, self.resolver, reply)?;
+            let is_cut_short = cx.turn.allowance == Allowance::Spent && server.is_closing();
+            if is_cut_short { Err(ENDING) } else { Ok(cx.session.database) }
         });
-        outcome?;
+        self.detached.select(outcome?);
         let messages = std::mem::take(&mut effects.messages);
         let batch = self.detached.propose(server, &self.keys(), effects)?;
         Ok((batch, messages))

@@ -1,0 +1,132 @@
+//! Scripts in `MULTI` leave the only worker free for the commands that end them.
+
+use std::io::{BufReader, Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use aryavarth_server::resp::{ReplyDecoder, Value};
+
+use super::service::{Service, TIMEOUT};
+
+const ENDLESS: &str = "EVAL 'redis.call(\"INCR\", \"half\") while true do end' 0";
+/// More instructions than a worker runs.
+const SLOW: &str = "EVAL 'for i = 1, 2000000 do end return redis.call(\"INCR\", \"n\")' 0";
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn of(service: &Service) -> Client {
+        let stream = TcpStream::connect(("127.0.0.1", service.port)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Client(BufReader::new(stream))
+    }
+
+    fn send(&mut self, line: &str) {
+        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+    }
+
+    fn reply(&mut self) -> Value {
+        ReplyDecoder::default().read(&mut self.0).unwrap()
+    }
+
+    fn ask(&mut self, line: &str) -> Value {
+        self.send(line);
+        self.reply()
+    }
+
+    /// Sends a transaction, and leaves the reply to `EXEC` unread.
+    fn begin(&mut self, lines: &[&str]) {
+        self.ask("MULTI");
+        for line in lines {
+            assert_eq!(self.ask(line), Value::Simple("QUEUED".into()), "{line}");
+        }
+        self.send("EXEC");
+    }
+
+    fn await_script(&mut self) {
+        let began = Instant::now();
+        while *self.ask("FUNCTION STATS").field("running_script") == Value::Null {
+            assert!(began.elapsed() < TIMEOUT, "no script runs");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+fn start() -> (Service, Client, Client) {
+    let service = Service::start(&[("io-threads", "1"), ("busy-reply-threshold", "60000")]);
+    let (user, operator) = (Client::of(&service), Client::of(&service));
+    (service, user, operator)
+}
+
+#[track_caller]
+fn assert_error(reply: &Value, part: &str) {
+    assert!(matches!(reply, Value::Error(error) if error.to_string().contains(part)), "{reply:?}");
+}
+
+#[test]
+fn one_kill_ends_all_scripts_of_a_transaction() {
+    let (_service, mut user, mut operator) = start();
+    let library = "#!lua name=l\\nredis.register_function('f', function() while true do end end)";
+    user.ask(&format!("FUNCTION LOAD \"{library}\""));
+    for (script, kill) in [
+        (ENDLESS, "SCRIPT KILL"),
+        ("EVAL_RO 'while true do end' 0", "SCRIPT KILL"),
+        ("FCALL f 0", "FUNCTION KILL"),
+    ] {
+        for other in ["PING", "KEYS *", "FLUSHALL", "SELECT 1", "CLIENT SETNAME a", "SCRIPT FLUSH"]
+        {
+            user.begin(&[other, "INCR n", script, script, "INCR n"]);
+            operator.await_script();
+            assert!(operator.ask(kill).is_ok(), "{script} after {other}");
+            let replies = user.reply();
+            assert_error(&replies.elements()[2], "killed by user");
+            assert_error(&replies.elements()[3], "was not run");
+            assert_eq!(user.ask("GETDEL n").text(), Some("2"), "{other}");
+            assert_eq!(user.ask("GET half"), Value::Null);
+        }
+    }
+}
+
+#[test]
+fn a_transaction_that_moves_takes_effect_once() {
+    let (_service, mut user, mut subscriber) = start();
+    subscriber.ask("SUBSCRIBE news");
+    user.ask("WATCH n");
+    user.begin(&["INCR n", "PUBLISH news first", SLOW, "SELECT 2", "INCRBY n 7"]);
+    assert_eq!(user.reply().elements()[2], Value::Integer(2));
+    assert_eq!(user.ask("GET n").text(), Some("7"));
+    user.ask("PUBLISH news second");
+    for message in ["first", "second"] {
+        assert_eq!(subscriber.reply().elements()[2].text(), Some(message));
+    }
+    user.ask("WATCH n");
+    user.ask("SET n 0");
+    user.begin(&[SLOW]);
+    assert_eq!(user.reply(), Value::Null);
+}
+
+#[test]
+fn a_shutdown_ends_a_transaction_without_its_effects() {
+    let directory = tempfile::tempdir().unwrap();
+    let options: &[&[&str]] = &[&["io-threads", "1"], &["busy-reply-threshold", "60000"]];
+    let service = Service::start_with_redis_options(directory.path(), options);
+    let [mut user, mut loader, mut operator] = [(); 3].map(|()| Client::of(&service));
+    user.begin(&["SET n 1", ENDLESS]);
+    operator.await_script();
+    let loaded = loader.ask("FUNCTION LOAD \"#!lua name=l\\nwhile true do end\"");
+    assert_error(&loaded, "FUNCTION LOAD timeout");
+    operator.send("SHUTDOWN NOSAVE");
+    assert_eq!(operator.0.read(&mut [0]).unwrap(), 0);
+    drop(service);
+    assert_error(&user.reply(), "The server stops");
+    let service = Service::start_in(directory.path()).unwrap();
+    assert_eq!(Client::of(&service).ask("DBSIZE"), Value::Integer(0));
+}
+
+#[test]
+fn a_transaction_that_needs_its_worker_has_one_time_limit() {
+    let (_service, mut user, _) = start();
+    user.ask("CONFIG SET busy-reply-threshold 20");
+    user.begin(&["HELLO 2", ENDLESS, ENDLESS]);
+    assert_error(&user.reply().elements()[2], "was not run");
+}
