@@ -175,14 +175,17 @@ fuzzing() {
     need_programs c++:g++
     need_cargo_program cargo-fuzz 0.13.2
     export RUSTC_BOOTSTRAP=1
-    local target targets options=(--sanitizer none --codegen-units 16 --target-dir "$TARGET/fuzz")
+    local target targets options=(--sanitizer none --debug-assertions --codegen-units 16 --target-dir "$TARGET/fuzz")
     # The versions of the workspace, instead of the newest ones.
     cp Cargo.lock fuzz/Cargo.lock
     targets=$(cargo fuzz list)
     [[ -n $targets ]] || fail "there is no fuzz target"
     cargo fuzz build "${options[@]}"
     for target in $targets; do
+        mkdir -p "fuzz/corpus/$target"
+        [[ ! -d fuzz/seeds/$target ]] || cp "fuzz/seeds/$target"/* "fuzz/corpus/$target"
         # Of any length from the start: there is no time to come to long inputs step by step.
-        cargo fuzz run "${options[@]}" "$target" -- -max_total_time=30 -len_control=0 -max_len=1000
+        cargo fuzz run "${options[@]}" "$target" -- -max_total_time="${FUZZ_SECONDS:-30}" -len_control=0 -max_len=1000 \
+            -dict=fuzz/numbers.dict -timeout=120 -print_final_stats=1
     done
 }

@@ -4,6 +4,8 @@
 //! The bytes come from fixed seeds, so that a failure is there again the next time.
 //! `ARYAVARTH_EXHAUSTIVE=1` feeds fifty times as many.
 
+use std::path::Path;
+
 use aryavarth::fuzzing::feed;
 use aryavarth_server::fuzzing;
 
@@ -42,3 +44,35 @@ fn parts_of_requests_in_any_order() {
 fn conversations_of_any_kind() {
     feed(400, 600, fuzzing::conversation);
 }
+
+/// Runs the committed inputs of a target, each also with some changed bytes. All but the former
+/// findings must be valid, or the fuzzer would start before the first check.
+fn replay(name: &str, target: fn(&[u8]) -> usize) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/seeds").join(name);
+    for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let seed = std::fs::read(file.path()).unwrap();
+        let is_finding = file.file_name().to_string_lossy().starts_with("found-");
+        assert!(target(&seed) > 0 || is_finding, "{} is refused", file.path().display());
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..20 {
+            let mut changed = seed.clone();
+            changed[random.usize(..seed.len())] ^= 1 << random.u8(..8);
+            target(&changed);
+        }
+    }
+}
+
+macro_rules! replayed {
+    ($($target:ident)*) => {
+        mod seeds {
+            $(
+                #[test]
+                fn $target() {
+                    super::replay(stringify!($target), super::fuzzing::$target);
+                }
+            )*
+        }
+    };
+}
+
+replayed!(aof backup lua rdb redis_conf replication sentinel tunnel);
