@@ -142,17 +142,23 @@ impl Name {
         let slots = |first: u64, last: u64| {
             Some(Slots { first: first.try_into().ok()?, last: last.try_into().ok()? })
         };
+        // Plans add to times.
+        let is_time = |time: u64| i64::try_from(time).is_ok();
         Some(match (kind, &numbers?[..]) {
-            ("log", &[after_time, after_number, time, number, until, first, last]) => {
+            ("log", &[after_time, after_number, time, number, until, first, last])
+                if is_time(until) =>
+            {
                 let (after, slots) = (at(after_time, after_number), slots(first, last)?);
                 Name::Part(Part { shard, after, last: at(time, number), until, slots })
             }
-            ("seal", &[time, fulls]) => Name::Seal(Seal { time, fulls }),
+            ("seal", &[time, fulls]) if is_time(time) => Name::Seal(Seal { time, fulls }),
             ("functions", &[time]) => Name::Functions(time),
             ("piece", &[began, random, number]) => {
                 Name::Piece(Attempt { shard, began, random }, number)
             }
-            ("full", &[began, random, time, change_time, number, first, last, pieces]) => {
+            ("full", &[began, random, time, change_time, number, first, last, pieces])
+                if is_time(time) =>
+            {
                 let (attempt, slots) = (Attempt { shard, began, random }, slots(first, last)?);
                 Name::Full(Full { attempt, time, position: at(change_time, number), slots, pieces })
             }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aryavarth_archive::{Archive, Error, Plan, Result};
-use aryavarth_resp::cmd;
+use aryavarth_resp::{Decoded, Decoder, Limits, cmd};
 use aryavarth_topology::reserved::is_reserved;
 
 use crate::backups::SETTINGS_OF_DATA;
@@ -77,6 +77,7 @@ struct Writer {
 
 impl Writer {
     fn run(&mut self, database: u16, command: &[u8]) -> Result<()> {
+        check_command(command)?;
         if std::mem::replace(&mut self.database, database) != database {
             self.applier.add(&cmd("SELECT").number(database.into()), 0);
         }
@@ -92,6 +93,19 @@ impl Writer {
             Some(refused) => Err(failed(&refused.error)),
             None => Ok(()),
         }
+    }
+}
+
+/// Checks that an entry is one whole command. The server would wait for the rest of a shorter one.
+pub(crate) fn check_command(entry: &[u8]) -> Result<()> {
+    let mut decoder = Decoder::default();
+    match decoder.decode(entry, &Limits::REPLAYED) {
+        Ok(Decoded::Request(length))
+            if length == entry.len() && !decoder.args(entry).is_empty() =>
+        {
+            Ok(())
+        }
+        _ => Err(failed("a command of the backup is malformed")),
     }
 }
 

@@ -11,12 +11,16 @@
 
 use std::io::{self, BufRead, Read};
 
-use aryavarth_resp::split_inline;
+use aryavarth_resp::{Limits, split_inline};
+
+use crate::integer;
 
 /// Longest header line of a command, in bytes.
 const MAX_LINE_LENGTH: u64 = 64 << 10;
 /// Number of bytes of an argument that are allocated before they were read.
 const FIRST_CAPACITY: u64 = 1 << 20;
+/// Memory that a server needs for an argument besides its bytes, about.
+const ARGUMENT_OVERHEAD: u64 = 32;
 
 /// The names of the files in a manifest, in the order in which they are loaded. `None` if the manifest is
 /// malformed, or names a file outside its directory.
@@ -55,6 +59,8 @@ pub enum CommandsError {
     Truncated { offset: u64 },
     #[error("corrupt at offset {offset}")]
     Corrupt { offset: u64 },
+    #[error("the command or transaction at offset {offset} needs more memory than there is")]
+    TooLong { offset: u64 },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -65,12 +71,19 @@ pub struct Commands<R> {
     offset: u64,
     /// Where the current transaction begins.
     transaction: Option<u64>,
+    /// Maximum memory for a command or a transaction, in bytes.
+    memory: u64,
 }
 
 impl<R: BufRead> Commands<R> {
     /// Reads from `offset` of a file on.
     pub fn new(from: R, offset: u64) -> Commands<R> {
-        Commands { from, offset, transaction: None }
+        Commands { from, offset, transaction: None, memory: u64::MAX }
+    }
+
+    /// Refuses a command or a transaction that needs more bytes of memory, before they are read.
+    pub fn within(self, memory: u64) -> Commands<R> {
+        Commands { memory, ..self }
     }
 
     /// What the commands are read from.
@@ -89,10 +102,10 @@ impl<R: BufRead> Commands<R> {
     /// # Errors
     /// [`CommandsError`]. Nothing can be read after it.
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, CommandsError> {
-        let (mut commands, start) = (0, out.len());
+        let (mut commands, start, mut room) = (0, out.len(), self.memory);
         loop {
             let begin = self.offset;
-            let read = match self.command(out) {
+            let read = match self.command(out, &mut room) {
                 Ok(None) if self.transaction.is_none() => return Ok(commands),
                 Ok(None) => Err(CommandsError::Truncated { offset: begin }),
                 read => read,
@@ -126,7 +139,11 @@ impl<R: BufRead> Commands<R> {
     }
 
     /// Appends a command and returns its name. `None` at the end of the file.
-    fn command(&mut self, out: &mut Vec<u8>) -> Result<Option<Vec<u8>>, CommandsError> {
+    fn command(
+        &mut self,
+        out: &mut Vec<u8>,
+        room: &mut u64,
+    ) -> Result<Option<Vec<u8>>, CommandsError> {
         let begin = self.offset;
         let truncated = CommandsError::Truncated { offset: begin };
         let corrupt = || CommandsError::Corrupt { offset: begin };
@@ -142,7 +159,8 @@ impl<R: BufRead> Commands<R> {
                 Some(_) => return Err(corrupt()),
             }
         }
-        let words = number(&line[1..]).filter(|words| *words > 0).ok_or_else(corrupt)?;
+        let words = number(&line[1..], Limits::REPLAYED.arguments);
+        let words = words.filter(|words| *words > 0).ok_or_else(corrupt)?;
         out.extend_from_slice(&line);
         let mut name = Vec::new();
         for word in 0..words {
@@ -151,7 +169,10 @@ impl<R: BufRead> Commands<R> {
             if !line.ends_with(b"\r\n") {
                 return Err(truncated);
             }
-            let length = line.strip_prefix(b"$").and_then(number).ok_or_else(corrupt)?;
+            let length = line.strip_prefix(b"$").and_then(|it| number(it, Limits::REPLAYED.bulk));
+            let length = length.ok_or_else(corrupt)?;
+            let too_long = CommandsError::TooLong { offset: self.transaction.unwrap_or(begin) };
+            *room = room.checked_sub(length + ARGUMENT_OVERHEAD).ok_or(too_long)?;
             out.extend_from_slice(&line);
             let start = out.len();
             out.reserve(length.min(FIRST_CAPACITY) as usize);
@@ -177,9 +198,10 @@ impl<R: BufRead> Commands<R> {
     }
 }
 
-/// The number in the rest of a header line.
-fn number(text: &[u8]) -> Option<u64> {
-    std::str::from_utf8(text.strip_suffix(b"\r\n")?).ok()?.parse().ok()
+/// The number in the rest of a header line. The server parses it again, and must agree.
+fn number(text: &[u8], most: usize) -> Option<u64> {
+    let number = integer::parse_i64(text.strip_suffix(b"\r\n")?)?;
+    u64::try_from(number).ok().filter(|number| *number <= most as u64)
 }
 
 #[cfg(test)]
@@ -231,6 +253,28 @@ mod tests {
         }
         let late = format!("{SET}*1\r\n$-1\r\n");
         assert_eq!(read(&late).2.unwrap(), format!("corrupt at offset {}", SET.len()));
+    }
+
+    #[test]
+    fn lengths_that_the_server_would_refuse_are_corrupt() {
+        for length in ["18446744073709551614", "18446744073709551615", "2147483649", "+1", "01"] {
+            for file in [format!("*1\r\n${length}\r\na\r\n"), format!("*{length}\r\n$1\r\na\r\n")] {
+                assert_eq!(read(&file).2.unwrap(), "corrupt at offset 0", "{file:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_command_or_a_transaction_has_limited_memory() {
+        let short = SET.repeat(20);
+        let words = format!("*99\r\n{}", "$0\r\n\r\n".repeat(50));
+        for long in [&format!("{MULTI}{short}"), &words, "*1\r\n$1000\r\n"] {
+            let file = format!("{short}{long}");
+            let mut commands = Commands::new(file.as_bytes(), 0).within(1000);
+            let error = (0..21).find_map(|_| commands.read(&mut Vec::new()).err());
+            let start = short.len() as u64;
+            assert!(matches!(error, Some(CommandsError::TooLong { offset }) if offset == start));
+        }
     }
 
     #[test]

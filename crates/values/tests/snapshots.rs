@@ -217,6 +217,18 @@ fn an_import_of_slots_is_named_and_passed_over() {
 }
 
 #[test]
+fn a_short_value_with_many_elements_has_limited_memory() {
+    // A list of 65,536 empty items.
+    let list = [&b"\x01\x01k\x80\0\x01\0\0"[..], &[0; 1 << 16]].concat();
+    let file = file(b"REDIS0009", &list);
+    let is_too_long = |memory| {
+        let item = Snapshot::open(&file[..], LONGEST).unwrap().within(memory).read().unwrap();
+        matches!(item, Some(Item::Entry(entry)) if entry.value == Value::TooLong)
+    };
+    assert_eq!([2 << 20, 8 << 20].map(is_too_long), [true, false]);
+}
+
+#[test]
 fn long_and_malformed_values_are_passed_over() {
     let long = [&b"\0\x01k\x7f\xff"[..], &[b'x'; 0x3fff]].concat();
     let items = read(&file(b"REDIS0009", &long), 100).unwrap();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::rc::Rc;
 
 use aryavarth_resp::{Command, Value, cmd};
 
@@ -52,7 +53,8 @@ impl Node {
         let host = if host.is_empty() { asked.host.clone() } else { host.to_owned() };
         let ranges = ranges.iter().filter(|range| !range.starts_with('[')).filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            Some((first.parse().ok()?, last.parse().ok()?))
+            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            (first <= last && last < SLOTS).then_some((first, last))
         });
         Some(Node {
             id: (*id).to_owned(),
@@ -181,7 +183,7 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
             "{} ({id}...) -> {count} keys | {slots} slots | {replicas} slaves.",
             node.name()
         ))?;
-        keys += count;
+        keys = count.saturating_add(keys);
         leaders += 1;
     }
     output.line(&format!("[OK] {keys} keys in {leaders} masters."))?;
@@ -202,12 +204,16 @@ fn check(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()>
             output.line(&format!("   replicates {}", node.leader))?;
         }
     }
-    let leaders = |nodes: &[Node]| -> BTreeMap<usize, String> {
+    let leaders = |nodes: &[Node]| -> BTreeMap<usize, Rc<str>> {
         let ranges =
             nodes.iter().flat_map(|node| node.ranges.iter().map(move |range| (node, range)));
-        ranges
-            .flat_map(|(node, (first, last))| (*first..=*last).map(|slot| (slot, node.id.clone())))
-            .collect()
+        // Unlike `collect`, this does not gather the slots of overlapping ranges first.
+        let mut leaders = BTreeMap::new();
+        for (node, (first, last)) in ranges {
+            let id = Rc::from(node.id.as_str());
+            leaders.extend((*first..=*last).map(|slot| (slot, Rc::clone(&id))));
+        }
+        leaders
     };
     let here = leaders(nodes);
     for node in nodes {

@@ -20,6 +20,8 @@ use crate::output::Output;
 
 /// Length of the mark at the end of a snapshot of unknown length.
 const MARK_LENGTH: usize = 40;
+/// Longest line before a snapshot, in bytes.
+const MAX_LINE: u64 = 4096;
 
 /// The end of the snapshot.
 enum End {
@@ -87,7 +89,7 @@ fn begin(connection: &mut Connection) -> Result<End> {
     connection.send(b"SYNC\r\n")?;
     loop {
         let mut line = Vec::new();
-        let read = connection.wire().read_until(b'\n', &mut line);
+        let read = connection.wire().take(MAX_LINE).read_until(b'\n', &mut line);
         read.map_err(|error| failure(format!("Error reading bulk length while SYNCing: {error}")))?;
         let is_open = !line.is_empty();
         let line = String::from_utf8_lossy(&line).trim_end().to_owned();

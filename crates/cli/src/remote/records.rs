@@ -83,7 +83,7 @@ pub fn visit_records(
     while found.peek().is_some() {
         let (mut group, mut size) = (Vec::new(), 0);
         while let Some((wanted, length)) = found.next_if(|_| size < FETCH_BYTES) {
-            size += length;
+            size = length.saturating_add(size);
             group.push(wanted);
         }
         if fetch(link, group, times, visit)? == Flow::Stop {

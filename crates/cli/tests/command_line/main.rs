@@ -7,6 +7,7 @@ mod crash;
 mod exits;
 mod fake;
 mod following;
+mod hostile_server;
 mod large_collections;
 mod listing;
 mod pipes;

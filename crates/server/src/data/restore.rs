@@ -9,6 +9,7 @@ use super::write::Event;
 use crate::clients::memory::Charge;
 use crate::config::{KeyEvents, Switch};
 use crate::error::{CommandError, CommandResult};
+use crate::os::process::memory_for_input;
 use crate::value::rdb::{self, DumpError};
 use crate::value::time_to_live::Now;
 use crate::value::types;
@@ -72,9 +73,10 @@ fn decode(
             needed += bytes;
             needed <= most && charge.take(bytes)
         });
-        if decoded == Err(DumpError::Memory) && needed > most {
+        if decoded == Err(DumpError::Memory) && needed > most && most == MAX_UNPACKED_ON_WORKER {
             cx.work().expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
-            (most, needed) = (usize::MAX, 0);
+            // The commands of a source or a file are not charged.
+            (most, needed) = ((memory_for_input() as usize).max(most + 1), 0);
             continue;
         }
         let (mut object, clock) =

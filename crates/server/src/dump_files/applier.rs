@@ -171,7 +171,9 @@ fn restore(entry: Entry) -> Result<Command, String> {
             let key = key[..key.len().min(60)].escape_ascii();
             return Err(format!("the key \"{key}\" has the type {name}, which this server lacks"));
         }
-        rdb::Value::TooLong => return Err("a value is too long".to_owned()),
+        rdb::Value::TooLong => {
+            return Err("a value is too long, or needs more than a third of the memory".to_owned());
+        }
         rdb::Value::Malformed => return Err("a value is corrupt".to_owned()),
     };
     let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);

@@ -19,6 +19,7 @@ use super::applier::{Applier, command_for};
 use super::found::Found;
 use crate::clock;
 use crate::config::Switch;
+use crate::os::process::memory_for_input;
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
 use crate::value::rdb::{Snapshot, SnapshotError, is_snapshot};
@@ -151,7 +152,8 @@ impl Loader<'_> {
     fn snapshot<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
         let failed = |error| LoadError::Snapshot { path: path.clone(), error };
-        let mut snapshot = Snapshot::open_base(file, MAX_VALUE_LENGTH).map_err(failed)?;
+        let mut snapshot =
+            Snapshot::open_base(file, MAX_VALUE_LENGTH).map_err(failed)?.within(memory_for_input());
         loop {
             let offset = snapshot.offset();
             match snapshot.read() {
@@ -200,7 +202,7 @@ impl Loader<'_> {
 
     /// Runs the commands of an append-only file. The last one may be truncated, as after a power cut.
     fn commands(&mut self, file: impl BufRead, from: u64, is_last: bool) -> Result<(), LoadError> {
-        let mut commands = Commands::new(file, from);
+        let mut commands = Commands::new(file, from).within(memory_for_input());
         loop {
             let offset = commands.offset();
             match self.applier.add_packed(offset, |batch| commands.read(batch)) {

@@ -11,6 +11,7 @@ use aryavarth_topology::Position;
 use parking_lot::Mutex;
 
 use super::data_files::check_count;
+use crate::restore::check_command;
 
 #[derive(Default)]
 struct Objects(Mutex<BTreeMap<String, Vec<u8>>>);
@@ -53,6 +54,7 @@ pub fn backup(bytes: &[u8]) -> usize {
         // Any error is a valid outcome.
         let _ = plan.settings(&archive);
         let _ = plan.replay(&archive, &mut |entry| {
+            check_command(&entry.command)?;
             check_count(&entry.command, 1);
             commands += 1;
             Ok::<(), Error>(())

@@ -109,7 +109,7 @@ impl Link {
         if state.is_closed {
             return None;
         }
-        state.newest.0 += 1;
+        state.newest.0 = state.newest.0.checked_add(1)?;
         let id = state.newest;
         state.tunnels.insert(id, TunnelState { owner: Some(owner), ..TunnelState::default() });
         self.send(&mut state, id, Frame::Open(session));

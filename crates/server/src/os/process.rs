@@ -90,6 +90,12 @@ pub fn usable_memory() -> u64 {
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
 }
 
+/// Maximum memory for one value, command or transaction of a file or a source, in bytes. The limits
+/// for clients do not apply to them, and the server needs at least two more copies.
+pub fn memory_for_input() -> u64 {
+    usable_memory() / 3
+}
+
 /// The limit of `ulimit -v` in bytes, if there is one.
 pub fn address_space() -> Option<u64> {
     getrlimit(Resource::As).current

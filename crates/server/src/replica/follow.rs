@@ -17,6 +17,7 @@ use super::round::Round;
 use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::config::Switch;
 use crate::dump_files::{Applier, Refused};
+use crate::os::process::memory_for_input;
 use crate::replay::{self, Duty};
 use crate::server::Server;
 use crate::value::append_only::{Commands, CommandsError};
@@ -231,7 +232,7 @@ impl<'r> Follower<'r> {
             master: self.master,
             number_in_cluster: (self.round.masters > 1).then_some(self.number),
             sent: position.offset,
-            commands: Commands::new(input, position.offset),
+            commands: Commands::new(input, position.offset).within(memory_for_input()),
             position,
         };
         stream.note_applied(stream.sent);

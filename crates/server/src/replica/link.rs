@@ -237,7 +237,9 @@ fn answer(reply: &str) -> Option<Answer> {
     match words.next()? {
         "+FULLRESYNC" => {
             let id = words.next()?.to_owned();
-            Some(Answer::Snapshot { id, offset: words.next()?.parse().ok()? })
+            // Signed as in Redis, so that the stream cannot overflow it.
+            let offset: i64 = words.next()?.parse().ok()?;
+            Some(Answer::Snapshot { id, offset: offset.try_into().ok()? })
         }
         "+CONTINUE" => Some(Answer::Rest { id: words.next().map(str::to_owned) }),
         _ => None,

@@ -10,6 +10,7 @@ use super::follow::{Failure, check, check_flush};
 use super::link::{Conversation, Input, Length};
 use crate::dump_files::{Refused, command_for};
 use crate::error::CommandError;
+use crate::os::process::memory_for_input;
 use crate::replacement::Loader;
 use crate::server::Server;
 use crate::session::staging::Staging;
@@ -30,7 +31,8 @@ pub(super) fn stage(
     let refused =
         |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
-    let (mut snapshot, mut counted) = (Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?, 0);
+    let snapshot = Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?;
+    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()), 0);
     while let Some(item) = snapshot.read()? {
         let offset = snapshot.offset();
         match check_key(&item).and_then(|()| command_for(item)) {

@@ -155,8 +155,9 @@ impl Following {
     /// Number of bytes of all streams that were applied here.
     pub fn offset(&self) -> Option<u64> {
         let masters = self.masters.lock();
-        let offsets = masters.iter().map(|master| master.status.lock().offset);
-        offsets.sum::<Option<u64>>().filter(|_| !masters.is_empty())
+        let mut offsets = masters.iter().map(|master| master.status.lock().offset);
+        let sum = offsets.try_fold(0_u64, |sum, offset| Some(sum.saturating_add(offset?)));
+        sum.filter(|_| !masters.is_empty())
     }
 }
 

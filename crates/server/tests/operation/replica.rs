@@ -89,6 +89,19 @@ fn run(client: &mut Connection, line: &str) -> Result<String, String> {
 }
 
 #[test]
+fn absurd_numbers_of_a_source_only_end_its_connection() {
+    for (offset, stream) in [(0, "*1\r\n$18446744073709551614\r\n"), (u64::MAX, SET_A)] {
+        let (service, (listener, port)) = (Service::start(&[]), source());
+        let mut user = client(&service);
+        run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
+        let (mut replica, _) = Replica::accept(&listener);
+        let header = format!("+FULLRESYNC {ID} {offset}\r\n${}\r\n", snapshot().len());
+        replica.send([header.as_bytes(), &snapshot(), stream.as_bytes()].concat());
+        assert_eq!(Replica::accept(&listener).1, "? -1");
+    }
+}
+
+#[test]
 fn a_redis_is_followed_until_its_clients_move_here() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();

@@ -131,6 +131,8 @@ pub struct Snapshot<R> {
     dialect: Dialect,
     has_checksum: bool,
     longest: usize,
+    /// Maximum memory for a value, in bytes.
+    memory: u64,
     role: Role,
     stream_database: u64,
     /// Number of keys with metadata of modules. They are reported together, at the end.
@@ -165,6 +167,7 @@ impl<R: BufRead> Snapshot<R> {
             dialect,
             has_checksum,
             longest,
+            memory: u64::MAX,
             role: Role::Alone,
             stream_database: 0,
             keys_with_metadata: 0,
@@ -180,6 +183,13 @@ impl<R: BufRead> Snapshot<R> {
     /// [`SnapshotError`].
     pub fn open_base(from: R, longest: usize) -> Result<Snapshot<R>, SnapshotError> {
         Ok(Snapshot { role: Role::Base, ..Snapshot::open(from, longest)? })
+    }
+
+    /// A value that needs more bytes of memory is [`TooLong`](Value::TooLong). Compressed elements
+    /// can take 2,000 times their length in the file.
+    pub fn within(self, memory: u64) -> Snapshot<R> {
+        let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
+        Snapshot { memory, longest, ..self }
     }
 
     /// What follows the end of the snapshot.
@@ -291,9 +301,14 @@ impl<R: BufRead> Snapshot<R> {
         self.input.keep(self.longest);
         pass(parts, &mut self.input)?;
         let Some(bytes) = self.input.kept() else { return Ok(Value::TooLong) };
+        let mut room = self.memory;
+        let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
         // Compressed strings become longer.
-        let mut reader = Reader::new(bytes, self.longest.saturating_mul(2));
+        let mut reader = Reader::charged(bytes, self.longest.saturating_mul(2), &mut take);
         let object = read::object(kind, &mut reader);
+        if reader.lacks_memory() {
+            return Ok(Value::TooLong);
+        }
         if let Some(ids) = object.as_ref().and_then(Object::producer_ids) {
             self.producers = (self.producers.0 + 1, self.producers.1 + ids);
         }
