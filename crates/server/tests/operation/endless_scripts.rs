@@ -110,11 +110,11 @@ fn a_shutdown_ends_a_transaction_without_its_effects() {
     let directory = tempfile::tempdir().unwrap();
     let options: &[&[&str]] = &[&["io-threads", "1"], &["busy-reply-threshold", "60000"]];
     let service = Service::start_with_redis_options(directory.path(), options);
-    let [mut user, mut loader, mut operator] = [(); 3].map(|()| Client::of(&service));
+    let [mut user, mut operator] = [(); 2].map(|()| Client::of(&service));
+    let loaded = user.ask("FUNCTION LOAD \"#!lua name=l\\nwhile true do end\"");
+    assert_error(&loaded, "FUNCTION LOAD timeout");
     user.begin(&["SET n 1", ENDLESS]);
     operator.await_script();
-    let loaded = loader.ask("FUNCTION LOAD \"#!lua name=l\\nwhile true do end\"");
-    assert_error(&loaded, "FUNCTION LOAD timeout");
     operator.send("SHUTDOWN NOSAVE");
     assert_eq!(operator.0.read(&mut [0]).unwrap(), 0);
     drop(service);
