@@ -15,10 +15,12 @@ use tokio::time::Instant;
 
 use super::Member;
 use crate::error::NodeError;
+use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::membership::saved_topology;
+use crate::peers::messages::PeerRequest;
 use crate::peers::requests::MAJORITY_TIMEOUT;
 use crate::reserved;
-use crate::tasks::spawn;
+use crate::tasks::{all, spawn};
 
 impl Member {
     /// Reads the topology whenever the meta group has applied an entry.
@@ -142,6 +144,22 @@ impl Member {
         }
         self.note_topology(topology.clone());
         Ok(topology)
+    }
+
+    /// Sends the known topology to the other nodes, and waits for the reachable ones. A node that
+    /// misses it gets it with the answer to its next heartbeat.
+    pub async fn broadcast_topology(self: &Arc<Self>) {
+        let Some(topology) = self.topology() else { return };
+        let request = Arc::new(PeerRequest::Adopt(topology.encode()));
+        let mut awaited = Vec::new();
+        for node in topology.nodes().map(|node| node.id).filter(|node| *node != self.id()) {
+            let (member, request) = (Arc::clone(self), Arc::clone(&request));
+            let sent = spawn(async move { member.ask(node, &request, FAILURE_TIMEOUT).await });
+            if self.known().is_reachable(node) {
+                awaited.push(sent);
+            }
+        }
+        all(awaited).await;
     }
 
     /// Whether the known topology has all changes from before the start of this node.

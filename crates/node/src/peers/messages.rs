@@ -74,6 +74,8 @@ pub enum PeerRequest {
     Profile,
     /// Asks a node to make its directory refuse releases before this cluster version.
     RequireVersion(ClusterVersion),
+    /// Gives a node a committed topology, encoded. It answers when the topology is in force.
+    Adopt(Vec<u8>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

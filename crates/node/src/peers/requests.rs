@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aryavarth_replication::{EntryId, Error, Group, Incarnation, Messages, PeerHandler};
-use aryavarth_topology::{META_GROUP, NodeId, ShardId};
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -226,11 +226,17 @@ impl Member {
             PeerRequest::RequireVersion(version) => {
                 finalization::require(self, version).map(|()| PeerResponse::Done)
             }
+            PeerRequest::Adopt(encoded) => self.adopt(&encoded).map(|()| PeerResponse::Done),
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
             }
         };
         answer.unwrap_or_else(|error| decline(&error))
+    }
+
+    fn adopt(&self, encoded: &[u8]) -> Result<(), NodeError> {
+        self.note_topology(Topology::decode(encoded)?);
+        Ok(())
     }
 
     async fn read_index(&self, shard: ShardId) -> Result<u64, NodeError> {
