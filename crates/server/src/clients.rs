@@ -156,6 +156,8 @@ pub struct Client {
     pub no_touch: AtomicBool,
     /// Whether the connection is closed, or must be.
     pub killed: AtomicBool,
+    /// A hash of the cluster-wide rules that it has last given its own user; 0 if there are none.
+    pub own_rules: AtomicU64,
     /// Total bytes received from it.
     pub received: AtomicU64,
     /// Total bytes sent to it.
@@ -282,6 +284,7 @@ impl Clients {
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             killed: AtomicBool::new(false),
+            own_rules: AtomicU64::new(0),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             commands: AtomicU64::new(0),

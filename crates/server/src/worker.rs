@@ -30,6 +30,7 @@ mod manual;
 mod messages;
 mod ready;
 mod requests;
+mod revoked;
 #[cfg(feature = "simulated-cluster")]
 mod simulated;
 mod subscriptions;

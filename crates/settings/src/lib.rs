@@ -52,7 +52,7 @@ pub use redis::{
 };
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
-pub use shared::shared_name;
+pub use shared::{Assignments, shared_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode,

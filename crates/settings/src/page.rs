@@ -51,20 +51,23 @@ In a [replicated server](replicated.md) or a [cluster](cluster.md), these comman
 | `ACL CLUSTER-DELUSER user [user …]` | as `ACL DELUSER`, also for users of the node's files |
 | `ACL CLUSTER-UNSETUSER user [user …]` | ends `CLUSTER-SETUSER` or `CLUSTER-DELUSER`: the node's own user applies again, if it has one |
 
-The reply means that the change is committed in the log of the meta group, which needs a majority. Reachable nodes apply it within
-about half a second. Other nodes apply it when they [return or join](security.md#cluster-wide-users).
+The reply means that the change is committed in the log of the meta group, which needs a majority, and that the reachable nodes have
+applied it. Other nodes apply it when they [return or join](security.md#cluster-wide-users). On a replicated server, plain `CONFIG SET`
+and `ACL` [change all nodes, too](replicated.md#users-and-settings).
 
-* **Precedence.** A cluster-wide value overrides the four places above. A later `CONFIG SET`, `ACL SETUSER` or `ACL DELUSER`
+* **Precedence.** A cluster-wide value overrides the four places above, also after a restart. A node warns if it hides one of its own users.
+* **In a sharded cluster**, a later `CONFIG SET`, `ACL SETUSER` or `ACL DELUSER`
   overrides it on one node, until that node restarts or the cluster-wide entry is set again or unset. `ACL LOAD` and `SIGHUP` also
-  return a user to its cluster-wide rules. `CONFIG REWRITE` and `ACL SAVE` do not save cluster-wide values.
-* **Refused** are invalid values, settings that are not live, paths, `admin-hosts`, passwords, and options of Redis without effect.
+  return a user to its cluster-wide rules. `CONFIG REWRITE` and `ACL SAVE` do not save cluster-wide values there.
+* **Refused** are invalid values, settings that are not live, and those that describe a machine: paths, the passwords of key files,
+  announced addresses, `admin-hosts`, `availability-zone`, `bind-source-addr`, `dbfilename`, `oom-score-adj*` and `socket-mark-id`.
   Instead of `requirepass`, use `ACL CLUSTER-SETUSER default resetpass >PASSWORD`.
 * **A node may be unable to apply a value**, such as a `maxclients` above its limit of open files. It logs `setting not applied`,
   and keeps its value. `aryavarth cluster status` shows [where nodes differ](cluster.md#differences-between-nodes).
 * **Keep your connection open** after you lower `maxclients` or `maxmemory-clients`. A restart does not undo a value that locks
   out all clients; only `CONFIG CLUSTER-UNSET` does.
-* **Size.** All entries together have at most 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry until
-  `ACL CLUSTER-UNSETUSER`.
+* **Size.** All entries together have at most 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry.
+  At the limit, a replicated server drops these entries, and its nodes take no users with new names from their files any more, except by `ACL LOAD`.
 * **Backups** contain neither settings nor users.
 ";
 

@@ -5,20 +5,45 @@ use super::live::{
 };
 use super::redis::GROUPS;
 use super::table::{Config, SETTINGS};
+use super::types::Switch;
+
+/// Live settings that describe a machine, besides paths and announced addresses.
+const OF_MACHINE: [&str; 7] = [
+    "admin-hosts",
+    "availability-zone",
+    "bind-source-addr",
+    "dbfilename",
+    "oom-score-adj",
+    "oom-score-adj-values",
+    "socket-mark-id",
+];
+
+/// The values that a command sets, by where a cluster keeps them. Names are never aliases.
+#[derive(Default)]
+pub struct Assignments {
+    /// Settings of all nodes.
+    pub shared: Vec<(&'static str, String)>,
+    /// Settings that describe a machine.
+    pub local: Vec<(&'static str, String)>,
+    /// The value of `requirepass`. A cluster stores it as a rule of the user `default`.
+    pub password: Option<String>,
+}
+
+fn describes_machine(name: &str) -> bool {
+    ["-file", "-file-pass", "-dir"].iter().any(|end| name.ends_with(end))
+        || name.contains("-announce-")
+        || OF_MACHINE.contains(&name)
+}
 
 /// Why a setting cannot be cluster-wide, if so. `name` is its own name, not an alias.
 fn obstacle(name: &str) -> Option<&'static str> {
     let target = Target::find(name)?;
     if name == "requirepass" {
-        Some("the cluster stores no passwords: use ACL CLUSTER-SETUSER default resetpass >PASSWORD")
-    } else if is_secret(name.as_bytes()) {
-        Some("the cluster stores no passwords: set it on each node")
+        Some("it belongs to a user: use ACL CLUSTER-SETUSER default resetpass >PASSWORD")
     } else if target.is_fixed() {
         Some("it is read only at the start: set it on each node")
-    } else if name.ends_with("-file") || matches!(name, "admin-hosts" | "dbfilename") {
+    } else if describes_machine(name) {
         Some("paths and addresses belong to one node: set it on each node")
-    } else if !names_with_effect().any(|known| known == name) {
-        Some("it has no effect on this server")
     } else {
         None
     }
@@ -43,44 +68,68 @@ pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
 }
 
 impl Config {
-    /// The values of all settings that can be cluster-wide.
+    /// The values in which nodes should agree, without secrets.
     pub fn shareable(&self) -> impl Iterator<Item = (&'static str, String)> {
         let names = names_with_effect().filter(|name| obstacle(name).is_none());
-        names.filter_map(|name| Some((name, Target::find(name)?.show(self))))
+        names.filter(|name| !is_secret(name.as_bytes())).map(|name| (name, self.shown(name)))
     }
 
-    /// The names and values that the cluster stores for the arguments of a command.
+    /// The value of a setting, as `CONFIG GET` shows it; empty if the name is unknown.
+    pub fn shown(&self, name: &str) -> String {
+        Target::find(name).map(|target| target.show(self)).unwrap_or_default()
+    }
+
+    /// What `CONFIG SET` would change. Nothing changes yet.
     ///
     /// # Errors
-    /// As [`shared_name`], and if `CONFIG SET` would refuse a value.
+    /// If `CONFIG SET` would refuse a name or a value.
+    pub fn assignments(&self, pairs: &[(&[u8], &[u8])]) -> Result<Assignments, SetError> {
+        let targets = resolve(pairs, self)?;
+        let after = amended(self, &targets)?;
+        let mut assignments = Assignments::default();
+        for (_, target, _) in targets.iter().filter(|(_, target, _)| !target.is_fixed()) {
+            let value = after.shown(target.changes());
+            match target.changes() {
+                "requirepass" => assignments.password = Some(value),
+                name if describes_machine(name) => assignments.local.push((name, value)),
+                name => assignments.shared.push((name, value)),
+            }
+        }
+        Ok(assignments)
+    }
+
+    /// The names and values that the cluster stores for the arguments of `CONFIG CLUSTER-SET`.
+    ///
+    /// # Errors
+    /// As [`shared_name`] and [`assignments`](Config::assignments).
     pub fn to_shared(
         &self,
         pairs: &[(&[u8], &[u8])],
     ) -> Result<Vec<(&'static str, String)>, SetError> {
-        let names: Vec<&str> =
-            pairs.iter().map(|(name, _)| shared_name(name)).collect::<Result<_, _>>()?;
-        let after = amended(self, &resolve(pairs, self)?)?;
-        Ok(after.shareable().filter(|(name, _)| names.contains(name)).collect())
+        pairs.iter().try_for_each(|(name, _)| shared_name(name).map(drop))?;
+        Ok(self.assignments(pairs)?.shared)
     }
 }
 
 impl LiveConfig {
-    /// Changes a setting for the cluster, so that `CONFIG REWRITE` does not save it. Returns the
-    /// value before.
+    /// Changes settings for the cluster: all, or none. `CONFIG REWRITE` saves them only on a
+    /// replicated server, where they are the result of `CONFIG SET`.
     ///
     /// # Errors
     /// As [`set`](LiveConfig::set) and [`shared_name`].
     pub fn set_shared(
         &self,
-        name: &str,
-        value: &str,
+        pairs: &[(&[u8], &[u8])],
         act: impl FnOnce(&Changes) -> Result<(), Declined>,
-    ) -> Result<String, SetError> {
-        let name = shared_name(name.as_bytes())?;
+    ) -> Result<Changes, SetError> {
+        pairs.iter().try_for_each(|(name, _)| shared_name(name).map(drop))?;
         let mut changed = self.changed.lock();
-        let changes = self.change(&[(name.as_bytes(), value.as_bytes())], act)?;
-        changed.remove(name);
-        Ok(Target::find(name).map(|target| target.show(&changes.before)).unwrap_or_default())
+        let changes = self.change(pairs, act)?;
+        match changes.after.replicated {
+            Switch::Yes => changed.extend(&changes.names),
+            Switch::No => changed.retain(|name| !changes.set.contains(name)),
+        }
+        Ok(changes)
     }
 }
 
@@ -103,17 +152,16 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_one_node_secrets_and_invalid_values_are_refused() {
+    fn settings_of_one_node_and_invalid_values_are_refused() {
         for (name, value, why) in [
             ("port", "6379", "only at the start"),
             ("cluster-announce-ip", "10.0.0.1", "only at the start"),
             ("tls-key-file", "a.key", "one node"),
             ("tls-client-key-file", "a.key", "one node"),
             ("requirepass", "x", "ACL CLUSTER-SETUSER"),
-            ("primaryauth", "x", "no passwords"),
-            ("sentinel-password", "x", "no passwords"),
+            ("tls-key-file-pass", "x", "one node"),
+            ("slave-announce-ip", "10.0.0.1", "one node"),
             ("dbfilename", "a.rdb", "belong to one node"),
-            ("rdbcompression", "no", "no effect"),
             ("maxclients", "0", "between 1 and"),
             ("user", "alice on", "Unknown option"),
         ] {
@@ -127,16 +175,16 @@ mod tests {
     fn each_shown_value_can_be_set_again() {
         let live = LiveConfig::new(Config::default(), &Sources::default());
         for (name, value) in Config::default().shareable() {
-            assert_eq!(live.set_shared(name, &value, |_| Ok(())), Ok(value), "{name}");
+            live.set_shared(&[(name.as_bytes(), value.as_bytes())], |_| Ok(())).unwrap();
         }
         assert!(live.current().shareable().eq(Config::default().shareable()));
     }
 
     #[test]
-    fn a_cluster_wide_value_is_not_saved_to_the_file() {
+    fn a_value_of_a_sharded_cluster_is_not_saved_to_the_file() {
         let live = LiveConfig::new(Config::default(), &Sources::default());
         live.set(&[(b"timeout", b"5")], |_| Ok(())).unwrap();
-        assert_eq!(live.set_shared("timeout", "7", |_| Ok(())).unwrap(), "5");
+        live.set_shared(&[(b"timeout", b"7")], |_| Ok(())).unwrap();
         assert!(live.changed.lock().is_empty());
     }
 }

@@ -175,8 +175,8 @@ settings! {
         /// Whether the server is a node of a replicated server: nodes that behave as one Redis, without
         /// slots; implies `cluster`
         "replicated" replicated: Switch = Switch::No, Restart;
-        /// Whether this node applies the values of `CONFIG CLUSTER-SET`; switch it off if one of them
-        /// locks out all clients
+        /// Whether this node applies cluster-wide settings, and hides the users that the cluster does
+        /// not know; switch it off to end a lockout
         "cluster-wide-settings" cluster_wide_settings: Switch = Switch::Yes, Restart;
         /// Address at which other nodes reach this node, and from which it connects to them;
         /// `--peer-addr` is the same

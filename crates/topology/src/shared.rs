@@ -1,6 +1,6 @@
 //! The cluster-wide settings and users, as the topology stores them and as nodes compare them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,11 @@ pub struct Shared {
     pub settings: BTreeMap<String, Entry<String>>,
     /// The line of each user as in `ACL LIST`, with digests of passwords; `None` for a deleted user.
     pub users: BTreeMap<String, Entry<Option<String>>>,
+    /// The only users without an entry that nodes may take from their own files; `None` for all.
+    /// With this list, a deleted user needs no entry.
+    pub own_users: Option<BTreeSet<String>>,
+    /// The epoch of the last `ACL SAVE`. A node writes its `aclfile` when this changes.
+    pub users_saved: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

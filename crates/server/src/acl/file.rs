@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::SetUserError;
 use super::selector::has_spaces;
+use super::shared::Saved;
 use super::store::{AclStore, DEFAULT, UserSet};
 use super::user::{User, UserId, lossy};
 use crate::config::replace;
@@ -68,9 +69,7 @@ impl AclStore {
     /// As [`load`](AclStore::load), but if the file has no line for the user `default`, that user
     /// gets `password`.
     pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
-        let text = read(path).map_err(|error| FileError::Io(path.to_owned(), error))?;
-        let parsed = parse(&text, self.commands);
-        let mut users = parsed.map_err(|errors| FileError::Lines(path.to_owned(), errors))?;
+        let mut users = self.read_file(path)?;
         match password {
             // The file takes precedence over the password, as in Redis.
             _ if users.contains(DEFAULT) => {}
@@ -81,10 +80,16 @@ impl AclStore {
         Ok(())
     }
 
-    /// Writes the node's own users to a file: `ACL SAVE`. After an error the file is as it was.
-    pub fn save(&self, path: &Path) -> Result<(), FileError> {
+    /// The users of a file. The store does not change.
+    pub fn read_file(&self, path: &Path) -> Result<UserSet, FileError> {
+        let text = read(path).map_err(|error| FileError::Io(path.to_owned(), error))?;
+        parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
+    }
+
+    /// Writes users to a file: `ACL SAVE`. After an error the file is as it was.
+    pub fn save(&self, path: &Path, saved: Saved) -> Result<(), FileError> {
         let _writing = self.writing();
-        let mut text = self.own_lines().join(&b'\n');
+        let mut text = self.saved_lines(saved).join(&b'\n');
         text.push(b'\n');
         replace(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
     }

@@ -43,6 +43,6 @@ pub use failures::FailedLogins;
 pub use file::{FileError, LineError};
 pub use log::{AclLog, LogContext, LogEntry, LogEvent, Reason};
 pub use password::{GenerateError, PasswordDigest, generate_password};
-pub use shared::Basis;
+pub use shared::{Basis, Saved, Update};
 pub use store::{AclStore, DeleteDefaultError, Login, UserSet, WrongPassword};
 pub use user::{SelectorDescription, User, UserDescription};

@@ -1,13 +1,14 @@
 //! Cluster-wide users. Each hides the node's own user of that name, which is kept for the node's
 //! files, and for the time when the cluster no longer defines that name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::error::SetUserError;
+use super::password::PasswordDigest;
 use super::selector::has_spaces;
 use super::store::{AclStore, DEFAULT, UserSet};
-use super::user::{User, UserId};
+use super::user::{User, UserId, lossy};
 
 /// `None` stands for a user that does not exist.
 #[derive(Clone, Debug)]
@@ -24,13 +25,47 @@ pub enum Basis {
     Existing(Arc<User>),
 }
 
+/// What has happened to the cluster's entry for a name.
+pub enum Update {
+    Unchanged,
+    /// The user has new rules, and keeps its connections.
+    Changed(User),
+    /// The user was deleted and created again.
+    Recreated(User),
+    Deleted,
+}
+
+/// Which users a node writes to its files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Saved {
+    /// Its own ones, even if the cluster hides them.
+    Own,
+    InForce,
+}
+
 impl UserSet {
     /// Lets cluster-wide users hide those of a set that was read from a file.
-    pub(super) fn cover(&mut self, shared: SharedUsers) {
-        for (name, Layers { shared, .. }) in shared {
-            let own = self.put(&name, shared.clone());
-            self.shared.insert(name, Layers { shared, own });
+    pub(super) fn cover(&mut self, before: &UserSet) {
+        for (name, Layers { shared, .. }) in &before.shared {
+            let own = self.put(name, shared.clone());
+            self.shared.insert(name.clone(), Layers { shared: shared.clone(), own });
         }
+        self.admit_only(before.admitted.clone());
+    }
+
+    /// Hides the node's own users that are not in the list.
+    fn admit_only(&mut self, admitted: Option<BTreeSet<String>>) {
+        self.admitted = admitted;
+        let own = self.by_name.keys().filter(|name| !self.shared.contains_key(*name));
+        for name in own.filter(|name| !self.admits(name)).cloned().collect::<Vec<_>>() {
+            let own = self.put(&name, None);
+            self.shared.insert(name, Layers { shared: None, own });
+        }
+    }
+
+    fn admits(&self, name: &[u8]) -> bool {
+        let is_in = |names: &BTreeSet<String>| names.contains(&*String::from_utf8_lossy(name));
+        name == DEFAULT || self.admitted.as_ref().is_none_or(is_in)
     }
 
     /// A user of the node, even if a cluster-wide one hides it.
@@ -62,6 +97,8 @@ impl AclStore {
             Basis::New => self.new_user(name),
             Basis::Existing(user) => User::clone(&user),
         };
+        // A stored line does not say what `reset` grants.
+        user.starts_with_channels = self.grants_channels();
         user.apply_all(rules, self.commands)?;
         Ok(user)
     }
@@ -74,33 +111,83 @@ impl AclStore {
         Ok(user)
     }
 
-    /// Puts a cluster-wide user in force; `None` deletes the user, unless it is `default`.
-    pub fn set_shared(&self, name: &[u8], user: Option<User>) {
-        let shared = user.or_else(|| (name == DEFAULT).then(|| User::powerless(name)));
-        let shared = shared.map(Arc::new);
+    /// Puts the cluster's users in force, in one step. `entries` has all names that the cluster defines.
+    /// Other names get the node's own user, unless there is a list `admitted` that lacks them.
+    pub fn set_shared(&self, entries: BTreeMap<&[u8], Update>, admitted: Option<BTreeSet<String>>) {
         self.change(|users| {
-            let own = users.own(name).cloned();
-            self.put_with_id(users, name, shared.clone());
-            users.shared.insert(name.into(), Layers { shared, own });
-        });
-    }
-
-    /// Puts the node's own user of this name in force again, if it has one.
-    pub fn unset_shared(&self, name: &[u8]) {
-        self.change(|users| {
-            if let Some(layers) = users.shared.remove(name) {
-                self.put_with_id(users, name, layers.own);
+            if users.admitted != admitted {
+                // Users with an entry are hidden by that entry, and keep their connections.
+                for name in entries.keys() {
+                    let own = users.own(name).cloned();
+                    users.shared.entry((*name).into()).or_insert(Layers { shared: None, own });
+                }
+                users.admit_only(admitted);
             }
+            for (name, layers) in std::mem::take(&mut users.shared) {
+                if entries.contains_key(&*name) {
+                    users.shared.insert(name, layers);
+                } else if layers.own.is_none() || users.admits(&name) {
+                    self.put_with_id(users, &name, layers.own);
+                } else {
+                    users.put(&name, None);
+                    users.shared.insert(name, Layers { shared: None, ..layers });
+                }
+            }
+            entries.into_iter().for_each(|(name, update)| self.update(users, name, update));
         });
     }
 
-    /// As [`lines`](AclStore::lines), for the node's files: without cluster-wide users.
-    pub fn own_lines(&self) -> Vec<Vec<u8>> {
+    fn update(&self, users: &mut UserSet, name: &[u8], update: Update) {
+        let own = users.own(name).cloned();
+        let shared = match update {
+            Update::Unchanged => return,
+            Update::Changed(user) => Some(user),
+            Update::Recreated(user) => {
+                users.put(name, None);
+                Some(user)
+            }
+            Update::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
+        };
+        let shared = shared.map(Arc::new);
+        self.put_with_id(users, name, shared.clone());
+        users.shared.insert(name.into(), Layers { shared, own });
+    }
+
+    /// Whether the cluster defines the user `default`.
+    pub fn is_default_shared(&self) -> bool {
+        self.read(|users| users.shared.contains_key(DEFAULT))
+    }
+
+    /// The names of the node's own users that the cluster has deleted, or defines with other rules.
+    pub fn overridden(&self) -> Vec<String> {
+        let line = |user: &Option<Arc<User>>| user.as_deref().map(User::line);
+        self.read(|users| {
+            let differs = |it: &Layers| it.own.is_some() && line(&it.own) != line(&it.shared);
+            let found = users.shared.iter().filter(|(_, layers)| differs(layers));
+            found.map(|(name, _)| lossy(name)).collect()
+        })
+    }
+
+    /// As [`lines`](AclStore::lines), for the node's files.
+    pub fn saved_lines(&self, saved: Saved) -> Vec<Vec<u8>> {
+        self.saved(saved).users().map(User::line).collect()
+    }
+
+    /// Whether this is the only password of the user `default`.
+    pub fn is_default_password(&self, saved: Saved, password: &[u8]) -> bool {
+        let only = PasswordDigest::of(password).to_string();
+        let users = self.saved(saved);
+        users.by_name.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
+    }
+
+    fn saved(&self, saved: Saved) -> UserSet {
         let mut users = self.read(UserSet::clone);
-        for (name, layers) in std::mem::take(&mut users.shared) {
-            users.put(&name, layers.own);
+        if saved == Saved::Own {
+            for (name, layers) in std::mem::take(&mut users.shared) {
+                users.put(&name, layers.own);
+            }
         }
-        users.by_name.values().map(|user| user.line()).collect()
+        users
     }
 
     /// Keeps the id of an existing user, so that its connections stay open.
@@ -138,18 +225,18 @@ mod tests {
         load(&acl);
         let own = acl.lines();
         let mut login = acl.authenticate(b"alice", b"own").unwrap();
-        acl.set_shared(b"alice", acl.draft(b"alice", Basis::New, &["on", ">shared"]).ok());
-        acl.set_shared(b"bob", None);
+        let alice = acl.draft(b"alice", Basis::New, &["on", ">shared"]).unwrap();
+        let entries = [(&b"alice"[..], Update::Changed(alice)), (b"bob", Update::Deleted)];
+        acl.set_shared(entries.into(), None);
         for _ in 0..2 {
             assert!(login.user(&acl).is_some());
             assert!(acl.authenticate(b"alice", b"shared").is_ok());
             assert!(acl.authenticate(b"alice", b"own").is_err());
             assert!(acl.get(b"bob").is_none());
-            assert_eq!(acl.own_lines(), own);
+            assert_eq!(acl.saved_lines(Saved::Own), own);
             load(&acl);
         }
-        acl.unset_shared(b"alice");
-        acl.unset_shared(b"bob");
+        acl.set_shared(BTreeMap::new(), None);
         assert_eq!(acl.lines(), own);
     }
 }

@@ -1,6 +1,6 @@
 //! The users, shared between threads, and the logins of connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,12 +25,14 @@ pub struct UserSet {
     pub(super) by_name: BTreeMap<Box<[u8]>, Arc<User>>,
     /// The names that the cluster defines.
     pub(super) shared: SharedUsers,
+    /// The only own users that the cluster admits; `None` for all.
+    pub(super) admitted: Option<BTreeSet<String>>,
 }
 
 impl UserSet {
     /// For users that are read from a file.
     pub(super) fn empty() -> UserSet {
-        UserSet { by_name: BTreeMap::new(), shared: SharedUsers::new() }
+        UserSet { by_name: BTreeMap::new(), shared: SharedUsers::new(), admitted: None }
     }
 
     pub(super) fn contains(&self, name: &[u8]) -> bool {
@@ -48,6 +50,10 @@ impl UserSet {
 
     pub(super) fn insert(&mut self, user: User) {
         self.by_name.insert(user.name().into(), Arc::new(user));
+    }
+
+    pub fn users(&self) -> impl Iterator<Item = &User> {
+        self.by_name.values().map(Arc::as_ref)
     }
 
     pub fn len(&self) -> usize {
@@ -184,13 +190,6 @@ impl AclStore {
         });
     }
 
-    /// Whether this is the only password of the node's own user `default`.
-    pub fn is_default_password(&self, password: &[u8]) -> bool {
-        let only = PasswordDigest::of(password).to_string();
-        let own = self.read(|users| users.own(DEFAULT).cloned());
-        own.is_some_and(|user| user.description().passwords == [only])
-    }
-
     /// `ACL DELUSER`: returns the number of deleted users.
     pub fn delete_users<N: AsRef<[u8]>>(&self, names: &[N]) -> Result<usize, DeleteDefaultError> {
         if names.iter().any(|name| name.as_ref() == DEFAULT) {
@@ -209,7 +208,7 @@ impl AclStore {
             set.insert(default_user(self.commands));
         }
         self.change(|users| {
-            set.cover(std::mem::take(&mut users.shared));
+            set.cover(users);
             for (name, user) in &mut set.by_name {
                 let known = users.by_name.get(name).map(|known| known.id);
                 Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
@@ -255,10 +254,14 @@ impl AclStore {
 
     pub(super) fn new_user(&self, name: &[u8]) -> User {
         let user = User::new(self.new_id(), name);
-        match self.grants_channels.load(Ordering::Relaxed) {
+        match self.grants_channels() {
             true => user.with_channels(),
             false => user,
         }
+    }
+
+    pub(super) fn grants_channels(&self) -> bool {
+        self.grants_channels.load(Ordering::Relaxed)
     }
 
     pub(super) fn new_id(&self) -> UserId {
@@ -313,6 +316,12 @@ impl Login {
 
     pub fn password(&self) -> Option<&PasswordDigest> {
         self.password.as_ref()
+    }
+
+    /// Whether the user, as it was last seen, still accepts the password of this login.
+    pub fn has_valid_password(&self) -> bool {
+        self.user.needs_no_password()
+            || self.password.as_ref().is_some_and(|digest| self.user.has_password(digest))
     }
 
     fn renew(&mut self, store: &AclStore) -> bool {

@@ -305,12 +305,12 @@ fn a_file_keeps_the_users() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("users.acl");
     let store = alice("on >p ~a +get (+set ~b)");
-    store.save(&path).unwrap();
+    store.save(&path, super::Saved::Own).unwrap();
     let other = AclStore::new(registry::specs());
     other.load(&path).unwrap();
     assert_eq!(other.lines(), store.lines());
     store.set_user(b"bob", &["on"]).unwrap();
-    store.save(&path).unwrap();
+    store.save(&path, super::Saved::Own).unwrap();
     other.load(&path).unwrap();
     assert_eq!(other.lines(), store.lines());
     assert_eq!(directory.path().read_dir().unwrap().count(), 1, "no temporary file stays");

@@ -22,7 +22,7 @@ pub struct User {
     root: Selector,
     selectors: Vec<Selector>,
     /// Whether it may use all channels unless a rule says otherwise: `acl-pubsub-default`.
-    starts_with_channels: bool,
+    pub(super) starts_with_channels: bool,
     /// Whether the root selector allows everything. Checked first.
     unrestricted: bool,
     /// Whether every command that the user may run may open every key.

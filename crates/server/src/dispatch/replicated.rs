@@ -133,7 +133,7 @@ impl<'s> Router<'s> {
             (Tie::None, _) => leadership.term().map_or(Tie::None, Tie::Greeted),
             (tie, _) => tie,
         };
-        // `ACL SETUSER` and `CONFIG SET` may have given the leader users that this node lacks.
+        // The leader may have users that this node lacks: newer ones, or those of its own file.
         if matches!(spec.id, CommandId::AUTH | CommandId::HELLO)
             && let Some(leader) = leadership.other_leader()
             && is_wrong_login(self.server, spec, args)

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use crate::cluster::NodeError;
+use crate::config::SetError;
 use crate::value::integer;
 use crate::write_path::BatchError;
 
@@ -39,6 +40,12 @@ pub enum CommandError {
     /// The store could not be read.
     #[error("IOERR {0}")]
     Store(#[from] aryavarth::Error),
+}
+
+impl From<SetError> for CommandError {
+    fn from(error: SetError) -> CommandError {
+        CommandError::new(error.to_string())
+    }
 }
 
 impl CommandError {

@@ -44,6 +44,8 @@ pub enum Message {
     Refill(ClientId),
     /// Close this client's connection.
     Kill(ClientId),
+    /// The cluster-wide users have changed.
+    CheckLogins,
     /// Messages for subscribers.
     Deliver(Vec<Delivery>),
     /// Retry commands that wait.

@@ -78,7 +78,7 @@ fn arguments(command: &str, args: Args<'_>) -> String {
             "acl|setuser" | "acl|cluster-setuser" if number > 2 => {
                 matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!'))
             }
-            "config|set" => number % 2 == 1 && is_secret(&args[number - 1]),
+            "config|set" | "config|cluster-set" => number % 2 == 1 && is_secret(&args[number - 1]),
             _ => false,
         };
         match word.split_at_checked(MAX_BYTES) {

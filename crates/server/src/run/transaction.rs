@@ -11,6 +11,7 @@
 mod long;
 mod role_change;
 mod scripted;
+mod shared_change;
 
 pub(crate) use self::long::is_long;
 
@@ -96,6 +97,13 @@ pub(crate) fn run(
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
     if !transaction.has_errors && cx.turn.source != Source::Follower && is_long(&transaction) {
+        return long::start(cx, transaction, resolver, reply);
+    }
+    if !transaction.has_errors
+        && shared_change::is_shared_change(cx.server(), &transaction)
+        && !role_change::is_role_change(&transaction)
+    {
+        shared_change::admit(&transaction).inspect_err(|_| forget_watched(cx))?;
         return long::start(cx, transaction, resolver, reply);
     }
     if !transaction.has_errors && transaction.may_write() {

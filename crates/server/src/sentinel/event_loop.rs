@@ -83,6 +83,7 @@ impl EventLoop {
             self.server.config.current().sentinel_port
         );
         let mut events = Events::with_capacity(256);
+        let mut password = self.server.config.current().sentinel_password.clone();
         while !self.due.contains_key(&STOP) {
             match self.poll.poll(&mut events, self.timeout()) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
@@ -91,6 +92,11 @@ impl EventLoop {
                 _ => self.due.extend(events.iter().map(|event| (event.token(), Duration::ZERO))),
             }
             let config = self.server.config.current();
+            if password != config.sentinel_password {
+                // This port has no `CLIENT KILL` for the logins with the old password.
+                password = config.sentinel_password.clone();
+                self.connections.clear();
+            }
             let overview = self.server.cluster.as_ref().map(Overview::of).unwrap_or_default();
             let changes = self.announcer.advance(&overview, &config.sentinel_name);
             if !changes.is_empty() {

@@ -26,7 +26,7 @@ impl Server {
     /// The setting that cannot be applied. Nothing has changed then.
     pub fn reconfigure(&self, changes: &Changes) -> Result<(), Declined> {
         let tls = load_tls(changes)?;
-        room_for_clients(changes)?;
+        room_for_clients(&changes.before, changes.after.maxclients)?;
         self.renew_certificates_of_peers(changes)?;
         if let Some(loaded) = tls {
             self.tls.replace(&changes.after, loaded);
@@ -103,10 +103,11 @@ fn declined(problem: TlsProblem) -> Declined {
     Declined { setting: problem.setting, why: problem.to_string() }
 }
 
-fn room_for_clients(changes: &Changes) -> Result<(), Declined> {
-    let sentinel = u64::from(changes.after.sentinel_connections());
-    let wanted = u64::from(changes.after.maxclients) + sentinel;
-    if !changes.differ(|config| config.maxclients) || process::make_room(wanted) == wanted {
+/// Raises the limit of open files for `maxclients`.
+pub(super) fn room_for_clients(before: &Config, maxclients: u32) -> Result<(), Declined> {
+    let sentinel = u64::from(before.sentinel_connections());
+    let wanted = u64::from(maxclients) + sentinel;
+    if maxclients == before.maxclients || process::make_room(wanted) == wanted {
         return Ok(());
     }
     let most = process::make_room(wanted).saturating_sub(sentinel);

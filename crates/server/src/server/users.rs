@@ -6,7 +6,7 @@
 //! ```
 
 use super::Server;
-use crate::acl::AclStore;
+use crate::acl::{AclStore, Saved};
 use crate::clients::ClientId;
 use crate::config::{Config, Place, UserLine, warn_if_public};
 use crate::error::{Error, Result};
@@ -20,7 +20,25 @@ impl Server {
         // Otherwise a password that is set meanwhile would be lost.
         self.config.hold(|config| load(&self.acl, config))?;
         self.close_orphans(None);
+        self.warn_of_overridden_users();
         Ok(())
+    }
+
+    /// An operator who has changed a password in a file must learn that this has no effect.
+    pub(crate) fn warn_of_overridden_users(&self) {
+        let users = self.acl.overridden().join(" ");
+        if !users.is_empty() {
+            tracing::warn!(
+                users,
+                "the cluster overrides these users of the node's settings, also `requirepass` for \
+                 `default`: change them with ACL commands, or release them with ACL CLUSTER-UNSETUSER"
+            );
+        }
+    }
+
+    /// The users that `ACL SAVE` and `CONFIG REWRITE` write.
+    pub(crate) fn saved_users(&self) -> Saved {
+        if self.replicated.is_some() { Saved::InForce } else { Saved::Own }
     }
 
     /// Closes the connections of deleted users, except for that of `spared`.

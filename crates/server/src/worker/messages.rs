@@ -49,6 +49,10 @@ impl Worker {
                         connections.end(token, "killed");
                     }
                 }
+                Message::CheckLogins => {
+                    connections.close_revoked();
+                    self.subscription_check.begin(connections);
+                }
                 Message::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
                 Message::Resume => self.acceptor.accept_all(connections),
                 Message::Stop => self.stop(),

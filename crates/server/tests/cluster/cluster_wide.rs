@@ -1,5 +1,7 @@
 //! Cluster-wide settings and users: they reach nodes that run, return, and join.
 
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 
 use crate::client::Connection;
@@ -7,12 +9,15 @@ use crate::nodes::{Cluster, TIMEOUT};
 use crate::replicated::{ask, await_that, connect, expect, roles, shown};
 
 const USERS: &str = "user default on nopass ~* &* +@all\nuser bob on >old ~* +@all\n";
-const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+pub const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// The start of the SHA-256 digest of the password `hunter2`.
 const DIGEST: &str = "f52fbd32b2b3b86f";
 
 /// Three nodes with `timeout` 100 and the user `bob`.
-fn start(settings: &'static [&'static str], shards: Option<u16>) -> (Cluster, tempfile::TempDir) {
+pub fn start(
+    settings: &'static [&'static str],
+    shards: Option<u16>,
+) -> (Cluster, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::plan(3, shards).with(settings);
     for node in 0..3 {
@@ -24,7 +29,7 @@ fn start(settings: &'static [&'static str], shards: Option<u16>) -> (Cluster, te
 }
 
 /// Asks the node itself, also if it is a follower of a replicated server.
-fn ask_node(cluster: &Cluster, node: usize, line: &str) -> String {
+pub fn ask_node(cluster: &Cluster, node: usize, line: &str) -> String {
     let mut connection = connect(cluster, node);
     ask(&mut connection, "READONLY");
     ask(&mut connection, line)
@@ -36,7 +41,7 @@ fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
 }
 
 /// Sends a command again while the meta group elects a leader.
-fn change(cluster: &Cluster, node: usize, line: &str) -> String {
+pub fn change(cluster: &Cluster, node: usize, line: &str) -> String {
     let mut reply = String::new();
     await_that(line, || {
         reply = ask_node(cluster, node, line);
@@ -46,7 +51,7 @@ fn change(cluster: &Cluster, node: usize, line: &str) -> String {
 }
 
 /// Starts a node, and connects as soon as its port is open.
-fn first_connection(cluster: &mut Cluster, node: usize) -> Connection {
+pub fn first_connection(cluster: &mut Cluster, node: usize) -> Connection {
     cluster.start_process(node);
     let mut connection = None;
     await_that("the node does not listen", || {
@@ -133,7 +138,7 @@ fn refuse_what_cannot_be_shared(cluster: &Cluster) {
     for (line, why) in [
         ("CONFIG CLUSTER-SET timeout 5 maxclients 0", "between 1 and"),
         ("CONFIG CLUSTER-SET tls-key-file a.key", "belong to one node"),
-        ("CONFIG CLUSTER-SET requirepass hunter2", "stores no passwords"),
+        ("CONFIG CLUSTER-SET requirepass hunter2", "belongs to a user"),
         ("ACL CLUSTER-SETUSER eve on +nothing", "Unknown command"),
         ("ACL CLUSTER-DELUSER bob default", "cannot be removed"),
         (&large, "at most 128 KiB"),
@@ -240,4 +245,22 @@ fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
     assert_ne!(ask_node(&cluster, follower, "CONFIG GET maxclients"), "[maxclients 1]");
     assert_eq!(change(&cluster, follower, "CONFIG CLUSTER-UNSET maxclients"), "1");
     await_that("the leader admits no client", || answers(&cluster));
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_restarted_node_without_a_leader_waits_two_seconds_or_five_with_entries() {
+    let (mut cluster, _directory) = start(&["--replicated"], None);
+    for (seconds, login) in [(2, "OK"), (5, REFUSED)] {
+        (0..3).for_each(|node| cluster.kill(node));
+        let started = Instant::now();
+        let mut connection = first_connection(&mut cluster, 0);
+        let listening = Instant::now();
+        expect(&mut connection, &[("AUTH bob old", login)]);
+        assert!(started.elapsed() >= Duration::from_secs(seconds));
+        assert!(listening.elapsed() < Duration::from_secs(seconds + 3));
+        (1..3).for_each(|node| cluster.run(node));
+        cluster.await_whole();
+        change(&cluster, 0, "ACL DELUSER bob");
+    }
 }

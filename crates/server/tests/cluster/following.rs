@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 use crate::client::{Client, Outcome};
+use crate::cluster_wide::ask_node;
 use crate::nodes::{Cluster, Single, send_signal};
 use crate::replicated::{ask, await_that, connect, expect, roles, shown, start};
 
@@ -45,7 +46,10 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
     let [leader, follower, _] = roles(&cluster);
     source.ask("RPUSH list a");
     expect(&mut connect(&cluster, leader), &[("SET old 1", "OK")]);
-    migrate(&cluster, follower, &[source.site.address(0), "--replace"]);
+    source.ask("ACL SETUSER mover on >pw ~* &* +@all");
+    expect(&mut connect(&cluster, leader), &[("ACL SETUSER mover", "OK")]);
+    let url = format!("redis://mover:pw@{}", source.site.address(0));
+    migrate(&cluster, follower, &[&url, "--replace"]);
     for node in 0..3 {
         let mut client = connect(&cluster, node);
         await_that("it loads", || ask(&mut client, "EXISTS old list") == "1");
@@ -57,7 +61,9 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
     source.ask("SET brief 1 PX 100");
     await_that("no node follows", || reply(&cluster, "LRANGE renamed 0 -1") == "[a b]");
     cluster.run(leader);
+    assert_eq!(ask_node(&cluster, leader, "CONFIG GET masterauth"), "[masterauth pw]");
     migrate(&cluster, leader, &["finish"]);
+    assert_eq!(ask_node(&cluster, leader, "CONFIG GET masterauth"), "[masterauth ]");
     assert_eq!(reply(&cluster, "SET new 1 PX 100"), "OK");
     await_that("its clock stands still", || reply(&cluster, "EXISTS new brief") == "0");
     assert!(source.ask("SET a 1").starts_with("NOREPLICAS"));

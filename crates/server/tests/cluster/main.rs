@@ -43,6 +43,8 @@ mod redis_names;
 mod replacement;
 mod replicas;
 mod replicated;
+mod replicated_users;
+mod revocations;
 mod rolled_back_disks;
 mod rolling_restarts;
 mod scans;

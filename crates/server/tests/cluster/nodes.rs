@@ -192,7 +192,9 @@ impl Cluster {
     pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
         let mut command = Command::new(&self.program);
         command
-            .args(["serve", "--cluster", "--admin-address", ""])
+            .args(["serve", "--cluster"])
+            // A variable, so that an option of one node can override it.
+            .env("ARYAVARTH_ADMIN_ADDRESS", "")
             .args(["--node-lost-after", self.lost_after])
             .args(["--raft-log-keep", "2000", "--segment-size", "4194304"])
             .args(self.settings)

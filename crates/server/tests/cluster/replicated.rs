@@ -150,7 +150,6 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     assert!(ask(&mut direct, "CLIENT LIST").contains("name=ann"));
     assert!(ask(&mut passed, "SHUTDOWN").contains("on a new connection"));
 
-    // Only the leader knows this user.
     expect(
         &mut direct,
         &[("SELECT 2", "OK"), ("GET a", "1"), ("ACL SETUSER bob on >pw +acl", "OK")],
@@ -183,7 +182,6 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     drop(passed);
     await_that("the client still waits", || are_blocked(0));
 
-    // The leader checks the password again.
     expect(&mut direct, &[("CONFIG SET requirepass new", "OK")]);
     expect(&mut connect(&cluster, follower), &[("GET n", "NOAUTH Authentication required.")]);
     expect(&mut connect(&cluster, follower), &[("AUTH new", "OK"), ("GET n", "2")]);
@@ -283,7 +281,7 @@ fn a_scan_returns_every_key_though_other_nodes_continue_it() {
 
 #[test]
 fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
-    let cluster = start();
+    let mut cluster = start();
     let [leader, follower, _] = roles(&cluster);
     let mut passed = connect(&cluster, follower);
     let greeting = ask(&mut passed, "HELLO 2");
@@ -291,9 +289,11 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
     assert!(greeting.contains(&format!(" id {id} ")), "{greeting}, then {id}");
 
     // Only the follower has these passwords.
-    let mut operator = connect(&cluster, follower);
-    expect(&mut operator, &[("READONLY", "OK"), ("ACL SETUSER reader on >pw ~* +get", "OK")]);
-    expect(&mut operator, &[("CONFIG SET requirepass secret", "OK")]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "user default on >secret ~* +@all\nuser reader on >pw ~* +get").unwrap();
+    cluster.kill(follower);
+    cluster.configure(follower, &["--aclfile", file.path().to_str().unwrap()]);
+    cluster.run(follower);
     for login in ["AUTH unknown wrong", "AUTH default wrong", "AUTH reader pw"] {
         let mut client = connect(&cluster, follower);
         ask(&mut client, login);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth_resp::{Value, cmd};
+use aryavarth_topology::Mode;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -95,6 +96,13 @@ pub(super) fn run(
     // `--allow-loss` holds for one move. The move is complete even if a node does not answer.
     if target.configure(&super::skip_unreadable("no")).is_err() {
         warn(output.style(), Exit::OutcomeUnknown, "skip-unreadable may still be set on a node");
+    }
+    if target.mode == Some(Mode::Replicated) {
+        // Otherwise the nodes would keep the login of the old server, also across restarts.
+        let forget = cmd("CONFIG").arg("CLUSTER-UNSET").arg("masteruser").arg("masterauth");
+        if target.link.ask(&forget, Effect::Writes).is_err() {
+            warn(output.style(), Exit::OutcomeUnknown, "masterauth may still be set");
+        }
     }
     if matches!(setting(&mut target.link, "replica-priority"), Ok(Some(0))) {
         let promotable = cmd("CONFIG").arg("SET").arg("replica-priority").number(100);

@@ -4,6 +4,8 @@
 //!  SETUSER ─▶ another User in its place ─▶ connections see it with their next request
 //!  DELUSER, LOAD ─▶ users that are gone ─▶ their connections are closed
 //! ```
+//!
+//! On a replicated server, they change the cluster-wide users.
 
 use super::cluster_wide;
 use crate::acl::{
@@ -16,6 +18,8 @@ use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
+use crate::server::shared::edit::Author;
+use crate::server::shared::users as shared_users;
 use crate::spec::arg;
 use crate::spec::flags::Categories;
 
@@ -195,6 +199,9 @@ fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
 
 /// `ACL SETUSER username [rule …]`
 fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.server().replicated.is_some() {
+        return cluster_wide::set_user(cx, args, reply);
+    }
     let rules: Vec<&[u8]> = args.iter().skip(3).collect();
     cx.server().acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
     reply.ok();
@@ -203,6 +210,9 @@ fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `ACL DELUSER username [username …]`
 fn delete_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.server().replicated.is_some() {
+        return cluster_wide::delete_users(cx, args, reply);
+    }
     let names: Vec<&[u8]> = args.iter().skip(2).collect();
     let server = cx.server();
     let deleted = server.acl.delete_users(&names).map_err(CommandError::because)?;
@@ -294,7 +304,7 @@ const NOT_SAVED: CommandError = CommandError::text(
 pub(crate) fn has_outgrown_settings(server: &Server) -> bool {
     let config = server.config.current();
     let old = config.requirepass.reveal();
-    old.is_some_and(|old| !server.acl.is_default_password(old.as_bytes()))
+    old.is_some_and(|old| !server.acl.is_default_password(server.saved_users(), old.as_bytes()))
 }
 
 /// The error for saving users whose passwords would be lost at the next start.
@@ -306,11 +316,16 @@ pub(crate) const OUTGROWN: CommandError = CommandError::text(
 /// `ACL SAVE`
 fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
-    if has_outgrown_settings(cx.server()) {
+    if cx.server().replicated.is_none() && has_outgrown_settings(cx.server()) {
         return Err(OUTGROWN);
     }
+    let author = Author::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| {
-        server.acl.save(&path).map_err(|error| {
+        if server.replicated.is_some() {
+            // Nodes only log their errors. This one writes again, so that the client gets its error.
+            shared_users::save(server, &author)?;
+        }
+        server.acl.save(&path, server.saved_users()).map_err(|error| {
             tracing::warn!(%error, "cannot save users");
             NOT_SAVED
         })
@@ -319,8 +334,10 @@ fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
 
 /// `ACL LOAD`
 fn load(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.server().config.current().aclfile.is_none() {
-        return Err(NO_FILE);
+    let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
+    if cx.server().replicated.is_some() {
+        let author = Author::new(cx.session, cx.spec);
+        return cx.offload_ok(reply, move |server| shared_users::load(server, &author, &path));
     }
     cx.offload_ok(reply, |server| server.reload_users().map_err(CommandError::because))
 }

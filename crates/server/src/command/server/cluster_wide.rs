@@ -1,5 +1,5 @@
 //! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
-//! settings and users of all nodes. The reply is sent once the change is in the log of the meta group.
+//! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
 
 use crate::command::definition::Command;
 use crate::command::registry;
@@ -7,7 +7,8 @@ use crate::config::{SetError, shared_name};
 use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
-use crate::server::shared::edit;
+use crate::server::shared::edit::Author;
+use crate::server::shared::{settings, users};
 use crate::spec::arg;
 
 const FLAGS: &str = "admin noscript stale no_multi";
@@ -28,8 +29,9 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         return Err(CommandError::Syntax);
     }
     let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
-    let values = cx.server().config.current().to_shared(&pairs).map_err(|it| refusal(&it))?;
-    cx.offload_ok(reply, move |server| edit::set_settings(server, &values))
+    let values = cx.server().config.current().to_shared(&pairs)?;
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload_ok(reply, move |server| settings::set(server, &author, &values))
 }
 
 pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
@@ -42,9 +44,10 @@ pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
 fn unset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, ["config", "set"])?;
     let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
-    let names = names.map_err(|error| refusal(&error))?;
+    let names = names?;
+    let author = Author::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(edit::unset_settings(server, &names)?);
+        reply.count(settings::unset(server, &author, &names)?);
         Ok(())
     })
 }
@@ -56,11 +59,16 @@ pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_use
     .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]);
 
 /// `ACL CLUSTER-SETUSER username [rule …]`
-fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(super) fn set_user(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     require(cx, ["acl", "setuser"])?;
-    let name = edit::text(&args[2])?;
+    let name = users::text(&args[2])?;
     let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
-    cx.offload_ok(reply, move |server| edit::set_user(server, &name, &rules))
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload_ok(reply, move |server| users::set(server, &author, &name, &rules))
 }
 
 pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
@@ -70,11 +78,16 @@ pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", del
     .arguments(&[arg::string("username").multiple()]);
 
 /// `ACL CLUSTER-DELUSER username [username …]`
-fn delete_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(super) fn delete_users(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     require(cx, ["acl", "deluser"])?;
     let names = user_names(args)?;
+    let author = Author::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(edit::delete_users(server, &names)?);
+        reply.count(users::delete(server, &author, &names)?);
         Ok(())
     })
 }
@@ -89,18 +102,15 @@ pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", un
 fn unset_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, ["acl", "setuser"])?;
     let names = user_names(args)?;
+    let author = Author::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(edit::unset_users(server, &names)?);
+        reply.count(users::unset(server, &author, &names)?);
         Ok(())
     })
 }
 
 fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
-    args.iter().skip(2).map(edit::text).collect()
-}
-
-fn refusal(error: &SetError) -> CommandError {
-    CommandError::new(error.to_string())
+    args.iter().skip(2).map(users::text).collect()
 }
 
 /// Demands the permission for the local command, too. Otherwise rules that were written for Redis,

@@ -3,6 +3,8 @@
 //! ```text
 //!  SET ─▶ LiveConfig: all valid? ─▶ Server::reconfigure: applied ─▶ stored     or nothing changes
 //! ```
+//!
+//! On a replicated server, `SET` changes the cluster-wide settings.
 
 use super::{acl, cluster_wide};
 use crate::command::definition::Command;
@@ -13,6 +15,8 @@ use crate::dump_files::names;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
+use crate::server::shared::edit::Author;
+use crate::server::shared::settings;
 use crate::spec::arg;
 use crate::value::glob;
 
@@ -72,9 +76,19 @@ fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        let is_outdated =
+            name.eq_ignore_ascii_case("requirepass") && is_password_outdated(cx.server());
+        reply.bulk(if is_outdated { b"" } else { value.as_bytes() });
     }
     Ok(())
+}
+
+/// Whether the replicated server has replaced this node's `requirepass`. The node has only a digest of
+/// the new one.
+fn is_password_outdated(server: &Server) -> bool {
+    server.replicated.is_some()
+        && server.acl.is_default_shared()
+        && acl::has_outgrown_settings(server)
 }
 
 /// `CONFIG SET parameter value [parameter value …]`
@@ -85,10 +99,15 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let server = cx.server();
     let (config, client) = (server.config.current(), &cx.session.client.origin);
-    let checked = pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair));
-    checked.map_err(|error| CommandError::new(error.to_string()))?;
-    let changes = server.config.set(&pairs, |changes| server.reconfigure(changes));
-    changes.map_err(|error| CommandError::new(error.to_string()))?;
+    pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
+    if server.replicated.is_some() {
+        let values = config.assignments(&pairs)?;
+        if !values.shared.is_empty() || values.password.is_some() {
+            let author = Author::new(cx.session, cx.spec);
+            return cx.offload_ok(reply, move |server| settings::assign(server, &author, &values));
+        }
+    }
+    server.config.set(&pairs, |changes| server.reconfigure(changes))?;
     reply.ok();
     Ok(())
 }
@@ -114,14 +133,13 @@ fn users(server: &Server) -> Result<Users, CommandError> {
         return Ok(Users::Keep);
     }
     if acl::has_outgrown_settings(server) {
-        if server.config.file_cannot_say_password() {
+        if server.config.file_cannot_say_password() && !is_password_outdated(server) {
             return Err(acl::OUTGROWN);
         }
         // The `user` lines contain the current passwords.
-        let forgotten = server.config.set(&[(b"requirepass", b"")], |_| Ok(()));
-        forgotten.map_err(|error| CommandError::new(error.to_string()))?;
+        server.config.set(&[(b"requirepass", b"")], |_| Ok(()))?;
     }
-    let lines = server.acl.own_lines().into_iter().map(|line| {
+    let lines = server.acl.saved_lines(server.saved_users()).into_iter().map(|line| {
         let line = String::from_utf8(line).map_err(|_| NO_TEXT)?;
         Ok(line.strip_prefix("user ").map(str::to_owned).unwrap_or(line))
     });

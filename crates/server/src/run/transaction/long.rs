@@ -78,7 +78,8 @@ impl LongTransaction {
         if self.transaction.has_script() {
             return Locked::AllForScript;
         }
-        match self.transaction.commands().any(|(spec, _)| spec.may_use_undeclared_keys()) {
+        let uses_any = |spec: &Spec| spec.may_use_undeclared_keys() || spec.is_about_all_keys;
+        match self.transaction.commands().any(|(spec, _)| uses_any(spec)) {
             true => Locked::All,
             false => Locked::keys(self.keys()),
         }

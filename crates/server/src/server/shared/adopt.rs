@@ -5,11 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_topology::shared::Shared;
+use aryavarth_topology::shared::{Entry, Shared};
 use aryavarth_topology::{Epoch, Topology};
 
+use super::redacted;
+use crate::acl::{Saved, Update};
 use crate::clients::Origin;
 use crate::config::Switch;
+use crate::net::Message;
 use crate::server::Server;
 
 #[derive(Default)]
@@ -35,56 +38,75 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
     if server.config.current().cluster_wide_settings == Switch::Yes {
         adopt_settings(server, &mut adopted, &new);
     }
-    if adopted.shared.users != new.users {
-        adopt_users(server, &adopted.shared, &new);
-        server.close_orphans(None);
+    let old = &adopted.shared;
+    if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
+        adopt_users(server, old, &new);
+        server.workers().iter().for_each(|worker| worker.send(Message::CheckLogins));
         if is_first {
             close_early_clients(server);
+            server.warn_of_overridden_users();
         }
+    }
+    // The first topology is the one from before the restart. The file may have been edited since.
+    if !is_first
+        && new.users_saved > old.users_saved
+        && let Some(path) = &server.config.current().aclfile
+        && let Err(error) = server.acl.save(path, Saved::InForce)
+    {
+        tracing::warn!(%error, "cannot save users");
     }
     adopted.shared = new;
 }
 
 fn adopt_settings(server: &Server, adopted: &mut Adopted, new: &Shared) {
-    let set = |setting: &str, value: &str| {
-        let before = server.config.set_shared(setting, value, |it| server.reconfigure(it));
-        before.inspect_err(|error| tracing::warn!(setting, value, %error, "setting not applied"))
-    };
-    adopted.own_values.retain(|setting, own| {
-        let stays = new.settings.contains_key(setting);
-        if !stays && set(setting, own).is_ok() {
-            tracing::info!(setting, value = own.as_str(), "cluster-wide setting removed");
-        }
-        stays
-    });
-    for (setting, entry) in &new.settings {
-        if adopted.shared.settings.get(setting) != Some(entry)
-            && let Ok(before) = set(setting, &entry.value)
-        {
-            tracing::info!(setting, value = entry.value, "cluster-wide setting applied");
-            adopted.own_values.entry(setting.clone()).or_insert(before);
+    let before = server.config.current();
+    let removed = adopted.own_values.iter().filter(|(name, _)| !new.settings.contains_key(*name));
+    let changed = new.settings.iter().filter(|it| adopted.shared.settings.get(it.0) != Some(it.1));
+    let values = removed.chain(changed.map(|(name, entry)| (name, &entry.value)));
+    let values: Vec<_> = values.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let pairs: Vec<_> = values.iter().map(|it| (it.0.as_bytes(), it.1.as_bytes())).collect();
+    let set = |pairs: &[_]| server.config.set_shared(pairs, |it| server.reconfigure(it));
+    // In one step if possible: a new `maxmemory` must not evict by the old policy.
+    let are_set = pairs.is_empty() || set(&pairs).is_ok();
+    for ((setting, value), pair) in values.iter().zip(&pairs) {
+        let value = redacted(setting, value);
+        if !are_set && let Err(error) = set(&[*pair]) {
+            tracing::warn!(setting, value, %error, "setting not applied");
+        } else if new.settings.contains_key(setting) {
+            tracing::info!(setting, value, "cluster-wide setting applied");
+            adopted.own_values.entry(setting.clone()).or_insert_with(|| before.shown(setting));
+        } else {
+            tracing::info!(setting, value, "cluster-wide setting removed");
         }
     }
+    adopted.own_values.retain(|setting, _| new.settings.contains_key(setting));
 }
 
 fn adopt_users(server: &Server, old: &Shared, new: &Shared) {
-    for name in old.users.keys().filter(|name| !new.users.contains_key(*name)) {
-        server.acl.unset_shared(name.as_bytes());
-    }
-    let changed = new.users.iter().filter(|(name, entry)| old.users.get(*name) != Some(entry));
-    for (name, entry) in changed {
-        if entry.deleted > old.users.get(name).and_then(|old| old.deleted) {
-            server.acl.set_shared(name.as_bytes(), None);
-            server.close_orphans(None);
+    let update = |name: &str, entry: &Entry<Option<String>>| {
+        let old = old.users.get(name);
+        if old == Some(entry) {
+            return Update::Unchanged;
         }
-        let parsed = entry.value.as_ref().map(|line| server.acl.parse_shared(name, line));
-        // A newer release may have stored rules that this one does not know. Older rules could
-        // grant too much.
-        if matches!(parsed, Some(Err(_))) {
-            tracing::error!(user = name, "rules of a cluster-wide user unknown: user locked out");
+        let Some(line) = &entry.value else { return Update::Deleted };
+        match server.acl.parse_shared(name, line) {
+            Ok(user) if entry.deleted > old.and_then(|old| old.deleted) => Update::Recreated(user),
+            Ok(user) => Update::Changed(user),
+            // A newer release may have stored rules that this one does not know. Older rules could
+            // grant too much.
+            Err(_) => {
+                tracing::error!(
+                    user = name,
+                    "rules of a cluster-wide user unknown: user locked out"
+                );
+                Update::Deleted
+            }
         }
-        server.acl.set_shared(name.as_bytes(), parsed.and_then(Result::ok));
-    }
+    };
+    let entries = new.users.iter().map(|(name, entry)| (name.as_bytes(), update(name, entry)));
+    // The way out of a lockout: the node admits a user that the operator has added to its file.
+    let obeys = server.config.current().cluster_wide_settings == Switch::Yes;
+    server.acl.set_shared(entries.collect(), new.own_users.clone().filter(|_| obeys));
 }
 
 /// Closes connections from before the node joined. Their logins were checked against its own users.

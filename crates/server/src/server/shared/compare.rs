@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Variant};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::redacted;
 use crate::config::Config;
 use crate::server::Server;
 
@@ -43,10 +44,13 @@ pub(crate) fn status(server: &Server, groups: &[ProfileGroup]) -> SharedStatus {
     let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
     let (users, deleted_users) =
         shared.users.keys().cloned().partition(|name| shared.users[name].value.is_some());
+    let settings = shared.settings.iter();
     SharedStatus {
         differing_settings: differing_settings(&shared, groups),
         differing_users: differing_users(&shared, groups),
-        settings: shared.settings.into_iter().map(|(name, entry)| (name, entry.value)).collect(),
+        settings: settings
+            .map(|(name, it)| (name.clone(), redacted(name, &it.value).to_owned()))
+            .collect(),
         users,
         deleted_users,
     }

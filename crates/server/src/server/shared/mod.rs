@@ -3,11 +3,14 @@
 //!
 //! ```text
 //!  CONFIG CLUSTER-SET, ACL CLUSTER-SETUSER ─▶ edit ─▶ meta group ─▶ each node: adopt ─▶ LiveConfig, AclStore
+//!  CONFIG SET, ACL on a replicated server ────┘
 //! ```
 //!
 //! | file | what |
 //! |---|---|
 //! | `edit.rs` | changes the stored entries |
+//! | `settings.rs`, `users.rs` | the change of each command |
+//! | `revocation.rs` | which logins a change ends |
 //! | `adopt.rs` | puts them in force on this node |
 //! | `start.rs` | lets clients wait until a restarted node has them |
 //! | `compare.rs` | where nodes differ, for `CLUSTER STATUS` |
@@ -15,7 +18,10 @@
 pub(crate) mod adopt;
 pub(crate) mod compare;
 pub(crate) mod edit;
+pub(crate) mod revocation;
+pub(crate) mod settings;
 pub(crate) mod start;
+pub(crate) mod users;
 
 use std::sync::atomic::AtomicBool;
 
@@ -24,15 +30,24 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use aryavarth_topology::shared::Shared;
 use parking_lot::Mutex;
 
+use crate::config::is_secret;
+
 /// The state of a node.
 #[derive(Default)]
 pub(crate) struct SharedState {
     adopted: Mutex<adopt::Adopted>,
     digest: Mutex<Option<compare::CachedDigest>>,
+    /// Held during an edit, so that those of one node do not make each other start again.
+    editing: Mutex<()>,
     holds_clients: AtomicBool,
 }
 
 fn stored(topology: &Topology) -> serde_json::Result<Shared> {
     let text = topology.settings().get(SHARED_SETTING);
     text.map_or_else(|| Ok(Shared::default()), |text| serde_json::from_str(text))
+}
+
+/// The value of a setting for logs and `CLUSTER STATUS`.
+fn redacted<'v>(setting: &str, value: &'v str) -> &'v str {
+    if is_secret(setting.as_bytes()) { "(redacted)" } else { value }
 }

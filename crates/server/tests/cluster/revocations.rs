@@ -1,0 +1,130 @@
+//! A revocation ends the connections of its user on each node of a replicated server.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use crate::cluster_wide::{REFUSED, ask_node, change};
+use crate::network::Network;
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::ports::free_port;
+use crate::replicated::{ask, await_that, connect, expect, roles};
+use crate::replicated_users::pinned;
+
+const CREATE: &str = "ACL SETUSER bob reset on >pw ~* &* +@all";
+/// Requests that keep a connection open, and the last reply before it waits.
+const USES: [(&str, &str); 8] = [
+    ("PING", "PONG"),
+    ("READONLY\r\nGET a", "$-1"),
+    ("SUBSCRIBE news", "news"),
+    ("GET a\r\nBLPOP jobs 0", "$-1"),
+    ("GET a\r\nCHANGES $ BLOCK 0", "$-1"),
+    ("MONITOR", "+OK\r\n+OK"),
+    ("READONLY\r\nMONITOR", "+OK\r\n+OK\r\n+OK"),
+    ("PSYNC ? -1", "FULLRESYNC"),
+];
+
+/// Sends text, and reads until `awaited` has arrived.
+fn open(address: &str, text: &str, awaited: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(text.as_bytes()).unwrap();
+    let (mut answer, mut part) = (String::new(), [0; 4096]);
+    while !answer.contains(awaited) {
+        let length = stream.read(&mut part).unwrap();
+        assert!(length > 0, "{text}: {answer}");
+        answer += &String::from_utf8_lossy(&part[..length]);
+    }
+    (stream, answer)
+}
+
+fn await_end(mut stream: TcpStream, what: &str) {
+    await_that(what, || match stream.read(&mut [0; 1 << 14]) {
+        Ok(length) => length == 0,
+        Err(error) => error.kind() == ErrorKind::ConnectionReset,
+    });
+}
+
+/// The answer of the console to a request for `/api/session`.
+fn console(address: &str, method: &str, headers: &str, body: &str) -> String {
+    let request = format!(
+        "{method} /api/session HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+         {headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    open(address, &request, "}").1
+}
+
+#[test]
+fn a_revocation_ends_each_kind_of_connection_on_each_node() {
+    let mut cluster = Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]);
+    let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
+    let admins = [0; 3].map(|_| format!("{host}:{}", free_port(&host)));
+    let sentinels = [0; 3].map(|_| free_port(&host).to_string());
+    for (node, (admin, sentinel)) in admins.iter().zip(&sentinels).enumerate() {
+        cluster.configure(node, &["--admin-address", admin, "--sentinel-port", sentinel]);
+    }
+    let cluster = cluster.begun();
+    let [leader, follower, other] = roles(&cluster);
+    for (revocation, uses, status) in [
+        ("ACL DELUSER bob", &USES[..], "401"),
+        ("ACL SETUSER bob off", &USES[..], "401"),
+        ("ACL SETUSER bob -@admin", &USES[5..], "200"),
+    ] {
+        assert_eq!(change(&cluster, leader, CREATE), "OK");
+        let mut streams = Vec::new();
+        for (requests, awaited) in uses {
+            let text = format!("AUTH bob pw\r\n{requests}\r\n");
+            let at = |node| (open(cluster.address(node), &text, awaited).0, requests);
+            streams.extend([leader, follower].map(at));
+        }
+        let login = console(&admins[follower], "POST", "", r#"{"user":"bob","password":"pw"}"#);
+        let token = format!("X-Console-Token: {}\r\n", login.rsplit('"').nth(1).unwrap());
+        change(&cluster, other, revocation);
+        for (stream, requests) in streams {
+            await_end(stream, &format!("{requests:?} goes on after {revocation}"));
+        }
+        assert_eq!(console(&admins[follower], "GET", &token, "").split(' ').nth(1), Some(status));
+    }
+
+    // A new password spares its author, and the clients of the leader.
+    assert_eq!(change(&cluster, leader, CREATE), "OK");
+    let [mut author, mut reader, mut passed] = [0; 3].map(|_| pinned(&cluster, follower, "bob pw"));
+    expect(&mut passed, &[("DEL a", "0")]);
+    expect(&mut author, &[("ACL SETUSER bob resetpass >new", "OK"), ("CONFIG SET hz 5", "OK")]);
+    await_that("the old password reads at a follower", || reader.ask(&["GET", "a"]).is_err());
+    expect(&mut passed, &[("ACL DELUSER bob", "1")]);
+    assert!(passed.ask(&["PING"]).is_err());
+
+    let sentinel = format!("{host}:{}", sentinels[follower]);
+    let (subscriber, _) = open(&sentinel, "SUBSCRIBE +switch-master\r\n", "switch");
+    assert_eq!(change(&cluster, leader, "CONFIG SET sentinel-password new"), "OK");
+    await_end(subscriber, "a client of the Sentinel port stays");
+    open(&sentinel, "PING\r\n", "NOAUTH");
+    open(&sentinel, "AUTH new\r\n", "+OK");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
+    let cluster = Cluster::plan(3, None).with(&["--replicated"]).on(Network::new(3)).begun();
+    let [leader, follower, other] = roles(&cluster);
+    assert_eq!(change(&cluster, leader, CREATE), "OK");
+    let pairs = [(follower, leader), (follower, other)];
+    cluster.network().part(&pairs);
+    let begun = Instant::now();
+    assert_eq!(change(&cluster, leader, "ACL SETUSER bob resetpass >new"), "OK");
+    // Two seconds for the silent node, and the commit.
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+
+    let mut stale = pinned(&cluster, follower, "bob pw");
+    assert!(ask(&mut stale, "ACL SETUSER eve on nopass +@all").starts_with("TRYAGAIN"));
+    expect(&mut stale, &[("CONFIG SET admin-hosts a.test", "OK")]);
+    // This one still waits when the node returns.
+    stale.send(&["ACL", "SETUSER", "eve"]).unwrap();
+    cluster.network().join(&pairs);
+    await_that("the old login stays", || stale.ask(&["PING"]).is_err());
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(ask_node(&cluster, leader, "ACL USERS"), "[bob default]");
+    expect(&mut connect(&cluster, follower), &[("AUTH bob pw", REFUSED)]);
+}
