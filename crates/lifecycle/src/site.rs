@@ -1,10 +1,10 @@
 //! Our side of a run: one server, or the three nodes of a replicated server or of a cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::client::{Client, Words, call, info, text};
-use crate::failure::{Failure, Result, eventually, retry};
+use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::process::{self, Server, address, free_port};
 use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
 
@@ -56,6 +56,8 @@ pub struct Site {
     pub backups: String,
     configuration: Configuration,
     command_line: PathBuf,
+    /// The values of [`Site::set`].
+    settings: BTreeMap<&'static str, String>,
 }
 
 impl Site {
@@ -89,7 +91,13 @@ impl Site {
             nodes.push(Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?);
         }
         let command_line = programs.join("aryavarth");
-        Ok(Site { nodes, backups, configuration: configuration.clone(), command_line })
+        Ok(Site {
+            nodes,
+            backups,
+            configuration: configuration.clone(),
+            command_line,
+            settings: BTreeMap::new(),
+        })
     }
 
     pub fn endpoint(&self) -> Endpoint {
@@ -190,7 +198,35 @@ impl Site {
         })
     }
 
-    /// Sends a command that concerns one node, such as `CONFIG SET`, to each node.
+    /// Changes users or settings. One node of a replicated server must do that for all.
+    pub fn configure(&self, line: &str) -> Result {
+        match self.configuration.has("topology=replicated") {
+            true => call(self.port(), line).map(drop),
+            false => self.call_each(line),
+        }
+    }
+
+    /// Sets a value that each node must have after each later event.
+    pub fn set(&mut self, name: &'static str, value: &str) -> Result {
+        self.configure(&format!("CONFIG SET {name} {value}"))?;
+        self.settings.insert(name, value.to_owned());
+        Ok(())
+    }
+
+    pub fn check_settings(&self) -> Result {
+        for (name, wanted) in &self.settings {
+            for at in 0..self.nodes.len() {
+                let get = || self.connect_to_node(at)?.call(&format!("CONFIG GET {name}"));
+                let found = text(retry("a setting", get)?.field(name));
+                if found != *wanted {
+                    return fault(format!("{name}: wanted {wanted}, found {found}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a command that concerns one node, such as `CONFIG REWRITE`, to each node.
     pub fn call_each(&self, line: &str) -> Result {
         (0..self.nodes.len()).try_for_each(|at| self.connect_to_node(at)?.call(line).map(drop))
     }

@@ -230,6 +230,7 @@ impl<'a> World<'a> {
         }
         Client::connect(self.model.port)?.require(&commands)?;
         self.tolerance.exact = found.deadlines().collect();
+        self.site.check_settings()?;
         self.check_users()
     }
 

@@ -27,11 +27,11 @@ pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     let fill = keys().map(|key| format!("RPUSH {key} @numbers:0:8000 ; EXPIRE {key} 50000"));
     world.write(&fill.collect::<Vec<_>>())?;
     let needed = info(world.model.port, "used_memory")?;
-    world.site.call_each(&format!("CONFIG SET maxmemory {needed}"))?;
+    world.site.configure(&format!("CONFIG SET maxmemory {needed}"))?;
     world.write(&TAGS.map(|tag| format!("SET {tag}marker 0")))?;
     linger(300);
     world.compare("our data at the limit", &world.site.endpoint())?;
-    world.site.call_each(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
+    world.site.configure(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
 }
 

@@ -49,15 +49,19 @@ pub fn change_settings(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;
     let turn = lines.len();
-    let events = ["KEA", "Ex"][turn % 2];
-    world.site.call_each(&format!("CONFIG SET notify-keyspace-events {events}"))?;
-    world.site.call_each(&format!("CONFIG SET repl-backlog-size {}mb", 1 + turn % 4))?;
+    world.site.set("notify-keyspace-events", ["AKE", "xE"][turn % 2])?;
+    world.site.set("repl-backlog-size", &((1 + turn % 4) << 20).to_string())?;
     if world.configuration.has("topology=single") {
         let durability = ["os", "always", "interval:100ms"][turn % 3];
         world.site.call_each(&format!("CONFIG SET durability {durability}"))?;
     }
     world.write(&after)?;
-    world.site.call_each("CONFIG REWRITE")
+    if saves(world, turn) { world.site.call_each("CONFIG REWRITE") } else { Ok(()) }
+}
+
+/// A replicated server must keep users and settings even if its files stay old.
+fn saves(world: &World<'_>, turn: usize) -> bool {
+    world.configuration.has("topology!=replicated") || turn.is_multiple_of(3)
 }
 
 /// Later sites start with the ACL file that the model writes here.
@@ -66,11 +70,12 @@ pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
     let number = lines.len();
     let rules = ["~a:* +@read", "%R~a:* %W~b:* &news +@all -lpop", "allkeys +set"][number % 3];
     let create = format!("ACL SETUSER user{} reset on >secret{number} {rules}", number % 4);
-    for line in [&format!("ACL DELUSER user{}", (number + 1) % 4), &create, "ACL SAVE"] {
+    for line in [&format!("ACL DELUSER user{}", (number + 1) % 4), &create] {
         call(world.model.port, line)?;
-        world.site.call_each(line)?;
+        world.site.configure(line)?;
     }
-    Ok(())
+    call(world.model.port, "ACL SAVE")?;
+    if saves(world, number) { world.site.configure("ACL SAVE") } else { Ok(()) }
 }
 
 /// A consumer applies the change stream to a copy of the data.
