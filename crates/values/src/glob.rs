@@ -31,6 +31,10 @@ use memchr::memmem;
 
 /// Length of the longest text that a pattern can match, in bytes: that of the longest key.
 const MAX_TEXT: usize = aryavarth::limits::MAX_KEY_LENGTH;
+/// Number of segments that get tables for their search, of up to 2 KiB for 64 elements. Later ones get
+/// them only if they are longer than [`SHORT`].
+const PREPARED: usize = 8;
+const SHORT: usize = 32;
 
 /// The common beginning of all texts that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +63,15 @@ pub fn prefix(pattern: &[u8]) -> Prefix<'_> {
 /// [`Pattern`].
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Pattern::new(pattern).matches(text)
+}
+
+/// About the bytes of memory that [`Pattern::new`] takes.
+pub fn memory(pattern: &[u8]) -> usize {
+    let stars = memchr::memchr_iter(b'*', pattern).take(MAX_TEXT).count();
+    let has_sets = memchr::memchr2(b'?', b'[', pattern).is_some();
+    let (of_element, of_table) = if has_sets { (64, 2048) } else { (2, 512) };
+    let tables = stars.saturating_sub(1).min(PREPARED) * of_table;
+    pattern.len() + pattern.len().min(MAX_TEXT) * of_element + stars * size_of::<Search>() + tables
 }
 
 /// A parsed pattern, to be compared with many texts.
@@ -129,7 +142,13 @@ fn read(pattern: &[u8]) -> Option<Shape> {
     let mut rest = pattern;
     while let Some((first, after)) = rest.split_first() {
         if *first == b'*' {
-            segments.push(Segment::Bytes(Vec::new()));
+            // Stars in a row are one star.
+            if after.first() != Some(&b'*') {
+                if let Some(Segment::Sets(sets)) = segments.last_mut() {
+                    sets.shrink_to_fit();
+                }
+                segments.push(Segment::Bytes(Vec::new()));
+            }
             rest = after;
             continue;
         }
@@ -164,7 +183,12 @@ fn read(pattern: &[u8]) -> Option<Shape> {
     }
     let mut middle = segments.into_iter();
     let first = middle.next()?;
-    let searches = middle.filter(|segment| segment.len() > 0).map(Search::new);
+    let searches = middle.enumerate().map(|(number, segment)| {
+        match number < PREPARED || segment.len() > SHORT {
+            true => Search::new(segment),
+            false => Search::Short(segment),
+        }
+    });
     Some(Shape::Parts(first, searches.collect(), last))
 }
 
@@ -271,6 +295,8 @@ impl Segment {
 /// A segment that is prepared for searching.
 #[derive(Clone, Debug)]
 enum Search {
+    /// It is compared at each position.
+    Short(Segment),
     Bytes(Box<memmem::Finder<'static>>),
     Sets {
         length: usize,
@@ -301,6 +327,10 @@ impl Search {
     /// The end of the first match in `text`.
     fn find_end(&self, text: &[u8]) -> Option<usize> {
         let (length, masks) = match self {
+            Search::Short(segment) => {
+                let start = text.windows(segment.len()).position(|it| segment.opens(it));
+                return start.map(|start| start + segment.len());
+            }
             Search::Bytes(finder) => {
                 return finder.find(text).map(|start| start + finder.needle().len());
             }
