@@ -4,8 +4,8 @@ use crate::reply::{Fragment, Reply};
 
 /// The items of an array or a map, and their number.
 #[derive(Debug)]
-pub struct CountedItems {
-    items: Fragment,
+pub struct CountedItems<'a> {
+    items: Fragment<'a>,
     count: usize,
 }
 
@@ -16,9 +16,9 @@ pub struct ItemsEnd {
     count: usize,
 }
 
-impl CountedItems {
+impl<'a> CountedItems<'a> {
     /// Begins items that are appended to `reply` later.
-    pub fn new(reply: &Reply<'_>) -> CountedItems {
+    pub fn new(reply: &Reply<'a>) -> CountedItems<'a> {
         CountedItems { items: reply.fragment(), count: 0 }
     }
 

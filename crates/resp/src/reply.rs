@@ -58,24 +58,44 @@ pub struct Reply<'a> {
     budget: Option<Budget<'a>>,
     /// Bytes of the budget that this reply has used.
     charged: usize,
-    /// Set once the reply is cut.
-    note: Option<&'a Cell<bool>>,
+    /// Set if the reply continues a fragment.
+    progress: Option<&'a Progress>,
+}
+
+/// What the replies to a fragment have done so far.
+#[derive(Debug, Default)]
+struct Progress {
+    is_cut: Cell<bool>,
+    charged: Cell<usize>,
 }
 
 /// A part of a reply that is written before what precedes it, such as the number of its elements.
 #[derive(Debug)]
-pub struct Fragment {
+pub struct Fragment<'a> {
     bytes: Vec<u8>,
     protocol: Protocol,
     most: usize,
-    is_cut: Cell<bool>,
+    budget: Option<Budget<'a>>,
+    progress: Progress,
 }
 
-impl Fragment {
+impl Drop for Fragment<'_> {
+    fn drop(&mut self) {
+        self.end_charge();
+    }
+}
+
+impl Fragment<'_> {
+    fn end_charge(&self) {
+        if let (Some(budget), charged @ 1..) = (self.budget, self.progress.charged.take()) {
+            budget.used.fetch_sub(charged, Ordering::Relaxed);
+        }
+    }
+
     /// Appends to the fragment.
     pub fn reply(&mut self) -> Reply<'_> {
         let reply = Reply::limited(&mut self.bytes, self.protocol, self.most);
-        Reply { note: Some(&self.is_cut), ..reply }
+        Reply { budget: self.budget, progress: Some(&self.progress), ..reply }
     }
 
     pub fn protocol(&self) -> Protocol {
@@ -106,7 +126,7 @@ impl<'a> Reply<'a> {
     /// As [`new`](Reply::new), but `out` grows to at most about `most` bytes. What exceeds that is
     /// not written, and neither is the rest: see [`is_cut`](Reply::is_cut).
     pub fn limited(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
-        Reply { out, protocol, most: most.max(1), budget: None, charged: 0, note: None }
+        Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
     }
 
     /// Lets the buffer grow to at most about `most` bytes, as [`limited`](Reply::limited).
@@ -141,17 +161,17 @@ impl<'a> Reply<'a> {
     }
 
     /// Begins a part that is appended later. It is as long as the reply may become now.
-    pub fn fragment(&self) -> Fragment {
-        let left = self.budget.map_or(usize::MAX, |budget| {
-            budget.limit.saturating_sub(budget.used.load(Ordering::Relaxed))
-        });
-        let most = self.most.saturating_sub(self.out.len()).min(left);
-        Fragment { bytes: Vec::new(), protocol: self.protocol, most, is_cut: Cell::new(false) }
+    pub fn fragment(&self) -> Fragment<'a> {
+        let Reply { protocol, budget, .. } = *self;
+        let most = self.most.saturating_sub(self.out.len());
+        Fragment { bytes: Vec::new(), protocol, most, budget, progress: Progress::default() }
     }
 
     /// Appends a part.
-    pub fn append(&mut self, part: &Fragment) {
-        if part.is_cut.get() {
+    pub fn append(&mut self, part: &Fragment<'_>) {
+        // The reply counts these bytes from now on.
+        part.end_charge();
+        if part.progress.is_cut.get() {
             self.cut();
         } else if self.reserve(part.bytes.len()) {
             self.out.extend_from_slice(&part.bytes);
@@ -161,7 +181,7 @@ impl<'a> Reply<'a> {
     /// Writes nothing more.
     fn cut(&mut self) -> bool {
         self.most = 0;
-        self.note.iter().for_each(|note| note.set(true));
+        self.progress.iter().for_each(|it| it.is_cut.set(true));
         false
     }
 
@@ -188,6 +208,7 @@ impl<'a> Reply<'a> {
                 return self.cut();
             }
             self.charged += growth;
+            self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
         }
         self.out.reserve_exact(more);
         true

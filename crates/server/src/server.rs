@@ -132,7 +132,7 @@ pub struct Server {
     pub slow_log: SlowLog,
     pub event_log: EventLog,
     /// Memory of all clients' buffers.
-    pub memory: ClientMemory,
+    pub memory: Arc<ClientMemory>,
     /// Whether the data exceeds `maxmemory`.
     pub data_limit: DataLimit,
     /// Removes keys because of `maxmemory`.

@@ -313,7 +313,7 @@ impl Worker {
 
     /// Publishes the events of keys that have expired, for about a [`STEP`].
     fn publish_expired_keys(&mut self) {
-        if self.has_expired_keys && !self.server.notifier.is_congested() {
+        if self.has_expired_keys && !self.server.is_congested() {
             let begun = clock::monotonic();
             while self.has_expired_keys && clock::monotonic().saturating_sub(begun) < STEP {
                 self.has_expired_keys = self.server.notifier.publish_expired();
@@ -401,8 +401,11 @@ impl Worker {
         let (server, connections) = (&self.server, &mut self.connections);
         connections.update_memory(token);
         let connection = &mut connections.slab[token];
-        let limit = server.config.hot().query_buffer_limit();
-        let limit = if connection.is_unknown() { limit.min(MAX_UNKNOWN_INPUT) } else { limit };
+        let mut limit = server.config.hot().query_buffer_limit();
+        if connection.is_unknown() {
+            limit = limit.min(MAX_UNKNOWN_INPUT);
+            connection.limit_unknown();
+        }
         let is_limited = !connection.session.sender.is_trusted();
         if is_limited && connection.input.len() + connection.session.memory() > limit {
             tracing::warn!(client = connection.client().id.0, "closed: query buffer limit");

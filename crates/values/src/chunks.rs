@@ -144,6 +144,11 @@ impl Chunks {
         self.length = self.length.max(at);
     }
 
+    /// Maximum length of all [changed](Chunks::changed) chunks.
+    pub fn changed_bytes(&self) -> usize {
+        self.changed.len() * LENGTH
+    }
+
     /// The chunks that must be written, with the suffixes of their keys.
     pub fn changed(&self) -> impl Iterator<Item = ([u8; 8], &[u8])> {
         let changed = self.changed.iter();

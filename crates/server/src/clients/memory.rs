@@ -52,6 +52,12 @@ impl ClientMemory {
         Charge { budget: self.budget(limit), taken: 0, left: FREE }
     }
 
+    /// Counts so many bytes until the result is dropped.
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
+        self.change(0, bytes);
+        Held { memory: Arc::clone(self), bytes }
+    }
+
     /// Ends the charge of a reply, as the buffer belongs to a client from now on.
     pub fn hand_over(&self, reply: &Reply<'_>) {
         self.change(reply.charged(), 0);
@@ -91,6 +97,19 @@ impl ClientMemory {
     }
 }
 
+/// Memory that counts after its command has ended.
+#[derive(Debug)]
+pub struct Held {
+    memory: Arc<ClientMemory>,
+    bytes: usize,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.memory.change(self.bytes, 0);
+    }
+}
+
 /// Memory that a command uses for a while. It is given back when this is dropped.
 #[derive(Debug)]
 pub struct Charge<'m> {
@@ -124,6 +143,47 @@ impl Charge<'_> {
         self.taken += more;
         self.left += more - bytes;
         true
+    }
+
+    /// Counts bytes that cannot be refused, even beyond the limit.
+    pub fn force(&mut self, bytes: usize) {
+        if !self.take(bytes) {
+            self.budget.used.fetch_add(bytes, Ordering::Relaxed);
+            self.taken += bytes;
+        }
+    }
+
+    /// Refuses nothing from now on.
+    pub fn lift_limit(&mut self) {
+        self.budget.limit = usize::MAX;
+    }
+
+    /// Makes so many further bytes free.
+    pub fn allow(&mut self, bytes: usize) {
+        self.left += bytes;
+    }
+
+    /// Bytes that count for all clients.
+    pub fn taken(&self) -> usize {
+        self.taken
+    }
+
+    /// The bytes to take so that `total` bytes are covered.
+    pub fn lacks(&self, total: usize) -> usize {
+        if total <= self.taken + self.left { 0 } else { total - self.taken }
+    }
+
+    /// A second charge, which gets the bytes that are left.
+    #[inline]
+    pub fn split_off(&mut self) -> Self {
+        Charge { budget: self.budget, taken: 0, left: std::mem::take(&mut self.left) }
+    }
+
+    /// Undoes [`split_off`](Charge::split_off).
+    #[inline]
+    pub fn absorb(&mut self, mut other: Self) {
+        self.taken += std::mem::take(&mut other.taken);
+        self.left += other.left;
     }
 
     /// Gives everything back.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{ClientId, Kind, Receiver};
-use crate::resp::{Protocol, Reply};
+use crate::resp::{OwnedRequest, Protocol, Reply};
 
 /// Memory of a delivery in addition to its bytes.
 const OVERHEAD: usize = 64;
@@ -26,6 +26,20 @@ pub enum Content {
     BrokenRedirection(ClientId),
     /// A line for `MONITOR`, without the `+` at its beginning.
     Line(Arc<[u8]>),
+    /// Messages whose recipients the worker has to find.
+    Unaddressed(Arc<Unaddressed>),
+}
+
+/// Messages that all workers get. Each addresses one at a time, so their memory does not depend on the
+/// number of subscriptions.
+#[derive(Debug)]
+pub struct Unaddressed {
+    /// Channels, each followed by its payload.
+    pub words: OwnedRequest,
+    /// The number of the newest subscription that gets them.
+    pub newest: u64,
+    /// The part of their memory that counts for each worker.
+    pub share: usize,
 }
 
 impl Delivery {
@@ -33,6 +47,7 @@ impl Delivery {
     pub fn size(&self) -> usize {
         let bytes = match &self.content {
             Content::Message { charged: false, .. } => 0,
+            Content::Unaddressed(messages) => messages.share,
             content => content.length(),
         };
         OVERHEAD + bytes
@@ -45,7 +60,7 @@ impl Content {
         match self {
             Content::Message { rest: bytes, .. } | Content::Line(bytes) => bytes.len(),
             Content::Invalidation(keys) => keys.as_ref().map_or(0, |keys| keys.len()),
-            Content::BrokenRedirection(_) => 0,
+            Content::BrokenRedirection(_) | Content::Unaddressed(_) => 0,
         }
     }
 
@@ -61,6 +76,7 @@ impl Content {
                     || receiver.is_some_and(|it| !it.subscriptions.is_empty())
             }
             Content::BrokenRedirection(_) => protocol == Protocol::Three,
+            Content::Unaddressed(_) => false,
             Content::Line(_) => receiver.is_some_and(|it| it.is_monitor),
         }
     }

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::value::glob;
+
 /// Memory of a subscription in addition to its name: its entries here and in the registry.
-const OVERHEAD: usize = 160;
+const OVERHEAD: usize = 512;
 
 /// What a client can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +23,11 @@ pub enum Kind {
 impl Kind {
     pub const COUNT: usize = 3;
     pub const ALL: [Kind; Kind::COUNT] = [Kind::Channel, Kind::Pattern, Kind::Shard];
+
+    /// Bytes of memory that a subscription takes.
+    pub fn memory(self, name: &[u8]) -> usize {
+        name.len() + OVERHEAD + if self == Kind::Pattern { glob::memory(name) } else { 0 }
+    }
 
     pub const fn index(self) -> usize {
         self as usize
@@ -73,7 +80,7 @@ impl Subscriptions {
             return None;
         }
         let name: Arc<[u8]> = name.into();
-        self.memory += name.len() + OVERHEAD;
+        self.memory += kind.memory(&name);
         self.names[kind.index()].insert(Arc::clone(&name));
         Some(name)
     }
@@ -82,7 +89,7 @@ impl Subscriptions {
     pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         let removed = self.names[kind.index()].remove(name);
         if removed {
-            self.memory -= name.len() + OVERHEAD;
+            self.memory -= kind.memory(name);
         }
         removed
     }
@@ -174,7 +181,7 @@ mod tests {
             assert!(subscriptions.add(kind, b"a").is_none());
         }
         assert_eq!(Kind::ALL.map(|kind| subscriptions.reported(kind)), [2, 2, 1]);
-        assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD));
+        assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD) + glob::memory(b"a"));
         for kind in Kind::ALL {
             assert!(subscriptions.remove(kind, b"a"));
             assert!(!subscriptions.remove(kind, b"a"));

@@ -56,11 +56,11 @@ impl<'a> ElementScan<'a> {
     }
 
     /// Begins [the page](Page::new) of the call. Fails if the options are invalid.
-    pub(super) fn page(
+    pub(super) fn page<'r>(
         &self,
         length: Option<usize>,
-        reply: &Reply<'_>,
-    ) -> Result<Page, CommandError> {
+        reply: &Reply<'r>,
+    ) -> Result<Page<'r>, CommandError> {
         Ok(Page::new(self.cursor, &self.options.clone()?, length, reply))
     }
 }
@@ -116,23 +116,23 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 }
 
 /// The elements that one call returns.
-pub(super) struct Page {
+pub(super) struct Page<'r> {
     from: u64,
     to: u64,
     matches: Matches,
     is_without_values: bool,
-    found: CountedItems,
+    found: CountedItems<'r>,
 }
 
-impl Page {
+impl<'r> Page<'r> {
     /// A page of a collection with `length` elements, or all that is left if Redis would store the
     /// collection in one piece, and `length` is `None`.
     fn new(
         cursor: u64,
         options: &ScanOptions<'_>,
         length: Option<usize>,
-        reply: &Reply<'_>,
-    ) -> Page {
+        reply: &Reply<'r>,
+    ) -> Page<'r> {
         let width = length.map_or(HASHES, |length| Page::width(options, length));
         Page {
             from: cursor,
@@ -170,7 +170,7 @@ impl Page {
 }
 
 /// Replies with the next cursor and the elements of a page. There is no page if the key does not exist.
-pub(super) fn show_page(page: Option<Page>, reply: &mut Reply<'_>) {
+pub(super) fn show_page(page: Option<Page<'_>>, reply: &mut Reply<'_>) {
     let next = page.as_ref().map(|page| page.to).filter(|to| *to < HASHES).unwrap_or(0);
     reply.array(2);
     reply.bulk(Text::of_u64(next).as_bytes());

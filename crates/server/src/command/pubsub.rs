@@ -198,14 +198,12 @@ fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     if args[1] == *sentinels::HELLO_CHANNEL {
         sentinels::note_connected(cx.server());
     }
-    begin(cx, args, Kind::Channel, reply);
-    Ok(())
+    begin(cx, args, Kind::Channel, reply)
 }
 
 /// `PSUBSCRIBE pattern [pattern …]`
 fn psubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    begin(cx, args, Kind::Pattern, reply);
-    Ok(())
+    begin(cx, args, Kind::Pattern, reply)
 }
 
 /// `SSUBSCRIBE shardchannel [shardchannel …]`
@@ -213,8 +211,7 @@ fn ssubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    begin(cx, args, Kind::Shard, reply);
-    Ok(())
+    begin(cx, args, Kind::Shard, reply)
 }
 
 /// `UNSUBSCRIBE [channel …]`
@@ -236,7 +233,17 @@ fn sunsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 }
 
 /// Begins subscriptions, and confirms each.
-fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+fn begin(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    kind: Kind,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    // The connection counts them only after its turn.
+    if !cx.turn.held_back.take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
+    {
+        return Err(NO_MEMORY);
+    }
     let registry = &cx.server().notifier.registry;
     let Session { client, receiver, .. } = &mut *cx.session;
     let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
@@ -247,6 +254,7 @@ fn begin(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply
         confirm(reply, cx.spec.full_name, Some(name), subscriptions.reported(kind));
     }
     client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
+    Ok(())
 }
 
 /// Ends the named subscriptions, or all of this kind, and confirms each.

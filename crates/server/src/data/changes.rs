@@ -46,7 +46,7 @@ enum Reach {
 
 /// The commands for the next writes. Without commands, the writes are described by their whole values.
 #[must_use]
-pub(crate) struct Change(Option<(Reach, Commands)>);
+pub(crate) struct Change(Result<Option<(Reach, Commands)>, CommandError>);
 
 /// The change that a command is writing.
 #[derive(Debug)]
@@ -65,12 +65,12 @@ pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
 }
 
 impl Change {
-    pub(super) const UNDESCRIBED: Change = Change(None);
+    pub(super) const UNDESCRIBED: Change = Change(Ok(None));
 
     /// A change of a part of the value at `key`.
     #[inline]
     pub(super) fn partial(
-        cx: &Context<'_, '_>,
+        cx: &mut Context<'_, '_>,
         key: &[u8],
         describe: impl FnOnce(&mut Description<'_>),
     ) -> Change {
@@ -79,27 +79,32 @@ impl Change {
 
     /// `key` gets a value, which is stored by elements.
     #[inline]
-    pub(super) fn whole(cx: &Context<'_, '_>, key: &[u8], packed: Effect<'_>) -> Change {
+    pub(super) fn whole(cx: &mut Context<'_, '_>, key: &[u8], packed: Effect<'_>) -> Change {
         Change::of(cx, Reach::Whole, key, |it| it.replace(packed))
     }
 
     /// `value` moves from one key to another.
-    pub fn rename(cx: &Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> Change {
+    pub fn rename(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> Change {
         Change::of_keys(cx, from, value, |it| it.rename(to))
     }
 
     /// `value` moves to the same key of another database.
-    pub fn move_to(cx: &Context<'_, '_>, key: &[u8], to: Database, value: &Value) -> Change {
+    pub fn move_to(cx: &mut Context<'_, '_>, key: &[u8], to: Database, value: &Value) -> Change {
         Change::of_keys(cx, key, value, |it| it.move_to(to))
     }
 
     /// `value` is copied to a key of any database.
-    pub fn copy(cx: &Context<'_, '_>, from: &[u8], to: (Database, &[u8]), value: &Value) -> Change {
+    pub fn copy(
+        cx: &mut Context<'_, '_>,
+        from: &[u8],
+        to: (Database, &[u8]),
+        value: &Value,
+    ) -> Change {
         Change::of_keys(cx, from, value, |it| it.copy(to))
     }
 
     fn of_keys(
-        cx: &Context<'_, '_>,
+        cx: &mut Context<'_, '_>,
         from: &[u8],
         value: &Value,
         describe: impl FnOnce(&mut Description<'_>),
@@ -113,7 +118,7 @@ impl Change {
 
     #[inline]
     fn of(
-        cx: &Context<'_, '_>,
+        cx: &mut Context<'_, '_>,
         reach: Reach,
         key: &[u8],
         describe: impl FnOnce(&mut Description<'_>),
@@ -122,23 +127,27 @@ impl Change {
         if !are_wanted(cx) || cx.turn.change.is_some() {
             return Change::UNDESCRIBED;
         }
-        let mut description = Description::new(&cx.server().store, key);
-        describe(&mut description);
-        Change(description.finish().map(|commands| (reach, commands)))
+        match Description::of(cx, key, describe) {
+            // The command must complete.
+            Err(_) if cx.turn.has_written => Change::UNDESCRIBED,
+            described => Change(described.map(|it| it.map(|commands| (reach, commands)))),
+        }
     }
 
-    /// Runs `work`. If it writes, the commands stand for all its writes.
+    /// Runs `work`. If it writes, the commands stand for all its writes. Fails without running it
+    /// if the commands did not fit into the memory of clients.
     #[inline]
     pub fn write<'c, 's, R>(
         self,
         cx: &mut Context<'c, 's>,
         work: impl FnOnce(&mut Context<'c, 's>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        if let Some((reach, _)) = self.0 {
+        let described = self.0?;
+        if let Some((reach, _)) = described {
             cx.turn.change = Some(OpenChange { reach, first_note: None, is_removal: false });
         }
         let outcome = work(cx);
-        if let Some((_, commands)) = self.0 {
+        if let Some((_, commands)) = described {
             let is_whole = outcome.is_ok() && cx.turn.refused_write.is_none();
             end(cx, is_whole.then_some(commands));
         }
@@ -208,6 +217,9 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
             let expires_at = types::key_deadline(tag, value, expires_at);
             gathered(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
         }
+        Effect::Set { tag, .. } if tag == ValueType::Hash.tag() => {
+            Description::of(cx, key, |it| it.replace_record(effect)).ok()?
+        }
         effect => records::whole(&cx.server().store, key, effect),
     }
 }
@@ -215,7 +227,5 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
 /// As [`whole`], for the large collection with this root.
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
     let packed = cx.collections().packed_by_root(Root::of(root)?).ok()?;
-    let mut description = Description::new(&cx.server().store, key);
-    description.replace(packed.effect());
-    description.finish()
+    Description::of(cx, key, |it| it.replace(packed.effect())).ok()?
 }

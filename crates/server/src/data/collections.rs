@@ -15,7 +15,7 @@ use super::changes::Change;
 use super::context::{Context, FoundRoot, Value};
 use super::elements::{Elements, Root};
 use super::write::{DEL, Event};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::value::chunks::Chunks;
 use crate::value::elements::{CollectionId, Part, Put};
 use crate::value::types::{self, Collection, Division, Stored, ValueType};
@@ -102,10 +102,15 @@ impl Collections<'_, '_, '_> {
         &mut self,
         key: &[u8],
     ) -> Result<Found<Stored<C>>, CommandError> {
-        let take = |entry: EntryRef<'_>| (C::decode(entry.value), entry.expires_at);
-        Ok(match self.find_collection(key, C::TYPE, take)? {
+        let found = self.cx.with_charge(|cx, charge| {
+            cx.collections().find_collection(key, C::TYPE, |entry| {
+                charge.take(entry.value.len()).then(|| (C::decode(entry.value), entry.expires_at))
+            })
+        })?;
+        Ok(match found {
             Found::Missing => Found::Missing,
-            Found::Small((value, expires_at)) => {
+            Found::Small(None) => return Err(NO_MEMORY),
+            Found::Small(Some((value, expires_at))) => {
                 Found::Small(Stored { value: value.ok_or(MALFORMED)?, expires_at })
             }
             Found::Large(root) => Found::Large(root),

@@ -21,6 +21,7 @@ use aryavarth_topology::Database;
 use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
+use super::copies::copy;
 use super::hash::HashAt;
 use super::key::KeyAt;
 use super::list::ListAt;
@@ -33,7 +34,7 @@ use super::turn::{Source, Turn, is_hidden};
 use super::work::Work;
 use crate::acl::Opening;
 use crate::config::KeyEvents;
-use crate::error::{CommandError, CommandResult, NO_MEMORY};
+use crate::error::{CommandError, CommandResult};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::server::eviction::Kept;
@@ -283,19 +284,6 @@ impl<'s> Context<'_, 's> {
 
     // --- reading ---
 
-    /// Called before the command copies so many bytes out of the store. They count as memory of clients
-    /// until it ends.
-    ///
-    /// # Errors
-    /// If clients may not use so much memory. A command that has written something continues.
-    #[inline]
-    pub(crate) fn charge(&mut self, bytes: usize) -> CommandResult {
-        match self.turn.copies.take(bytes) || self.turn.has_written {
-            true => Ok(()),
-            false => Err(NO_MEMORY),
-        }
-    }
-
     /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be
     /// called twice; the last result counts.
     ///
@@ -312,8 +300,7 @@ impl<'s> Context<'_, 's> {
         if is_counted && self.work().is_new_lookup() {
             self.turn.stats.looked_up(answer.is_some());
             if answer.is_none() && self.turn.server.notifier.events().wants(KeyEvents::MISS) {
-                let database = self.turn.database;
-                self.turn.server.notifier.notify(KeyEvents::MISS, "keymiss", database, key);
+                self.turn.server.publish_miss(self.turn.database, key);
             }
         }
         Ok(answer)
@@ -421,7 +408,7 @@ impl<'s> Context<'_, 's> {
     /// root, which can be moved to another key but not copied. See also
     /// [`whole_value`](crate::data::collections::Collections::whole_value).
     pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
-        self.read(key, Value::of)
+        self.with_charge(|cx, charge| cx.read(key, |entry| copy(entry, charge)))?.transpose()
     }
 
     pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {

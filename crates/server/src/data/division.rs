@@ -82,12 +82,17 @@ impl Collections<'_, '_, '_> {
         }
         let id = CollectionId::new(Slot::of(key), random());
         self.cx.limits().check(key, id.root().len())?;
+        self.cx.charge_write(length)?;
         let division = match self.may_write_ahead() {
             true => {
-                let mut outcome = Ok(());
+                let (mut outcome, mut bytes) = (Ok(()), 0);
                 let division = scatter(&mut |part, suffix, value| {
                     if outcome.is_ok() {
-                        outcome = self.write_ahead(&id.key(part, suffix), value);
+                        bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
+                        outcome = self
+                            .cx
+                            .charge_write(bytes)
+                            .and_then(|()| self.write_ahead(&id.key(part, suffix), value));
                     }
                 });
                 outcome?;

@@ -44,7 +44,7 @@ use self::walk::Walk;
 use super::collections::MALFORMED;
 use super::context::{Context, Value};
 use crate::error::CommandError;
-use crate::value::elements::{CollectionId, Element, MainParts, Part, root};
+use crate::value::elements::{CollectionId, Element, ElementRef, MainParts, Part, root};
 use crate::value::list::End;
 use crate::value::stream::{ElementKey, Stream};
 use crate::value::types::{Collection, ValueType};
@@ -149,7 +149,14 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// The value of the element with this key.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
-        self.read(key, <[u8]>::to_vec)
+        let value = self.read(key, <[u8]>::to_vec)?;
+        value.iter().try_for_each(|value| self.charge(ElementRef { key, value }))?;
+        Ok(value)
+    }
+
+    /// Called for an element of which the command keeps a copy.
+    pub fn charge(&mut self, element: ElementRef<'_>) -> Result<(), CommandError> {
+        self.cx.charge_element(element.key.len() + element.value.len())
     }
 
     /// Calls `take` with the value of the element with this key. `None` if it does not exist. `take`
@@ -338,7 +345,7 @@ impl<'s> Elements<'_, '_, 's> {
     fn collect(&mut self, mut walk: Walk) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
         while let Some(element) = walk.next(self)? {
-            self.cx.charge(element.key.len() + element.value.len() + size_of::<Element>())?;
+            self.charge(element)?;
             found.push(element.to_element());
         }
         Ok(found)

@@ -21,6 +21,7 @@
 //! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
+//! | `copies` | counts what a command copies as memory of clients |
 //! | `distinct_keys` | the keys of a request without repetitions |
 //! | `swap` | `SWAPDB` |
 //! | `awaited_keys` | what a command waits for |
@@ -39,6 +40,7 @@ pub(crate) mod batch_limits;
 pub(crate) mod changes;
 pub(crate) mod collections;
 pub(crate) mod context;
+pub(crate) mod copies;
 mod difference;
 pub(crate) mod distinct_keys;
 mod division;

@@ -16,6 +16,7 @@ use aryavarth_topology::Slot;
 use super::changes::{self, Change};
 use super::collections::{Found, MALFORMED};
 use super::context::{Context, Value};
+use super::copies::copy;
 use super::elements::{Elements, Root};
 use super::random::random;
 use crate::config::KeyEvents;
@@ -106,12 +107,14 @@ impl LongString {
 impl OpenString {
     /// The string at `key`; an empty one if the key does not exist.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
-        let (bytes, expires_at) =
-            match cx.collections().find_collection(key, ValueType::String, Value::of)? {
-                Found::Missing => (Vec::new(), None),
-                Found::Small(Value { bytes, expires_at, .. }) => (bytes, expires_at),
-                Found::Large(root) => return OpenString::of_root(cx, root),
-            };
+        let found = cx.with_charge(|cx, charge| {
+            cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, charge))
+        })?;
+        let (bytes, expires_at) = match found {
+            Found::Missing => (Vec::new(), None),
+            Found::Small(value) => value.map(|value| (value.bytes, value.expires_at))?,
+            Found::Large(root) => return OpenString::of_root(cx, root),
+        };
         let stored_length = bytes.len();
         let written = changes::are_wanted(cx).then(Vec::new);
         Ok(OpenString { content: Content::Whole(bytes), stored_length, expires_at, written })
@@ -174,6 +177,14 @@ impl OpenString {
         }
     }
 
+    /// Bytes of the chunks that were changed so far.
+    pub fn changed_bytes(&self) -> usize {
+        match &self.content {
+            Content::Whole(_) => 0,
+            Content::Divided { chunks, .. } => chunks.changed_bytes(),
+        }
+    }
+
     /// Writes the changes, and publishes `event`. The deadline of the key remains.
     /// If it fails, nothing was written.
     pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
@@ -213,6 +224,7 @@ impl OpenString {
         // Two more records: the root and the owner.
         if !cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())? {
             // As one record the string may fit: the last record of a batch has a higher limit.
+            cx.charge_write(length)?;
             self.load(cx, &(0..length))?;
             return cx.string(key).set(&self.read(0..length), self.expires_at, event);
         }

@@ -22,7 +22,8 @@ use crate::value::sorted_set::SortedSet;
 use crate::value::table::Table;
 use crate::value::types::{Collection, ValueType};
 
-/// The sets of a command, in the order of its keys. Members of plain sets have a score of 1.
+/// The sets of a command, in the order of its keys. Members of plain sets have a score of 1. A member that
+/// `visit` gets is charged, as the caller keeps it.
 ///
 /// All functions fail if the store cannot be read; `visit` may have been called by then.
 /// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the given types.
@@ -84,6 +85,7 @@ impl Operands {
                     None => return Ok(ControlFlow::Continue(())),
                 }
             }
+            cx.charge_element(member.len())?;
             Ok(visit(member, &scores))
         })
     }
@@ -105,6 +107,7 @@ impl Operands {
                     return Ok(ControlFlow::Continue(()));
                 }
             }
+            cx.charge_element(member.len())?;
             Ok(visit(member, score))
         })
     }
@@ -119,7 +122,10 @@ impl Operands {
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
         let set = std::mem::take(&mut self.0[place]);
-        set.each(cx, most, |_, member, score| Ok(visit(member, score)))
+        set.each(cx, most, |cx, member, score| {
+            cx.charge_element(member.len())?;
+            Ok(visit(member, score))
+        })
     }
 
     pub fn len(&self) -> usize {
@@ -139,7 +145,9 @@ impl Operand {
         key: &[u8],
         value_types: [ValueType; N],
     ) -> Result<Operand, CommandError> {
+        let mut bytes = 0;
         let found = cx.collections().find_any_of(key, value_types, |entry| {
+            bytes = entry.value.len();
             if entry.tag == ValueType::Set.tag() {
                 return Set::decode(entry.value).map(Members::Plain);
             }
@@ -157,6 +165,7 @@ impl Operand {
                     Members::Scored(members) => members.len(),
                     Members::Large { .. } => 0,
                 };
+                cx.charge(bytes + length * size_of::<f64>())?;
                 Operand { members, length }
             }
             Found::Large(root) => {
@@ -187,7 +196,8 @@ impl Operand {
             }
             Members::Large { .. } => {
                 let mut members = Table::default();
-                std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
+                std::mem::take(self).each(cx, usize::MAX, |cx, member, score| {
+                    cx.charge_element(member.len())?;
                     add(&mut members, member, score);
                     Ok(ControlFlow::Continue(()))
                 })?;

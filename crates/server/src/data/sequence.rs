@@ -66,13 +66,9 @@ pub(crate) fn elements_at(
         End::Left => places,
         End::Right => length - places.end..length - places.start,
     };
-    let mut found = Vec::with_capacity(places.len());
-    elements.each_at(part, places, first, |element| {
-        found.push(match part {
-            Part::Scores => score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec(),
-            _ => element.value.to_vec(),
-        });
-        Ok(())
-    })?;
-    Ok(Some(found))
+    let found = elements.copies_at(part, places, first)?.into_iter().map(|element| match part {
+        Part::Scores => Ok(score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec()),
+        _ => Ok(element.value),
+    });
+    found.collect::<Result<_, _>>().map(Some)
 }

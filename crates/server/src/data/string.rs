@@ -325,6 +325,6 @@ impl StringBytes<'_, '_, '_> {
     pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
         self.string.load(self.cx, &(at..at + bytes.len()))?;
         self.string.write(at, bytes);
-        Ok(())
+        self.cx.charge_write(self.string.changed_bytes())
     }
 }

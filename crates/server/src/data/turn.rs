@@ -89,7 +89,7 @@ pub struct Turn<'s> {
     pub(crate) allowance: Allowance,
     /// Messages that the current command publishes.
     pub(crate) published: Vec<Publication>,
-    /// The memory of the messages and events that transactions and scripts hold back until they end.
+    /// Memory that outlives a command: writes and messages of transactions and scripts, new subscriptions.
     pub(crate) held_back: Charge<'s>,
     /// Why a write of the current command was left out.
     pub(crate) refused_write: Option<CommandError>,

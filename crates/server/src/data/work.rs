@@ -1,6 +1,7 @@
 //! Counts the elements and bytes that a command reads, so that long work runs on another thread.
 
 use super::context::{Context, LARGE, Mode};
+use super::copies::LONG_WRITE;
 use super::turn::Source;
 use crate::error::{CommandError, CommandResult};
 use crate::resp::Args;
@@ -96,10 +97,19 @@ impl Work<'_, '_, '_> {
     /// Called before the command copies so many bytes, and before it writes.
     ///
     /// # Errors
-    /// If they are too many for its worker. It then runs again on another thread.
+    /// If they are too many for its worker: it then runs again on another thread. Also if a write
+    /// needs more memory than is left for clients.
     #[inline]
     pub(crate) fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
-        if bytes < LARGE { Ok(()) } else { self.expect_much() }
+        if bytes < LONG_WRITE { Ok(()) } else { self.expect_many_bytes(bytes) }
+    }
+
+    #[cold]
+    fn expect_many_bytes(&mut self, bytes: usize) -> CommandResult {
+        if bytes >= LARGE {
+            self.expect_much()?;
+        }
+        if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { Ok(()) }
     }
 
     /// Called before the command processes the whole record of `key`.

@@ -11,6 +11,7 @@ use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use super::awaited_keys::change_of;
 use super::changes;
 use super::context::{Context, Value};
+use super::copies::copy;
 use super::elements::Root;
 use crate::acl::Opening;
 use crate::config::KeyEvents;
@@ -47,7 +48,8 @@ impl Context<'_, '_> {
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
         // Of a large collection, this is only the root.
-        let Some(value) = self.look_up(key, Value::of)? else { return Ok(false) };
+        let found = self.with_charge(|cx, charge| cx.look_up(key, |entry| copy(entry, charge)))?;
+        let Some(value) = found.transpose()? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };
         change.write(self, |cx| cx.put(key, &Value { expires_at: deadline, ..value }, &[event]))?;

@@ -234,7 +234,7 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &NO_REPLICAS);
             return Err(Flow::Next);
         }
-        if spec.flags.contains(Flags::PUBSUB) && self.server.notifier.is_congested() {
+        if spec.flags.contains(Flags::PUBSUB) && self.server.is_congested() {
             return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
         }
         if session.receiver.is_some()
@@ -414,6 +414,7 @@ impl Turn<'_> {
         self.serve_waiters();
         if let Some(state) = self.guard.locked().filter(|state| state.has_much_gathered()) {
             self.reader.interrupted(|| state.propose_gathered());
+            self.held_back.end();
         }
         match after {
             After::Nothing | After::Turn => Flow::Next,
@@ -469,7 +470,7 @@ impl Turn<'_> {
         } else {
             QueueIds::only(queue_id)
         };
-        let is_congested = self.server.notifier.is_congested();
+        let is_congested = self.server.is_congested();
         for queue_id in queue_ids {
             let state = self.queue(queue_id);
             let locks = state.locks();

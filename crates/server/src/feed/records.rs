@@ -6,7 +6,7 @@
 use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
 use aryavarth_resp::{Command, cmd};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::value::hash::{Fields, LATEST_DEADLINE};
 use crate::value::rdb::{self, Object};
@@ -53,6 +53,17 @@ pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<C
         field_deadlines(store, key, fields).for_each(|command| commands.add(&command));
     }
     Some(commands)
+}
+
+/// The bytes with which the commands of [`whole`] repeat the key.
+pub(crate) fn repeated_bytes(store: &KvStore, key: &[u8], effect: Effect<'_>) -> usize {
+    match effect {
+        Effect::Set { value, tag, .. } if tag == ValueType::Hash.tag() => {
+            let deadlines = Fields::of(value, store.now()).filter_map(|field| field.deadline);
+            deadlines.collect::<BTreeSet<_>>().len() * key.len()
+        }
+        _ => 0,
+    }
 }
 
 /// The commands that give fields their deadlines, one for each moment.

@@ -40,9 +40,11 @@ use aryavarth_topology::{CHANGES, ELEMENTS, ShardId, is_staged};
 use parking_lot::Mutex;
 
 use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
+use self::key_events::Events;
 use self::monitors::Monitors;
 use self::registry::Registry;
 use self::tracking::Tracking;
+use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, Delivery, Kind, Publication, Receiver};
 use crate::config::KeyEvents;
 use crate::databases::Databases;
@@ -50,8 +52,8 @@ use crate::net::{Message, WorkerHandle};
 use crate::session::Session;
 use crate::write_path::{Note, Observed, Observer};
 
-/// Bytes of messages that workers have not delivered yet, above which publishers and writers wait.
-const MAX_BACKLOG: usize = 64 << 20;
+/// Bytes of undelivered messages that need no precautions.
+pub(crate) const SHORT_BACKLOG: usize = 1 << 20;
 /// Maximum number of expired keys whose events are sent in one step.
 const EXPIRED_AT_ONCE: usize = 128;
 
@@ -67,6 +69,8 @@ pub struct Notifier {
     workers: OnceLock<Vec<Arc<WorkerHandle>>>,
     /// Bytes of messages on their way to workers.
     backlog: AtomicUsize,
+    /// The backlog counts as memory of clients.
+    memory: Arc<ClientMemory>,
     /// `notify-keyspace-events`
     events: AtomicU16,
     /// Held while it is decided and applied whether all writes are observed.
@@ -82,6 +86,7 @@ impl Notifier {
     pub(crate) fn new(
         store: KvStore,
         databases: Arc<Databases>,
+        memory: Arc<ClientMemory>,
         observed: &Arc<Observed>,
     ) -> Arc<Notifier> {
         let notifier = Arc::new(Notifier {
@@ -94,6 +99,7 @@ impl Notifier {
             observed: Arc::clone(observed),
             workers: OnceLock::new(),
             backlog: AtomicUsize::new(0),
+            memory,
             events: AtomicU16::new(0),
             switching: Mutex::new(()),
             led: Mutex::new(None),
@@ -136,10 +142,16 @@ impl Notifier {
         self.observed.want_all(is_on);
     }
 
-    /// Whether workers cannot keep up with the messages. Publishers and writers must wait then.
+    /// Bytes of messages that workers have not delivered yet.
     #[inline]
-    pub(crate) fn is_congested(&self) -> bool {
-        self.backlog.load(Ordering::Relaxed) > MAX_BACKLOG
+    pub(crate) fn backlog(&self) -> usize {
+        self.backlog.load(Ordering::Relaxed)
+    }
+
+    fn add_backlog(&self, deliveries: &[Delivery]) {
+        let bytes = deliveries.iter().map(Delivery::size).sum();
+        self.backlog.fetch_add(bytes, Ordering::Relaxed);
+        self.memory.change(0, bytes);
     }
 
     /// Sends messages to the clients of this node.
@@ -147,8 +159,7 @@ impl Notifier {
         for (worker, deliveries) in publication.deliveries {
             let worker = self.workers.get().and_then(|workers| workers.get(worker));
             let Some(worker) = worker.filter(|worker| !worker.has_ended()) else { continue };
-            let bytes = deliveries.iter().map(Delivery::size).sum();
-            self.backlog.fetch_add(bytes, Ordering::Relaxed);
+            self.add_backlog(&deliveries);
             worker.send(Message::Deliver(deliveries));
         }
     }
@@ -156,6 +167,7 @@ impl Notifier {
     /// Called by a worker that has delivered a message.
     pub(crate) fn delivered(&self, delivery: &Delivery) {
         self.backlog.fetch_sub(delivery.size(), Ordering::Relaxed);
+        self.memory.change(delivery.size(), 0);
     }
 
     /// From now on, a session receives nothing without a request.
@@ -201,9 +213,9 @@ impl Notifier {
         if expired.is_empty() {
             return false;
         }
-        let mut publication = Publication::default();
-        expired.iter().for_each(|key| self.add_expired(&mut publication, key));
-        self.send(publication);
+        let mut events = Events::new(self);
+        expired.iter().for_each(|key| self.add_expired(&mut events, key));
+        events.send();
         if self.tracking.is_on() {
             let keys = expired.iter().map(|((_, key), _)| &**key).collect();
             self.send(self.tracking.invalidate(keys, &[]));
@@ -255,12 +267,12 @@ impl Notifier {
     }
 
     /// Adds the events of a key that has expired, or whose fields have.
-    fn add_expired(&self, publication: &mut Publication, ((keyspace, key), what): &ExpiredKey) {
+    fn add_expired(&self, events: &mut Events<'_>, ((keyspace, key), what): &ExpiredKey) {
         self.note_expired(*keyspace, key);
         // Only databases have keys of clients.
         if let Some(database) = self.databases.of_keyspace(*keyspace) {
             for (class, event) in what.events() {
-                self.add_event(publication, (*class, event), database, key);
+                events.add((*class, event), database, key);
             }
         }
     }
@@ -268,7 +280,7 @@ impl Notifier {
 
 impl Observer for Notifier {
     fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
-        let mut publication = Publication::default();
+        let mut events = Events::new(self);
         if self.deadlines.is_on() {
             let now = self.store.now();
             let expired = self.deadlines.note(batch, now);
@@ -281,14 +293,14 @@ impl Observer for Notifier {
                     self.note_expired(keyspace, key);
                 }
             }
-            expired.iter().for_each(|key| self.add_expired(&mut publication, key));
+            expired.iter().for_each(|key| self.add_expired(&mut events, key));
         }
         for note in notes {
             if let Note::Event { class, event, database, key } = note {
-                self.add_event(&mut publication, (*class, event), *database, key);
+                events.add((*class, event), *database, key);
             }
         }
-        self.send(publication);
+        events.send();
         if self.tracking.is_on() {
             let internal = [ELEMENTS.number, CHANGES.number];
             let is_of_clients = |keyspace| !internal.contains(&keyspace) && !is_staged(keyspace);
@@ -316,7 +328,12 @@ mod tests {
         let options = Options::default().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/store", options).unwrap();
         let databases = Arc::new(Databases::open(&store, 1).unwrap());
-        let notifier = Notifier::new(store, databases, &Arc::new(Observed::default()));
+        let notifier = Notifier::new(
+            store,
+            databases,
+            Arc::new(ClientMemory::new(u64::MAX)),
+            &Arc::new(Observed::default()),
+        );
         let clients = Clients::default();
         let [one, other] = [0, 0].map(|worker| clients.add(Origin::File("x".into()), 0, worker));
         for round in 0..20_000 {

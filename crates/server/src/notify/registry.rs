@@ -5,7 +5,8 @@
 //!            worker 2: client 5
 //! ```
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
@@ -20,6 +21,8 @@ pub struct Registry {
     tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; Kind::COUNT],
     /// The patterns. Locked after their table.
     prefixes: RwLock<Prefixes>,
+    /// The number of the newest subscription.
+    newest: AtomicU64,
 }
 
 /// The subscribers of a channel or a pattern. Never empty.
@@ -32,18 +35,41 @@ struct Subscribers {
 /// Those of one worker.
 struct WorkerSubscribers {
     worker: usize,
-    clients: BTreeSet<ClientId>,
+    /// Each with the number of its subscription.
+    clients: BTreeMap<ClientId, u64>,
+    /// The highest of these numbers so far.
+    newest: u64,
     /// The same clients, for messages.
     list: OnceLock<Arc<[ClientId]>>,
 }
 
 impl WorkerSubscribers {
-    fn list(&self) -> &Arc<[ClientId]> {
-        self.list.get_or_init(|| self.clients.iter().copied().collect())
+    /// The clients whose subscriptions have numbers up to `newest`.
+    fn list(&self, newest: u64) -> Arc<[ClientId]> {
+        let list = || self.clients.iter().filter(|it| *it.1 <= newest).map(|it| *it.0).collect();
+        if self.newest <= newest { Arc::clone(self.list.get_or_init(list)) } else { list() }
     }
 }
 
+/// The subscriptions that a message is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Audience {
+    /// `None` for all workers.
+    pub worker: Option<usize>,
+    /// The number of the newest subscription.
+    pub newest: u64,
+}
+
+impl Audience {
+    pub const ALL: Audience = Audience { worker: None, newest: u64::MAX };
+}
+
 impl Registry {
+    /// The number of the newest subscription.
+    pub fn newest(&self) -> u64 {
+        self.newest.load(Ordering::Relaxed)
+    }
+
     pub fn add(&self, kind: Kind, name: &Arc<[u8]>, client: &Client) {
         let mut table = self.tables[kind.index()].write();
         let subscribers = table.entry(Arc::clone(name)).or_insert_with(|| {
@@ -53,15 +79,18 @@ impl Registry {
             }
             Subscribers { pattern: is_pattern.then(|| Pattern::new(name)), by_worker: Vec::new() }
         });
+        let newest = self.newest.fetch_add(1, Ordering::Relaxed) + 1;
         let by_worker = &mut subscribers.by_worker;
         match by_worker.iter_mut().find(|known| known.worker == client.worker) {
             Some(known) => {
-                known.clients.insert(client.id);
+                known.clients.insert(client.id, newest);
+                known.newest = newest;
                 known.list = OnceLock::new();
             }
             None => by_worker.push(WorkerSubscribers {
                 worker: client.worker,
-                clients: BTreeSet::from([client.id]),
+                clients: BTreeMap::from([(client.id, newest)]),
+                newest,
                 list: OnceLock::new(),
             }),
         }
@@ -109,19 +138,22 @@ impl Registry {
     /// share its bytes.
     pub fn address(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> Publication {
         let mut publication = Publication::default();
-        self.add_message(&mut publication, kind, channel, payload);
+        self.add_message(&mut publication, Audience::ALL, kind, channel, payload);
         publication
     }
 
-    /// As [`address`](Registry::address), in one publication with other messages.
+    /// As [`address`](Registry::address), in one publication with other messages. Returns the number
+    /// of patterns that it has compared.
     pub fn add_message(
         &self,
         publication: &mut Publication,
+        audience: Audience,
         kind: Kind,
         channel: &[u8],
         payload: &[u8],
-    ) {
-        let mut message = Addressed { channel, payload, rest: None, publication };
+    ) -> usize {
+        let mut compared = 0;
+        let mut message = Addressed { audience, channel, payload, rest: None, publication };
         let table = self.tables[kind.index()].read();
         if let Some((name, subscribers)) = table.get_key_value(channel) {
             message.add(kind, name, subscribers);
@@ -131,17 +163,20 @@ impl Registry {
             let table = self.tables[Kind::Pattern.index()].read();
             let prefixes = self.prefixes.read();
             for name in prefixes.candidates(channel) {
+                compared += 1;
                 let Some(subscribers) = table.get(name) else { continue };
                 if subscribers.pattern.as_ref().is_some_and(|pattern| pattern.matches(channel)) {
                     message.add(Kind::Pattern, name, subscribers);
                 }
             }
         }
+        compared
     }
 }
 
 /// A message with its recipients so far.
 struct Addressed<'m> {
+    audience: Audience,
     channel: &'m [u8],
     payload: &'m [u8],
     /// Both of them encoded, once there is a recipient.
@@ -151,12 +186,15 @@ struct Addressed<'m> {
 
 impl Addressed<'_> {
     fn add(&mut self, kind: Kind, name: &Arc<[u8]>, subscribers: &Subscribers) {
-        for known in &subscribers.by_worker {
+        let Audience { worker, newest } = self.audience;
+        for known in
+            subscribers.by_worker.iter().filter(|known| worker.is_none_or(|it| it == known.worker))
+        {
             let charged = self.rest.is_none();
             let rest = self.rest.get_or_insert_with(|| words(&[self.channel, self.payload]));
             let (name, rest) = (Arc::clone(name), Arc::clone(rest));
             let content = Content::Message { kind, name, rest, charged };
-            let to = Arc::clone(known.list());
+            let to = known.list(newest);
             self.publication.add(known.worker, Delivery { to, content });
         }
     }

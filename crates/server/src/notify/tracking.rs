@@ -33,6 +33,10 @@ const MAX_KEYS: usize = 4096;
 /// Average memory of a key and its clients, in bytes. If they take more, fewer keys are remembered
 /// than `tracking-table-max-keys` allows.
 const MEMORY_OF_KEY: usize = 256;
+/// Bytes of keys that may be kept or copied needlessly.
+const SPARE: usize = 1 << 20;
+/// How often the keys of a batch may be copied for different prefixes. Further clients forget all keys.
+const MAX_COPIES: usize = 4;
 
 /// A range of prefixes.
 type Within<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
@@ -55,6 +59,8 @@ pub struct Table {
     memory: usize,
     /// The keys by age, and possibly some that were forgotten.
     ages: VecDeque<Arc<[u8]>>,
+    /// Bytes of the keys that were forgotten since `ages` was last cleaned.
+    forgotten: usize,
     /// The clients that are notified of all keys with a prefix.
     prefixes: BTreeMap<Arc<[u8]>, BTreeSet<ClientId>>,
 }
@@ -201,6 +207,10 @@ impl Tracking {
         }
         if table.ages.len() > 2 * table.keys.len() + MAX_KEYS {
             table.ages = table.keys.keys().cloned().collect();
+        } else if table.forgotten > table.memory + SPARE {
+            // The table has the other reference to a key that it remembers.
+            table.ages.retain(|key| Arc::strong_count(key) > 1);
+            table.forgotten = 0;
         }
         publication
     }
@@ -241,25 +251,28 @@ impl Tracking {
         }
         keys.sort_unstable();
         keys.dedup();
-        let notified: BTreeMap<_, _> = keys.iter().flat_map(|key| table.prefixes_of(key)).collect();
+        // `collect` would first list each prefix once for each key.
+        let mut notified = BTreeMap::new();
+        keys.iter().for_each(|key| notified.extend(table.prefixes_of(key)));
+        let mut encoder = Encoder { room: MAX_COPIES * (encoded_length(&keys) + SPARE) };
         // Nested prefixes often have the same keys.
-        let mut encoded: HashMap<(usize, usize), Vec<Arc<[u8]>>> = HashMap::new();
+        let mut encoded = HashMap::new();
         for (prefix, clients) in notified {
             let first = keys.partition_point(|key| *key < prefix);
-            let count = keys[first..].iter().take_while(|key| key.starts_with(prefix)).count();
-            let all = &keys[first..first + count];
+            let count = keys[first..].partition_point(|key| key.starts_with(prefix));
+            let all = keys[first..first + count].iter().copied();
             let (authors, others): (Vec<ClientId>, Vec<ClientId>) =
                 clients.iter().copied().partition(|client| writes.authors.contains(client));
             if !others.is_empty() {
-                for keys in encoded.entry((first, count)).or_insert_with(|| encode(all)) {
-                    table.notify(&others, Some(Arc::clone(keys)), &mut publication);
+                for keys in
+                    encoded.entry((first, count)).or_insert_with(|| encoder.encode(all.clone()))
+                {
+                    table.notify(&others, keys.clone(), &mut publication);
                 }
             }
             for author in authors {
-                let foreign = all.iter().copied().filter(|key| !writes.are_own(author, key));
-                let foreign: Vec<&[u8]> = foreign.collect();
-                for keys in encode(&foreign) {
-                    table.notify(&[author], Some(keys), &mut publication);
+                for keys in encoder.encode(all.clone().filter(|key| !writes.are_own(author, key))) {
+                    table.notify(&[author], keys, &mut publication);
                 }
             }
         }
@@ -321,9 +334,26 @@ impl<'k> Writes<'k> {
     }
 }
 
-/// Arrays of keys, each for an invalidation of its own.
-fn encode(keys: &[&[u8]]) -> Vec<Arc<[u8]>> {
-    keys.chunks(MAX_KEYS).map(array).collect()
+/// Encodes the invalidations of one batch.
+struct Encoder {
+    /// Bytes that they may still take.
+    room: usize,
+}
+
+impl Encoder {
+    /// Arrays of keys, each for an invalidation of its own. Without room, one invalidation of all keys.
+    fn encode<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Option<Arc<[u8]>>> {
+        if self.room == 0 {
+            return vec![None];
+        }
+        let keys: Vec<&[u8]> = keys.collect();
+        self.room = self.room.saturating_sub(encoded_length(&keys));
+        keys.chunks(MAX_KEYS).map(|keys| Some(array(keys))).collect()
+    }
+}
+
+fn encoded_length(keys: &[&[u8]]) -> usize {
+    keys.iter().map(|key| key.len() + "$9\r\n\r\n".len()).sum()
 }
 
 impl Table {
@@ -336,6 +366,7 @@ impl Table {
     fn forget(&mut self, key: &[u8]) -> Option<(Arc<[u8]>, Cachers)> {
         let (key, clients) = self.keys.remove_entry(key)?;
         self.memory -= memory_of(&key, &clients);
+        self.forgotten += key.len();
         Some((key, clients))
     }
 

@@ -109,7 +109,7 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     if staging.has_ended() {
         return Err(ENDED);
     }
-    if !staging.parts.lock().is_empty() {
+    if !staging.parts.lock().bytes.is_empty() {
         return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
     }
     let old = Mark::own(server, staging, Phase::Staging);

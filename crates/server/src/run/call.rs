@@ -3,7 +3,9 @@
 
 use super::{audit, long_commands, observers};
 use crate::data::context::{After, Context, Handler, Mode, Visibility};
+use crate::data::copies::{LONG_WRITE, OVERHEAD, own_copies};
 use crate::data::turn::Turn;
+use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
 use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
 use crate::resp::{Args, Reply, is_one_reply};
 use crate::session::{ReplyMode, Session};
@@ -16,10 +18,8 @@ pub(crate) type Entry = (&'static Spec, Handler);
 /// Finds the command of a request. It is passed in, because this module may not import the registry.
 pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
 
-/// Length of a request from which its copies in the write path count as memory of clients.
-const LONG_WRITE: usize = 1 << 20;
-/// Number of such copies that count. The others exist for one batch at a time.
-const COPIES: usize = 2;
+/// Bytes that an ordinary command adds to a batch besides its arguments: a small collection, or a chunk.
+const SMALL_WRITE: usize = 16 << 10;
 
 impl<'c, 's> Context<'c, 's> {
     /// Begins a call whose keys belong to this queue.
@@ -74,7 +74,10 @@ impl<'c, 's> Context<'c, 's> {
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut part = Context::new(&mut *self.turn, &mut *self.session, entry, self.queue_id, how);
         part.first_own = first_own;
-        let result = part.run(args, reply);
+        let result = match entry.0.flags.contains(Flags::WRITE) {
+            true => part.run_writing_part(args, reply),
+            false => part.run(args, reply),
+        };
         if let Some(batch) = part.depends {
             self.depend_on(batch);
         }
@@ -101,8 +104,9 @@ impl<'c, 's> Context<'c, 's> {
             observers::show_script(self, args);
         }
         let start = reply.buffer().len();
-        let mut result = match self.work().has_many_arguments(args) {
-            true => long_commands::start(self, args, reply),
+        let mut result = match args.len() > MAX_ARGUMENTS_ON_WORKER {
+            true if self.work().has_many_arguments(args) => long_commands::start(self, args, reply),
+            true => self.call_long(args, reply),
             false => self.call(args, reply),
         };
         if result.is_err() && self.work().needs_other_thread() {
@@ -140,19 +144,35 @@ impl<'c, 's> Context<'c, 's> {
         self.turn.refused_write = None;
         self.turn.copies.end();
         if self.spec.may_write() && args.bytes() > LONG_WRITE {
-            self.charge_long_write(args.bytes())?;
+            self.charge_request(args)?;
         }
         let result = (self.handler)(self, args, reply);
         self.turn.refused_write.take().map_or(result, Err)
     }
 
-    /// Refuses a write whose copies would exhaust the memory of the process. An operator who sets
-    /// `maxmemory-clients` decides how long requests may be.
+    /// As [`call`](Context::call), and counts the lists and tables that a command makes of its arguments.
     #[cold]
-    fn charge_long_write(&mut self, bytes: usize) -> CommandResult {
-        let is_exempt = self.session.sender.is_trusted()
-            || self.server().config.hot().clients_memory().is_some();
-        if is_exempt || self.turn.copies.take(COPIES * bytes) { Ok(()) } else { Err(NO_MEMORY) }
+    pub(crate) fn call_long(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let mut charge = self.server().charge(self.session.sender);
+        // As for the copies of a long write.
+        let is_free = self.server().config.hot().clients_memory().is_some();
+        match is_free || charge.take(args.len() * OVERHEAD) {
+            true => self.call(args, reply),
+            false => Err(NO_MEMORY),
+        }
+    }
+
+    /// Runs a part that may write, and counts what it leaves in the open batch beyond its arguments.
+    /// That is not refused, as half of a transaction would take effect. The batch has its own limit.
+    fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let before = self.queue().open_bytes();
+        let result = self.run(args, reply);
+        let added = self.queue().open_bytes().saturating_sub(before);
+        if added > SMALL_WRITE && (self.turn.runs_script || added > own_copies(args)) {
+            self.turn.copies.end();
+            self.turn.held_back.force(added);
+        }
+        result
     }
 
     /// Whether the reply has the length that it states. If a stored value is malformed, it may not.

@@ -16,6 +16,7 @@ use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
 use crate::acl::Login;
+use crate::clients::memory::Held;
 use crate::clients::{Client, Publication, Receiver, TrackingMode};
 use crate::data::context::{Context, Handler, Mode, Visibility};
 use crate::data::turn::{Source, Turn};
@@ -62,6 +63,8 @@ pub(crate) struct Effects {
     pub notes: Vec<Note>,
     /// The messages that the commands have published.
     pub messages: Vec<Publication>,
+    /// What the commands were charged. It counts until the effects are proposed.
+    _memory: Held,
 }
 
 impl Detached {
@@ -119,11 +122,13 @@ impl Detached {
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
         let messages = std::mem::take(&mut cx.turn.published);
+        let charged = cx.turn.copies.taken() + cx.turn.held_back.taken();
         // The connection still has its own database.
         session.select(self.database);
         drop(turn);
         drop(private);
-        (outcome, Effects { ahead: log.take(), batch, notes, messages })
+        let _memory = server.memory.hold(if batch.is_empty() { 0 } else { charged });
+        (outcome, Effects { ahead: log.take(), batch, notes, messages, _memory })
     }
 
     /// Changes the database of the connection. Its worker adopts it with the reply.
@@ -140,7 +145,7 @@ impl Detached {
         &self,
         server: &Server,
         keys: &[&[u8]],
-        Effects { ahead, batch, notes, messages: _ }: Effects,
+        Effects { ahead, batch, notes, .. }: Effects,
     ) -> Result<Option<BatchId>, CommandError> {
         let is_here = |key: &[u8]| server.write_queues.queue_of(key) == self.queue_id;
         let mut state = server.write_queues.of(self.queue_id).lock();

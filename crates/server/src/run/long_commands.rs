@@ -213,7 +213,7 @@ impl LongCommand {
         if cx.session.receiver.is_some() {
             observers::remember_reads(cx, args);
         }
-        let result = cx.call(args, reply);
+        let result = cx.call_long(args, reply);
         let lookups = cx.turn.element_reads.lookups;
         self.counted_lookups.set(lookups.max(self.counted_lookups.get()));
         result?;

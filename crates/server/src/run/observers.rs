@@ -42,7 +42,7 @@ fn send(cx: &Context<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
     // What workers cannot deliver in time is not shown.
-    if !cx.session.sender.is_trusted() && !notifier.is_congested() {
+    if !cx.session.sender.is_trusted() && !cx.server().is_congested() {
         notifier.send(notifier.monitors.show(&cx.session.client, caller, args));
     }
 }

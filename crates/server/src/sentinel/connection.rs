@@ -124,6 +124,11 @@ impl Connection {
             }
         };
         self.input.drain(..start);
+        if start > READ_SIZE || !wants_input {
+            // A long inline request may have had thousands of words.
+            self.decoder = Decoder::default();
+            self.input.shrink_to(READ_SIZE);
+        }
         wants_input
     }
 

@@ -79,7 +79,13 @@ pub(crate) fn build(
     });
     let loading = Loading::default();
     let changes = open_changes(&store, &databases, &config, write_queues.observed(), &loading)?;
-    let notifier = Notifier::new(store.clone(), Arc::clone(&databases), write_queues.observed());
+    let memory = Arc::new(ClientMemory::new(process::usable_memory()));
+    let notifier = Notifier::new(
+        store.clone(),
+        Arc::clone(&databases),
+        Arc::clone(&memory),
+        write_queues.observed(),
+    );
     notifier.set_events(config.notify_keyspace_events);
     let eviction = Eviction::default();
     eviction.follow(config.maxmemory, config.maxmemory_policy, &store);
@@ -106,7 +112,7 @@ pub(crate) fn build(
         latency: Latency::default(),
         slow_log: SlowLog::default(),
         event_log: EventLog::default(),
-        memory: ClientMemory::new(process::usable_memory()),
+        memory,
         data_limit,
         eviction,
         notifier,

@@ -6,6 +6,8 @@ use std::time::Duration;
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
 
+use crate::clients::memory::Held;
+
 /// New data that is being loaded beside the old. Dropping this discards that data.
 #[derive(Debug)]
 pub struct Staging {
@@ -16,7 +18,7 @@ pub struct Staging {
     /// The database in which the next `REPLACEDATA ADD` begins.
     pub database: Mutex<Database>,
     /// The bytes of `REPLACEDATA PART` that precede those of the next `ADD`.
-    pub parts: Mutex<Vec<u8>>,
+    pub parts: Mutex<Parts>,
     /// Since when the server waits for the next `REPLACEDATA` of the client, by the monotonic clock.
     pub idle_since: Mutex<Option<Duration>>,
     /// Bytes of all commands so far.
@@ -24,6 +26,13 @@ pub struct Staging {
     /// Bytes of the longest command so far.
     pub longest: AtomicU64,
     has_ended: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+pub struct Parts {
+    pub bytes: Vec<u8>,
+    /// They count as memory of clients.
+    pub memory: Option<Held>,
 }
 
 impl Staging {
@@ -41,6 +50,7 @@ impl Staging {
     /// Accepts no more data. Data that is not committed is discarded.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
+        *self.parts.lock() = Parts::default();
     }
 
     pub fn has_ended(&self) -> bool {

@@ -26,6 +26,7 @@ impl Connections {
                 self.list(token);
             }
             self.slab[token].output.shrink_if_idle();
+            self.slab[token].shrink_decoder();
             self.update_memory(token);
             let connection = &mut self.slab[token];
             let limits = connection.output_limit(self.server.config.hot());

@@ -26,6 +26,9 @@ const SENT_AT_ONCE: usize = 4 << 20;
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum number of bytes that are kept for a client that has not logged in.
 pub(super) const MAX_UNKNOWN_INPUT: usize = 20 << 10;
+/// Bytes of replies after which the tunnel of such a client is closed. Its follower would buffer them, as
+/// it cannot know that the login has failed.
+const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
 /// What a connection waits for before its next request is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -358,15 +361,31 @@ impl Connection {
 
     /// Memory of its buffers and its session that counts for `maxmemory-clients`, in bytes.
     pub fn memory(&self) -> usize {
-        if self.session.sender.is_trusted() {
-            return 0;
-        }
         self.input.capacity() + self.output.memory() + self.session.memory() + self.socket.memory()
     }
 
     /// Whether the client has yet to log in or to finish the TLS handshake.
     pub fn is_unknown(&self) -> bool {
         self.session.login_state == LoginState::Needed || self.socket.is_handshaking()
+    }
+
+    /// Frees what the decoder has kept of an earlier request with many words. It parses a short
+    /// incomplete request again.
+    pub fn shrink_decoder(&mut self) {
+        if self.input.len() <= 2 * READ {
+            self.decoder = Decoder::default();
+        }
+    }
+
+    /// Called after the turn of a client that has not logged in.
+    #[cold]
+    pub fn limit_unknown(&mut self) {
+        self.shrink_decoder();
+        let was_reset = self.session.since != self.client().since;
+        let sent = self.client().sent.load(Ordering::Relaxed);
+        if self.session.is_tunnelled && !was_reset && sent > MAX_UNKNOWN_TUNNELLED {
+            self.close_after_replies();
+        }
     }
 
     /// Whether there is something to send and, as far as is known, the socket accepts it.

@@ -20,6 +20,8 @@ use crate::server::Server;
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which
 /// can take a millisecond for each.
 const AT_ONCE: usize = 64;
+/// Number of deliveries for which an empty queue keeps memory.
+const KEPT: usize = 4096;
 
 /// Messages for clients that were received and not delivered yet.
 #[derive(Default)]
@@ -27,6 +29,8 @@ pub(super) struct Deliveries {
     pub queue: VecDeque<Delivery>,
     /// Number of recipients that have the first of them already.
     recipients: usize,
+    /// Number of messages of the first [`Content::Unaddressed`] that were addressed.
+    addressed: usize,
 }
 
 impl Deliveries {
@@ -37,6 +41,19 @@ impl Deliveries {
         }
         let begun = clock::monotonic();
         while let Some(delivery) = self.queue.pop_front() {
+            if let Content::Unaddressed(messages) = &delivery.content {
+                let notifier = &connections.server.notifier;
+                if let Some(next) = notifier.address(messages, self.addressed, connections.number) {
+                    self.addressed += 1;
+                    self.queue.push_front(delivery);
+                    next.into_iter().rev().for_each(|delivery| self.queue.push_front(delivery));
+                    if clock::monotonic().saturating_sub(begun) >= STEP {
+                        return;
+                    }
+                    continue;
+                }
+                self.addressed = 0;
+            }
             let at_once = if delivery.content.length() > SENT_EARLY { 1 } else { AT_ONCE };
             for portion in delivery.to[self.recipients..].chunks(at_once) {
                 for client in portion {
@@ -59,6 +76,7 @@ impl Deliveries {
                 return;
             }
         }
+        self.queue.shrink_to(KEPT);
     }
 }
 
@@ -117,6 +135,7 @@ fn write(content: &Content, protocol: Protocol, output: &mut Output, receivers: 
             reply.bulk(b"tracking-redir-broken");
             reply.integer(client.0 as i64);
         }
+        Content::Unaddressed(_) => {}
         Content::Line(line) => {
             output.buffer().push(b'+');
             output.append_shared(line, receivers);

@@ -27,7 +27,10 @@ impl Connections {
         if memory == counted {
             return;
         }
-        connection.client().memory.store(memory, Ordering::Relaxed);
+        // A replay counts, but neither it nor a client is disconnected for it.
+        if !connection.session.sender.is_trusted() {
+            connection.client().memory.store(memory, Ordering::Relaxed);
+        }
         self.server.memory.change(counted, memory);
         if memory > counted {
             self.evict();

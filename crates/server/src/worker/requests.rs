@@ -7,20 +7,26 @@ use crate::data::turn::Turn;
 use crate::dispatch::{Flow, Wait};
 use crate::resp::{Ahead, Args, Caller, Reply};
 use crate::server::Server;
+use crate::session::LoginState;
 
-/// Bytes of replies to a connection after which the worker continues with others.
+/// Bytes of replies and published messages of a connection after which the worker continues with others.
 const REPLIED_AT_ONCE: usize = 1 << 20;
 /// Maximum number of requests that are parsed before the first of them is evaluated.
 const AHEAD: usize = 16;
 /// Bytes of unsent replies above which a client's requests wait, if no limit is set. Many clients send a whole pipeline
 /// before they read the first reply.
 pub(super) const MAX_UNSENT: u64 = 1 << 30;
+/// The same before the client has logged in.
+const MAX_UNSENT_UNKNOWN: usize = 2 << 10;
 
 /// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
 pub(super) fn pause_above(server: &Server, connection: &Connection) -> usize {
     // A replay sends a whole batch before it reads a reply.
     if connection.session.sender.is_trusted() {
         return usize::MAX;
+    }
+    if connection.session.login_state == LoginState::Needed {
+        return MAX_UNSENT_UNKNOWN;
     }
     let limit = server.config.hot().output_limit();
     let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
@@ -36,7 +42,7 @@ pub(super) fn evaluate(
 ) -> usize {
     let server = turn.server();
     turn.select(connection.session.database);
-    let (pause_above, start) = (pause_above(server, connection), connection.output.end());
+    let (pause_above, start) = (pause_above(server, connection), connection.output.waiting());
     let mut used = 0;
     // Cleared once all requests are evaluated.
     connection.is_behind = true;
@@ -75,7 +81,7 @@ pub(super) fn evaluate(
                 connection.decoder.restart();
                 return used;
             }
-            if connection.output.end().saturating_sub(start) > REPLIED_AT_ONCE {
+            if connection.output.waiting().saturating_sub(start) > REPLIED_AT_ONCE {
                 // Other connections are served before the next request.
                 connection.readable = true;
                 connection.decoder.restart();

@@ -43,6 +43,11 @@ impl State {
         (self.open.batch.len(), self.open.batch.bytes())
     }
 
+    /// Bytes of the effects and the descriptions of the open batch.
+    pub fn open_bytes(&self) -> usize {
+        self.open.batch.bytes() as usize + self.open.described.min(MAX_DESCRIBED)
+    }
+
     /// Adds an effect to the open batch.
     pub fn stage(&mut self, keyspace: KeyspaceNumber, key: &[u8], effect: Effect<'_>) {
         self.open.batch.in_keyspace(keyspace).push(key, effect);

@@ -12,6 +12,7 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use crate::command::definition::Command;
 use crate::data::batch_limits::TOO_MUCH;
 use crate::data::context::{Context, Mode};
+use crate::data::copies::OVERHEAD;
 use crate::data::sequence;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Arguments, Reply};
@@ -192,6 +193,8 @@ fn follow(
     pattern: &[u8],
     element: &[u8],
 ) -> Result<Option<Vec<u8>>, CommandError> {
+    // Elements times patterns may be too many for a worker.
+    cx.work().count_element()?;
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));
     }
@@ -227,6 +230,8 @@ fn sort_elements(
             Some(pattern) => follow(cx, pattern, &element)?,
             None => Some(element.clone()),
         };
+        // Many elements may lead to the same long value.
+        cx.charge(weight.as_ref().map_or(0, Vec::len))?;
         weighted.push((weight, element));
     }
     let ordered = |ordering: std::cmp::Ordering| match options.order {
@@ -329,6 +334,7 @@ fn store(
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }
+            cx.charge(value.len() + OVERHEAD)?;
             values.push(value);
         }
     }

@@ -182,8 +182,8 @@ fn list(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
                 let category = Categories::named(value);
                 matching(&|spec| category.is_some_and(|c| spec.categories.contains(c)))
             } else if args.is(3, "PATTERN") {
-                let pattern = value.to_ascii_lowercase();
-                matching(&|spec| glob::matches(&pattern, spec.full_name.as_bytes()))
+                let pattern = glob::Pattern::new(&value.to_ascii_lowercase());
+                matching(&|spec| pattern.matches(spec.full_name.as_bytes()))
             } else if args.is(3, "MODULE") {
                 Vec::new()
             } else {

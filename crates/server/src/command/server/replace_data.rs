@@ -13,7 +13,7 @@ use crate::replacement::{self, Loader, step};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::session::Sender;
-use crate::session::staging::Staging;
+use crate::session::staging::{Parts, Staging};
 use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
@@ -42,6 +42,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes of one `ADD` with its parts: the longest value, with its key and its encoding.
 const MAX_COMMANDS: usize = aryavarth::limits::MAX_VALUE_LENGTH + (16 << 20);
 
+const LONG_VALUE: CommandError = CommandError::text(
+    "ERR A value of the new data needs more memory than is left for clients: raise maxmemory-clients",
+);
 const NOT_BEGUN: CommandError =
     CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
 
@@ -61,7 +64,7 @@ fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         let is_last = args.is(1, "ADD");
         return cx.offload_ok(reply, move |server| {
             *staging.idle_since.lock() = None;
-            let kept = keep_part(&staging, &bytes);
+            let kept = keep_part(server, &staging, &bytes);
             let outcome = kept.and_then(|()| if is_last { add(server, &staging) } else { Ok(()) });
             *staging.idle_since.lock() = Some(clock::monotonic());
             outcome.inspect_err(|_| replacement::abort(server, &staging))
@@ -107,19 +110,30 @@ fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     })
 }
 
-fn keep_part(staging: &Staging, bytes: &[u8]) -> CommandResult {
+fn keep_part(server: &Server, staging: &Staging, bytes: &[u8]) -> CommandResult {
     let mut parts = staging.parts.lock();
-    if parts.len() + bytes.len() > MAX_COMMANDS {
+    let length = parts.bytes.len() + bytes.len();
+    if length > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
-    parts.extend_from_slice(bytes);
+    let limit = server.memory.budget(server.config.hot().clients_memory()).limit;
+    // The first part has fitted as a request.
+    if !parts.bytes.is_empty() && server.memory.total() + bytes.len() > limit {
+        return Err(LONG_VALUE);
+    }
+    parts.memory = None;
+    parts.memory = Some(server.memory.hold(length));
+    parts.bytes.extend_from_slice(bytes);
     Ok(())
 }
 
 fn add(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     let mut database = staging.database.lock();
     let mut loader = Loader::open(server, staging, *database)?;
-    loader.add(&std::mem::take(&mut *staging.parts.lock()), 0)?;
+    // The count remains for the copy that the loader makes.
+    let Parts { bytes, memory: _memory } = std::mem::take(&mut *staging.parts.lock());
+    loader.add(&bytes, 0)?;
+    drop(bytes);
     let refused = loader.flush(0).map_err(CommandError::because)?;
     *database = loader.database;
     refused.into_iter().next().map_or(Ok(()), |refused| Err(CommandError::new(refused.error)))

@@ -147,7 +147,7 @@ fn unbalanced(reader: Reader) -> CommandError {
 }
 
 /// Begins the reply of one of several streams. An array of entries must follow.
-pub(super) fn begin_part<'p>(parts: &'p mut CountedItems, key: &[u8]) -> Reply<'p> {
+pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
     let mut reply = parts.add();
     if reply.protocol() == Protocol::Two {
         reply.array(2);
@@ -157,7 +157,7 @@ pub(super) fn begin_part<'p>(parts: &'p mut CountedItems, key: &[u8]) -> Reply<'
 }
 
 /// Writes the replies of several streams.
-pub(super) fn write_parts(parts: &CountedItems, reply: &mut Reply<'_>) {
+pub(super) fn write_parts(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
     match reply.protocol() {
         Protocol::Two => parts.write_array(reply),
         Protocol::Three => parts.write_map(reply),

@@ -4,27 +4,55 @@ use aryavarth::{Effect, KvStore, UnixMillis};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 
+use crate::data::context::Context;
+use crate::error::{CommandError, NO_MEMORY};
 use crate::feed::records;
 use crate::value::hash::Field;
 use crate::value::list::End;
 use crate::value::types;
 use crate::write_path::Commands;
 
-/// The commands for a change of one key.
+/// The commands for a change of one key. Each repeats the key, so all but the first are charged.
 pub(in crate::data) struct Description<'d> {
     pub(super) store: &'d KvStore,
     pub(super) key: &'d [u8],
     /// `None` if the change cannot be described.
     commands: Option<Commands>,
+    /// Counts bytes. Returns `false` if clients may not use them.
+    charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
-impl<'d> Description<'d> {
-    pub(super) fn new(store: &'d KvStore, key: &'d [u8]) -> Description<'d> {
-        Description { store, key, commands: Some(Commands::default()) }
+/// Number of copies of a description that count: the change stream and the feed copy it.
+const COPIES: usize = 2;
+/// Bytes that are not charged, so that ordinary changes are always described.
+const FREE: usize = 256 << 10;
+
+impl Description<'_> {
+    /// The commands that `describe` adds. `None` if it gives up.
+    ///
+    /// # Errors
+    /// If they need more memory than is left for clients.
+    pub(super) fn of(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        describe: impl FnOnce(&mut Description<'_>),
+    ) -> Result<Option<Commands>, CommandError> {
+        let (store, mut fits, mut free) = (&cx.server().store, true, FREE);
+        let charge = &mut |bytes: usize| {
+            free = free.saturating_sub(bytes);
+            fits = fits && (free > 0 || cx.turn.copies.take(COPIES * bytes));
+            fits
+        };
+        let mut description =
+            Description { store, key, commands: Some(Commands::default()), charge };
+        describe(&mut description);
+        let commands = description.commands;
+        if fits { Ok(commands) } else { Err(NO_MEMORY) }
     }
 
-    pub(super) fn finish(self) -> Option<Commands> {
-        self.commands
+    /// Whether further commands would be dropped.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.commands.is_none()
     }
 
     /// The whole value must describe the change.
@@ -34,12 +62,15 @@ impl<'d> Description<'d> {
 
     /// Begins a command on the key.
     pub(super) fn begin(&self, name: &str) -> Command {
-        cmd(name).arg(self.key)
+        cmd(name).arg(if self.has_given_up() { &[] } else { self.key })
     }
 
     pub(super) fn add(&mut self, command: Command) {
-        if let Some(commands) = &mut self.commands {
-            commands.add(&command);
+        let Some(commands) = &mut self.commands else { return };
+        let before = commands.packed.len();
+        commands.add(&command);
+        if before > 0 && !(self.charge)(commands.packed.len() - before) {
+            self.give_up();
         }
     }
 
@@ -67,7 +98,13 @@ impl<'d> Description<'d> {
             tag,
             expires_at: Some(*end),
         });
-        self.commands = records::whole(self.store, self.key, record);
+        self.replace_record(record);
+    }
+
+    /// As [`replace`](Description::replace), with the record as it is stored.
+    pub(super) fn replace_record(&mut self, record: Effect<'_>) {
+        let fits = (self.charge)(records::repeated_bytes(self.store, self.key, record));
+        self.commands = fits.then(|| records::whole(self.store, self.key, record)).flatten();
     }
 
     pub fn set_deadline(&mut self, deadline: Option<UnixMillis>) {

@@ -98,6 +98,9 @@ impl Description<'_> {
             self.add(self.begin_group("CREATECONSUMER", name).arg(&consumer.name));
         }
         for id in new.pending.keys() {
+            if self.has_given_up() {
+                return;
+            }
             let now = delivery(new, id);
             let Some((consumer, at, count)) = now.filter(|_| now != delivery(old, id)) else {
                 continue;

@@ -41,6 +41,7 @@ impl Elements<'_, '_, '_> {
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }
+            self.cx.charge_write(bytes)?;
             self.cx.collections().write_ahead(&copy.key_of_copy(element.key), element.value)?;
         }
         Ok(())

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use super::{Elements, Walk};
 use crate::data::collections::MALFORMED;
-use crate::error::{CommandError, CommandResult};
+use crate::data::copies::OVERHEAD;
+use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::value::elements::{
     Element, ElementRef, Part, name, position_suffix, split_deadline, suffix,
 };
@@ -16,6 +17,8 @@ use crate::value::list::End;
 /// Up to this many elements at an end of a collection are read from this end on and then reversed.
 /// That takes less time than a search for the inner one.
 const FEW: usize = 64;
+/// So few elements of up to this many bytes need no charge.
+const SHORT: usize = 64 << 10;
 
 impl Elements<'_, '_, '_> {
     /// Calls `show` with the name and the value of each element of the main part. `length` is their
@@ -85,7 +88,11 @@ impl Elements<'_, '_, '_> {
             let mut walk = self.walk_places(part, &places, other)?;
             let mut found = Vec::with_capacity(places.len());
             for _ in places {
-                found.push(walk.next(self)?.ok_or(MALFORMED)?.to_element());
+                let element = walk.next(self)?.ok_or(MALFORMED)?;
+                if element.value.len() > SHORT {
+                    self.charge(element)?;
+                }
+                found.push(element.to_element());
             }
             return found.iter().rev().try_for_each(|element| show(element.borrowed()));
         }
@@ -94,6 +101,23 @@ impl Elements<'_, '_, '_> {
             show(walk.next(self)?.ok_or(MALFORMED)?)?;
         }
         Ok(())
+    }
+
+    /// Copies of the elements that [`each_at`](Elements::each_at) shows.
+    pub fn copies_at(
+        &mut self,
+        part: Part,
+        places: Range<usize>,
+        first: End,
+    ) -> Result<Vec<Element>, CommandError> {
+        let (id, parts, mut found) = (self.id, self.parts, Vec::new());
+        self.cx.with_charge(|cx, charge| {
+            Elements::in_parts(cx, id, parts).each_at(part, places, first, |element| {
+                let fits = charge.take(element.key.len() + element.value.len() + OVERHEAD);
+                fits.then(|| found.push(element.to_element())).ok_or(NO_MEMORY)
+            })
+        })?;
+        Ok(found)
     }
 
     /// Iterates over the elements of a list or a sorted set, beginning with the first or the last

@@ -27,6 +27,8 @@ const MAX_MISSES: usize = 32;
 /// Maximum number of elements to search for in one version of the store. It frees no memory
 /// meanwhile.
 pub(super) const AT_ONCE: usize = 1024;
+/// Maximum length of a value that is copied before it is charged.
+const SHORT: usize = 256;
 
 /// Different keys in the [ranges](Elements::ranges), and their values. `None` if the value must
 /// still be read.
@@ -63,6 +65,7 @@ fn with_values(
     for (key, value) in drawn {
         if let Some(value) = value {
             elements.cx.work().count_element()?;
+            elements.charge(ElementRef { key: &key, value: &value })?;
             found.push(Element { key, value });
         } else {
             found.extend(elements.with_keys([key])?);
@@ -141,8 +144,8 @@ fn draw_some(
     is_complete.map_err(|error| elements.cx.unreadable_element(error))
 }
 
-/// Copies the key and the value. A field that expires has its value at another key.
+/// Copies the key, and a short value. A field that expires has its value at another key.
 fn copy(entry: EntryRef<'_>) -> (Vec<u8>, Option<Vec<u8>>) {
     let is_deadline = ElementRef { key: entry.key, value: &[] }.is_in(Part::Deadlines);
-    (entry.key.to_vec(), (!is_deadline).then(|| entry.value.to_vec()))
+    (entry.key.to_vec(), (!is_deadline && entry.value.len() <= SHORT).then(|| entry.value.to_vec()))
 }

@@ -141,12 +141,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         places: Range<usize>,
         first: End,
     ) -> Result<Vec<Element>, CommandError> {
-        let mut items = Vec::with_capacity(places.len());
-        self.elements.each_at(Part::Items, places, first, |item| {
-            items.push(item.to_element());
-            Ok(())
-        })?;
-        Ok(items)
+        self.elements.copies_at(Part::Items, places, first)
     }
 
     /// The item with this index, which counts from the end if it is negative.
@@ -168,7 +163,10 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         while found.len() < most
             && let Some(other) = walk.next(&mut self.elements)?
         {
-            found.extend((other.value == item).then(|| other.to_element()));
+            if other.value == item {
+                self.elements.charge(other)?;
+                found.push(other.to_element());
+            }
         }
         Ok(found)
     }

@@ -1,6 +1,7 @@
 //! Gives pending entries of a group to another consumer.
 
 use super::group::{enter, no_group, note_seen};
+use super::read::charge_pending;
 use super::{GroupAt, Needed, OpenStream, PendingRange, is_idle};
 use crate::error::{CommandError, CommandResult};
 use crate::value::stream::{Entry, Group, Groups, Pending, StreamId};
@@ -53,6 +54,7 @@ impl GroupAt<'_, '_, '_> {
     ) -> CommandResult {
         let mut claimant = Claimant::open(self, consumer, Needed::Pending(self.name, ids))?;
         let claim = claim()?;
+        charge_pending(self.cx, ids.len(), self.name, consumer)?;
         claimant.is_changed |= claim.last_id > claimant.group.last_id;
         claimant.group.last_id = claimant.group.last_id.max(claim.last_id);
         for id in ids {
@@ -89,6 +91,7 @@ impl GroupAt<'_, '_, '_> {
                 Attempt::Unchanged => {}
             }
         }
+        charge_pending(self.cx, claimed, self.name, consumer)?;
         claimant.save(self)?;
         Ok((next, gone))
     }

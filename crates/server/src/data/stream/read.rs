@@ -3,6 +3,7 @@
 use super::group::{enter, note_seen};
 use super::{Needed, OpenStream, PendingRange, is_idle};
 use crate::data::context::{Context, Mode};
+use crate::data::copies::OVERHEAD;
 use crate::data::distinct_keys::DistinctKeys;
 use crate::error::{CommandError, CommandResult};
 use crate::value::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
@@ -89,6 +90,7 @@ impl GroupReader<'_> {
                 Wanted::New => read.deliver_new(self.delivery),
                 Wanted::Pending(after) => read.repeat(after),
             }
+            charge_pending(cx, read.delivered.len(), self.group, self.consumer)?;
             take(key, wanted, &read.delivered);
             *is_changed |= read.is_changed || creation.is_some();
             // A command that waits runs again after each write. That must not write the stream each
@@ -101,6 +103,16 @@ impl GroupReader<'_> {
         save_all(cx, streams)?;
         Ok(pause)
     }
+}
+
+/// Called before so many pending entries are written. The records of each repeat both names.
+pub(super) fn charge_pending(
+    cx: &mut Context<'_, '_>,
+    count: usize,
+    group: &[u8],
+    consumer: &[u8],
+) -> CommandResult {
+    cx.charge(count * 2 * (group.len() + consumer.len() + OVERHEAD))
 }
 
 /// A stream that is read; the command may name it twice.

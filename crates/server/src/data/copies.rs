@@ -1,0 +1,91 @@
+//! Counts what a command copies as memory of clients, until the command ends.
+//!
+//! ```text
+//!  charge         a copy beside the earlier ones: an element, a weight of SORT
+//!  with_charge    the same, within a function that has no context
+//!  charge_write   all that the command writes, with its copies on the way to the log
+//! ```
+//!
+//! All fail if clients may not use so much memory, but a command that has written something continues.
+//! `tests/memory` finds the commands that lack a call.
+
+use aryavarth::EntryRef;
+
+use super::changes;
+use super::context::{Context, Value};
+use crate::clients::memory::Charge;
+use crate::error::{CommandError, CommandResult, NO_MEMORY};
+use crate::resp::Args;
+
+/// Length of a write from which its copies count.
+pub(crate) const LONG_WRITE: usize = 1 << 20;
+/// Memory of an element or an argument besides its bytes.
+pub(crate) const OVERHEAD: usize = 64;
+/// Number of copies of a write that count. The others exist for one batch at a time.
+const COPIES: usize = 2;
+
+impl<'s> Context<'_, 's> {
+    /// Called before the command copies so many bytes.
+    #[inline]
+    pub(crate) fn charge(&mut self, bytes: usize) -> CommandResult {
+        if self.turn.copies.take(bytes) {
+            return Ok(());
+        }
+        self.turn.has_written.then(|| self.turn.copies.force(bytes)).ok_or(NO_MEMORY)
+    }
+
+    /// Lends the charge of the command to `work`.
+    #[inline]
+    pub(super) fn with_charge<R>(
+        &mut self,
+        work: impl FnOnce(&mut Self, &mut Charge<'s>) -> R,
+    ) -> R {
+        let mut charge = self.turn.copies.split_off();
+        if self.turn.has_written {
+            charge.lift_limit();
+        }
+        let done = work(self, &mut charge);
+        self.turn.copies.absorb(charge);
+        done
+    }
+
+    /// Called before the command copies an element of so many bytes, which it may also write.
+    #[inline]
+    pub(super) fn charge_element(&mut self, bytes: usize) -> CommandResult {
+        let copies = if self.spec.may_write() { self.copies_of_write() } else { 1 };
+        self.charge((bytes + OVERHEAD) * copies)
+    }
+
+    /// Called before the command writes so many bytes in all. Earlier charges count towards them.
+    pub(crate) fn charge_write(&mut self, bytes: usize) -> CommandResult {
+        self.charge(self.turn.copies.lacks(bytes.saturating_mul(self.copies_of_write())))
+    }
+
+    fn copies_of_write(&self) -> usize {
+        match self.server().config.hot().clients_memory() {
+            // Each value that a client could send can also be renamed, or get a deadline.
+            Some(_) => 1,
+            None => COPIES + usize::from(changes::are_wanted(self)),
+        }
+    }
+
+    /// Called before a long request writes. An operator who sets `maxmemory-clients` decides how long
+    /// requests may be, so their own copies are free then.
+    #[cold]
+    pub(crate) fn charge_request(&mut self, args: Args<'_>) -> CommandResult {
+        if self.server().config.hot().clients_memory().is_some() {
+            self.turn.copies.allow(own_copies(args));
+        }
+        self.charge_write(args.bytes())
+    }
+}
+
+/// The bytes that a request may add to a batch if it writes only its own arguments.
+pub(crate) fn own_copies(args: Args<'_>) -> usize {
+    4 * (args.bytes() + args.len() * OVERHEAD)
+}
+
+/// A copy of a value, which counts.
+pub(super) fn copy(entry: EntryRef<'_>, charge: &mut Charge<'_>) -> Result<Value, CommandError> {
+    charge.take(entry.value.len()).then(|| Value::of(entry)).ok_or(NO_MEMORY)
+}
