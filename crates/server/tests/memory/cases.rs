@@ -1,0 +1,167 @@
+//! The requests that are measured: those of `cases.txt`, and one for each other command of the table.
+
+use aryavarth_resp::Command;
+use aryavarth_server::command::registry;
+use aryavarth_server::spec::arg::{Argument, ArgumentKind};
+
+/// Nearly the length of the longest key.
+pub const LONG: usize = 60_000;
+
+/// Commands that would end the server, stop its replies or writes, change users, or need a cluster.
+const UNMEASURED: [&str; 8] = [
+    "shutdown",
+    "replicaof",
+    "slaveof",
+    "sync",
+    "psync",
+    "client|pause",
+    "acl|setuser",
+    "cluster|repair",
+];
+
+/// Keys with the requests that fill the key `new`. A name with a digit is always short.
+const FIXTURES: [(&str, &str); 16] = [
+    ("s", "SET new text"),
+    ("l", "RPUSH new { value }"),
+    ("r", "RPUSH new { 1 }"),
+    ("e", "SADD new { name }"),
+    ("h", "HSET new { name value }"),
+    ("t", "{ HSETEX new EX offset FIELDS 1 name value ; } PING"),
+    ("z", "ZADD new { i name }"),
+    ("g", "GEOADD new { 13 38 name }"),
+    ("p", "PFADD new 1"),
+    ("x", "{ XADD new i name value ; } XGROUP CREATE new label 0"),
+    (
+        "y",
+        "{ XADD new i name value ; } XGROUP CREATE new label 0 ; \
+         XREADGROUP GROUP label label STREAMS new >",
+    ),
+    ("v1", "SET new value"),
+    ("e1", "SADD new name"),
+    ("h1", "HSET new 1 value"),
+    ("p1", "PFADD new 1"),
+    ("x1", "XADD new 1 name value ; XGROUP CREATE new G 0 ; XREADGROUP GROUP G C STREAMS new >"),
+];
+
+pub struct Case {
+    pub text: String,
+    /// Whether its arguments are guessed from the table, so that it may fail.
+    pub is_guessed: bool,
+}
+
+/// # Panics
+/// If a command with keys has no line.
+pub fn all() -> Vec<Case> {
+    let lines = include_str!("cases.txt").lines();
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let mut cases: Vec<Case> =
+        lines.flat_map(choices).map(|text| Case { text, is_guessed: false }).collect();
+    let measured = cases.iter().flat_map(|case| case.parts().1.split(';'));
+    let measured: Vec<String> =
+        measured.map(|it| format!("{} ", it.trim_matches([' ', '{', '}']))).collect();
+    for command in registry::all().filter(|command| command.subcommands().is_empty()) {
+        let name = command.full_name.to_uppercase().replace('|', " ") + " ";
+        if UNMEASURED.contains(&command.full_name)
+            || measured.iter().any(|it| it.starts_with(&name))
+        {
+            continue;
+        }
+        assert!(command.key_specs.is_empty(), "add a line for {name}to tests/memory/cases.txt");
+        let arguments: String = command.docs.arguments.iter().map(guess).collect();
+        cases.push(Case { text: name + &arguments, is_guessed: true });
+    }
+    cases
+}
+
+fn choices(line: &str) -> Vec<String> {
+    line.split(' ').fold(vec![String::new()], |starts, word| {
+        let words = word.split('|').map(|it| if it == "_" { "" } else { it }.replace('+', " "));
+        words.flat_map(|word| starts.iter().map(move |start| format!("{start}{word} "))).collect()
+    })
+}
+
+fn guess(argument: &Argument) -> String {
+    let value = match argument.kind {
+        ArgumentKind::PureToken => String::new(),
+        ArgumentKind::OneOf(parts) => guess(&parts[0]),
+        ArgumentKind::Block(parts) => parts.iter().map(guess).collect(),
+        ArgumentKind::Integer | ArgumentKind::Double | ArgumentKind::UnixTime => "3".to_owned(),
+        ArgumentKind::Pattern | ArgumentKind::KeyPattern(_) => "glob".to_owned(),
+        ArgumentKind::String | ArgumentKind::Key(_) => "name".to_owned(),
+    };
+    let token = argument.token.unwrap_or_default();
+    match argument.flags.names().any(|it| it == "multiple") && !value.contains('{') {
+        true => format!("{token} {{ {value} }} "),
+        false => format!("{token} {value} "),
+    }
+}
+
+impl Case {
+    /// The requests before the measurement, and those during it.
+    pub fn parts(&self) -> (&str, &str) {
+        self.text.split_once('/').unwrap_or(("", &self.text))
+    }
+
+    /// The requests that create its keys.
+    pub fn fixtures(&self) -> String {
+        let used = FIXTURES.iter().filter(|(key, _)| self.text.split(' ').any(|it| it == *key));
+        used.map(|(key, fill)| format!("{fill} ; RENAME new {key} ; ")).collect()
+    }
+}
+
+/// The sizes of a case.
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    /// The kinds of words of which the first is [`LONG`].
+    pub long: &'static [&'static str],
+    /// Minimum length of the other words, in bytes.
+    pub width: usize,
+    /// Number of elements and of repetitions.
+    pub many: usize,
+}
+
+impl Shape {
+    /// `dump` is the reply to an earlier request.
+    pub fn requests(&self, text: &str, dump: &[u8]) -> Vec<Command> {
+        let mut words = Vec::new();
+        for (place, part) in text.split(['{', '}']).enumerate() {
+            let part: Vec<&str> = part.split_whitespace().collect();
+            for number in 1..=if place % 2 == 0 { 1 } else { self.many } {
+                words.extend(part.iter().map(|word| match *word {
+                    "dump" => dump.to_vec(),
+                    word => self.word(word, number).into_bytes(),
+                }));
+            }
+        }
+        let requests = words.split(|word| word == b";").filter(|words| !words.is_empty());
+        requests.map(|words| words.iter().map(Vec::as_slice).collect()).collect()
+    }
+
+    fn word(&self, word: &str, number: usize) -> String {
+        let sized = |kind, start: String, filler: &str, width: usize| {
+            let length = if number == 1 && self.long.contains(&kind) { LONG } else { width };
+            start + &filler.repeat(length / filler.len())
+        };
+        match word {
+            "n" => self.many.to_string(),
+            "-n" => format!("-{}", self.many),
+            "half" => (self.many / 2).to_string(),
+            "i" => number.to_string(),
+            "offset" => (number * 70_000).to_string(),
+            "name" | "value" => sized(word, number.to_string(), ".", self.width),
+            "middle" => self.word("value", self.many / 2),
+            "text" => sized("value", "1".to_owned(), ".", self.width * self.many / 2),
+            "key" => sized(word, format!("k:{number}"), ".", self.width),
+            "prefix" => sized("key", format!("{number}:"), ".", self.width),
+            "label" => sized(word, "L".to_owned(), ".", 0),
+            "glob" => sized(word, format!("{number}*?*"), "?*", 0),
+            "long" => ".".repeat(30_000_000 / self.many),
+            "loop" => "for i = 1, ARGV[1] do redis.call(unpack(ARGV, 2)) end".to_owned(),
+            "library" => "#!lua name=L\nredis.register_function{function_name = 'F', \
+                          flags = {'no-writes'}, callback = function(_, it) return it end}"
+                .to_owned(),
+            _ if matches!(word.as_bytes(), [b'a'..=b'z']) => sized("key", word.to_owned(), ".", 0),
+            _ => word.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Each command allocates only what it has counted, while all observers are on.
+//!
+//! `ONLY=SORT,XADD` runs the cases with one of these texts, and prints their measurements.
+
+use std::io::{Read, Write};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use aryavarth_resp::{Command, Value, cmd};
+
+use super::allocator::{self, Peaks};
+use super::cases::{self, Case, Shape};
+use super::host::{Client, Host, eventually, words};
+
+/// Bytes that a command may allocate without a count.
+const UNCOUNTED: isize = 12 << 20;
+/// Number of patterns that match the events of the keys `k:100` to `k:499`.
+const PATTERNS: usize = 40;
+/// Background work allocates, too. So a case fails only if it fails this often, on new servers.
+const ATTEMPTS: usize = 3;
+/// Number of cases after which the server is replaced, as its files only grow.
+const CASES_OF_SERVER: usize = 20;
+/// A case for each way in which memory is counted.
+const SAMPLE: &str = "BITFIELD s,SORT r BY h*->1 ALPHA STORE,HSETEX t KEEPTTL,PSUBSCRIBE,\
+                      C STREAMS { x1 } { 0,label label STREAMS x,MULTI ; { COPY,PART";
+const KINDS: &[&str] = &["key", "name", "value", "label", "glob"];
+
+struct Observed {
+    operator: Client,
+    /// Gets a message when the subscriber has read a marker.
+    markers: Receiver<()>,
+    host: Host,
+}
+
+impl Observed {
+    fn start() -> Observed {
+        let host = Host::start(&[
+            ("notify-keyspace-events", "AKEmn"),
+            ("changes-keep", "1h"),
+            ("client-output-buffer-limit", "pubsub 0 0 0"),
+        ]);
+        let (mut subscriber, mut monitor) = (host.client(), host.client());
+        let patterns = (0..PATTERNS).map(|it| format!("__keyspace@0__:k[:{it}][1-4]??"));
+        let patterns = patterns.fold(cmd("PSUBSCRIBE").arg("*"), Command::arg);
+        subscriber.run(&[words("HELLO 3"), words("CLIENT TRACKING ON BCAST"), patterns]);
+        monitor.stream.write_all(b"MONITOR\r\n").unwrap();
+        let (sender, markers) = channel();
+        for mut stream in [subscriber.stream, monitor.stream] {
+            stream.set_read_timeout(None).unwrap();
+            let sender = sender.clone();
+            std::thread::spawn(move || {
+                allocator::ignore_thread();
+                let mut bytes = vec![0; 1 << 20];
+                while let Ok(length @ 1..) = stream.read(&mut bytes) {
+                    if bytes[..length].ends_with(b"marker\r\n") {
+                        let _ = sender.send(());
+                    }
+                }
+            });
+        }
+        Observed { operator: host.client(), markers, host }
+    }
+
+    fn await_messages(&mut self) {
+        self.markers.try_iter().for_each(drop);
+        eventually("the subscriber has all messages", || {
+            self.operator.run(&[words("PUBLISH channel marker")]);
+            self.markers.recv_timeout(Duration::from_millis(200)).is_ok()
+        });
+    }
+
+    /// Also returns the first error of the case.
+    fn measure(&mut self, case: &Case, shape: Shape) -> (Peaks, Option<String>) {
+        eventually("all keys are removed", || self.operator.error(&[cmd("FLUSHALL")]).is_none());
+        self.operator.run(&shape.requests(&case.fixtures(), &[]));
+        let mut client = self.host.client();
+        client.run(&[words("HELLO 3"), words("CLIENT TRACKING ON NOLOOP")]);
+        let (before, during) = case.parts();
+        let dump = client
+            .ask(&shape.requests(before, &[]))
+            .unwrap()
+            .into_iter()
+            .find_map(|it| if let Value::Bulk(bytes) = it { Some(bytes) } else { None });
+        let requests = shape.requests(during, &dump.unwrap_or_default());
+        self.await_messages();
+        let (server, mut error) = (self.host.server().clone(), None);
+        let peaks = allocator::measure(&server, || {
+            error = client.error(&requests);
+            self.await_messages();
+        });
+        (peaks, error)
+    }
+}
+
+/// Runs the cases that contain one of the texts between the commas of `chosen`.
+fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
+    let _process = allocator::exclusive();
+    let (only, mut faults) = (std::env::var("ONLY").ok(), Vec::new());
+    let mut cases = cases::all();
+    let chosen = only.as_deref().unwrap_or(chosen);
+    cases.retain(|case| chosen.split(',').any(|it| case.text.contains(it)));
+    assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
+    for shape in shapes {
+        let mut observed = Observed::start();
+        for (number, case) in (1..).zip(&cases) {
+            for attempt in 1..=ATTEMPTS {
+                if attempt > 1 || number % CASES_OF_SERVER == 0 {
+                    observed = Observed::start();
+                }
+                let began = std::time::Instant::now();
+                let (Peaks { allocated, counted, uncounted }, error) =
+                    observed.measure(case, shape);
+                let error = error.filter(|_| !case.is_guessed);
+                let [allocated, counted, excess] =
+                    [allocated, counted, uncounted].map(|it| it >> 20);
+                let line = format!(
+                    "{excess} MiB uncounted, {allocated} allocated, {counted} counted, {} ms: {}{}",
+                    began.elapsed().as_millis(),
+                    case.text,
+                    error.as_deref().unwrap_or_default(),
+                );
+                only.iter().for_each(|_| eprintln!("{line}"));
+                if uncounted <= UNCOUNTED && error.is_none() {
+                    break;
+                }
+                faults.extend((attempt == ATTEMPTS).then(|| format!("{shape:?}: {line}")));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn each_command_has_a_case_and_a_sample_counts_its_memory() {
+    check(SAMPLE, [Shape { long: KINDS, width: 0, many: 250 }]);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn each_command_counts_long_words_times_many_elements() {
+    check("", [Shape { long: KINDS, width: 0, many: 300 }]);
+}
+
+/// The count for one long word could hide the lack of another.
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn each_command_counts_each_long_word_in_turn() {
+    check("", KINDS.chunks(1).map(|long| Shape { long, width: 0, many: 300 }));
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn each_command_counts_wide_elements() {
+    check("", [Shape { long: &[], width: 40_000, many: 400 }]);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn each_command_counts_very_many_elements() {
+    check("", [Shape { long: &[], width: 0, many: 20_000 }]);
+}

@@ -1,0 +1,187 @@
+//! What is counted is also limited: attacks on a server with `maxmemory-clients`.
+
+use std::io::Write;
+
+use aryavarth_resp::{Command, Protocol, Value, cmd};
+use aryavarth_server::net::Message;
+use aryavarth_server::net::PeerRequests;
+use aryavarth_topology::{Database, NodeId};
+
+use super::allocator;
+use super::cases::{LONG, Shape};
+use super::host::{Client, Host, eventually, words};
+
+const LIMIT: (&str, &str) = ("maxmemory-clients", "8mb");
+const EVENTS: (&str, &str) = ("notify-keyspace-events", "AKEm");
+/// Four times the limit.
+const MOST: isize = 32 << 20;
+
+fn requests(text: &str, many: usize) -> Vec<Command> {
+    Shape { long: &["label"], width: 0, many }.requests(text, &[])
+}
+
+/// Returns the first error.
+#[track_caller]
+fn attack(host: &Host, requests: &[Command]) -> Option<String> {
+    let mut error = None;
+    let peaks = allocator::measure(host.server(), || error = host.client().error(requests));
+    assert!(peaks.allocated < MOST, "{peaks:?}");
+    error
+}
+
+#[track_caller]
+fn assert_refused(host: &Host, requests: &[Command]) {
+    let error = attack(host, requests);
+    assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
+    eventually("the memory is returned", || host.server().memory.total() < 1 << 20);
+}
+
+fn subscriber(host: &Host, patterns: usize) -> Client {
+    let patterns = (0..patterns).map(|it| format!("[_{it}]*"));
+    let mut client = host.client();
+    client.run(&[words("HELLO 3"), patterns.fold(cmd("PSUBSCRIBE"), Command::arg)]);
+    client
+}
+
+#[test]
+fn a_sort_by_one_long_value_is_refused() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    host.client().run(&requests("RPUSH l { 1 }", 2000));
+    host.client().run(&[words("SET v1").arg(vec![b'x'; 1 << 20])]);
+    assert_refused(&host, &[words("SORT l BY v* ALPHA")]);
+    assert_refused(&host, &[words("SORT l GET v* STORE d")]);
+}
+
+#[test]
+fn many_messages_for_many_patterns_end_only_their_subscriber() {
+    let output = ("client-output-buffer-limit", "pubsub 256kb 0 0");
+    let _process = allocator::exclusive();
+    for text in ["MSET { key 1 }", "MGET { name }", "{ PUBLISH _ 1 ; }"] {
+        let host = Host::start(&[LIMIT, EVENTS, output]);
+        let _subscriber = subscriber(&host, 1000);
+        assert_eq!(attack(&host, &requests(text, 1000)), None, "{text}");
+        eventually("the subscriber is closed", || host.server().clients.count() == 0);
+    }
+}
+
+#[test]
+fn many_events_arrive_in_order_at_earlier_subscribers_only() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[EVENTS, ("io-threads", "2")]));
+    let mut early = [subscriber(&host, 2), subscriber(&host, 2)];
+    host.client().run(&requests("MSET { key 1 } ; DEL k:1", 2000));
+    let mut late = subscriber(&host, 2);
+    let mut expected: Vec<String> = (1..=2000).map(|it| format!("set set k:{it} k:{it}")).collect();
+    expected.push("del del k:1 k:1".to_owned());
+    for client in &mut early {
+        let mut payloads = Vec::new();
+        eventually("all events arrive", || {
+            for message in client.ask(&[]).unwrap() {
+                let Value::Push { data, .. } = message else { panic!("{message:?}") };
+                let Some(Value::Bulk(payload)) = data.last() else { panic!("{data:?}") };
+                payloads.push(String::from_utf8(payload.clone()).unwrap());
+            }
+            payloads.len() >= 4 * expected.len()
+        });
+        assert!(payloads.join(" ") == expected.join(" "));
+    }
+    assert_eq!(late.ask(&[]).unwrap().len(), 0);
+}
+
+#[test]
+fn nested_prefixes_do_not_multiply_invalidated_keys() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
+    let prefixes: Vec<String> = (1..=100).map(|length| "a".repeat(length)).collect();
+    let mut trackers: Vec<Client> = prefixes.iter().map(|_| host.client()).collect();
+    for (client, prefix) in trackers.iter_mut().zip(&prefixes) {
+        client.run(&[words("HELLO 3"), words("CLIENT TRACKING ON BCAST PREFIX").arg(prefix)]);
+    }
+    let keys = prefixes.into_iter().chain((0..15).map(|less| "a".repeat(LONG - less)));
+    assert_eq!(attack(&host, &[keys.fold(cmd("MSET"), |it, key| it.arg(key).arg("1"))]), None);
+    for client in &mut trackers {
+        eventually("each client is notified", || !client.ask(&[]).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn invalidated_keys_leave_the_table_of_tracked_keys() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
+    let (mut client, round) = (host.client(), requests("GET label ; SET label 1", 0));
+    client.run(&[words("CLIENT TRACKING ON")]);
+    let peaks = allocator::measure(host.server(), || (0..200).for_each(|_| client.run(&round)));
+    assert!(peaks.allocated < 6 << 20, "{peaks:?}");
+}
+
+#[test]
+fn a_change_with_a_very_long_description_is_refused_whole() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT, ("changes-keep", "1h")]));
+    host.client().run(&requests("{ XADD x i F V ; } XGROUP CREATE x G 0", 1000));
+    assert_refused(&host, &requests("XREADGROUP GROUP G label STREAMS x >", 0));
+    let pending = host.client().ask(&[words("XPENDING x G - + 1")]);
+    assert_eq!(pending, Some(vec![Value::Array(Vec::new())]));
+}
+
+#[test]
+fn patterns_with_many_stars_are_small_and_match() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let key = format!("{}z", "-ab-c".repeat(10));
+    host.client().run(&[cmd("SET").arg(&key).arg("1")]);
+    assert_eq!(attack(&host, &[cmd("KEYS").arg("*".repeat(2 << 20))]), None);
+    for (segments, found) in [(10, vec![Value::Bulk(key.into())]), (11, Vec::new())] {
+        let keys = cmd("KEYS").arg("**a?*c".repeat(segments) + "**z");
+        assert_eq!(host.client().ask(&[keys]), Some(vec![Value::Array(found)]));
+    }
+    let patterns = (0..5000).map(|it| format!("{it}*?*?*?*?*?*?*"));
+    assert_refused(&host, &[patterns.fold(cmd("PSUBSCRIBE"), Command::arg)]);
+}
+
+#[test]
+fn writes_that_fit_as_requests_are_not_refused() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT, ("changes-keep", "1h")]));
+    let (mut client, value) = (host.client(), vec![b'x'; 5 << 20]);
+    for write in ["SET s", "RPUSH l", "HSET h F", "XADD x * F"] {
+        client.run(&[words(write).arg(&value)]);
+    }
+    client.run(&requests("EXPIRE s 9000 ; RENAME s d ; APPEND d 1 ; LTRIM l 1 1 ; HDEL h F", 0));
+    client.run(&requests("SET s label ; MULTI ; { COPY s key ; } EXEC", 100));
+    assert_eq!(client.ask(&requests("EXISTS { key }", 100)), Some(vec![Value::Integer(100)]));
+}
+
+#[test]
+fn the_parts_of_a_restore_are_limited() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let mut client = host.client();
+    client.run(&[words("REPLACEDATA BEGIN")]);
+    let part = [words("REPLACEDATA PART").arg(vec![b'x'; 1 << 20])];
+    let error = (0..9).find_map(|_| client.error(&part));
+    assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
+    eventually("the memory is returned", || host.server().memory.total() < 1 << 20);
+}
+
+#[test]
+fn requests_of_nodes_count_and_are_not_evicted() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let (requests, replies) = PeerRequests::new(words("SET k").arg(vec![b'x'; 12 << 20]).packed());
+    let (from, protocol, database) = (NodeId(2), Protocol::Two, Database::FIRST);
+    let mut bystander = host.client();
+    bystander.run(&[]);
+    let peaks = allocator::measure(host.server(), || {
+        let message = Message::PeerRequests { requests, from, login: None, protocol, database };
+        host.server().workers()[0].send(message);
+        assert_eq!(replies.blocking_recv().unwrap().bytes, b"+OK\r\n");
+    });
+    assert!(peaks.counted >= 12 << 20, "{peaks:?}");
+    bystander.run(&[]);
+}
+
+#[test]
+fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
+    let request = [&b"*100000\r\n"[..], &b"$0\r\n\r\n".repeat(100_000), b"*"].concat();
+    let (before, mut clients) = (allocator::allocated(), [(); 6].map(|()| host.client()));
+    for client in &mut clients {
+        client.stream.write_all(&request).unwrap();
+        std::io::Read::read_exact(&mut client.stream, &mut [0]).unwrap();
+    }
+    let kept = || allocator::allocated() - before - host.server().memory.total() as isize;
+    eventually("the memory is freed", || kept() < 3 << 20);
+}
