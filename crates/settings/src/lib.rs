@@ -21,10 +21,12 @@ mod disk;
 mod error;
 mod file;
 mod hot;
+mod image;
 mod kind;
 mod live;
 mod load;
 mod page;
+mod protection;
 mod redis;
 mod refusal;
 mod rewrite;
@@ -55,8 +57,9 @@ pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags}
 pub use shared::{Assignments, shared_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
-    Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode,
-    HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage,
-    OutputLimit, OutputLimits, Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing,
-    Seconds, Secret, Share, Span, Switch, TlsVersion, UserLine,
+    Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
+    EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds,
+    Milliseconds, OnDamage, OutputLimit, OutputLimits, Percentiles, RdbFormat, Reads,
+    ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion,
+    UserLine,
 };

@@ -15,6 +15,8 @@ use super::check::check;
 use super::disk;
 use super::error::{ConfigError, Place, Problem};
 use super::file::Source;
+use super::image::{IMAGE_VARIABLE, Image};
+use super::protection::{LOGIN_VARIABLES, Request, own_requests};
 use super::redis::{self, RedisArguments};
 use super::setting::{PREFIX, Reach, Setting, unknown};
 use super::table::Config;
@@ -23,9 +25,9 @@ use super::types::{BindAddress, Bytes, Switch};
 /// The environment variable with the path of the file.
 pub const FILE_VARIABLE: &str = "ARYAVARTH_CONFIG";
 
-/// Environment variables of the command line, which a server ignores.
-const CLIENT_VARIABLES: [&str; 4] =
-    ["ARYAVARTH_ADDR", "ARYAVARTH_USER", "ARYAVARTH_PASSWORD", "ARYAVARTH_FROM_PASSWORD"];
+/// Environment variables that are no settings. The last two are those of the command line.
+const OTHER_VARIABLES: [&str; 4] =
+    [FILE_VARIABLE, IMAGE_VARIABLE, "ARYAVARTH_ADDR", "ARYAVARTH_FROM_PASSWORD"];
 
 /// Security settings that must not be empty in environment variables and options, where a script
 /// can leave them empty by mistake. In the file, an empty value is intended.
@@ -42,12 +44,21 @@ const CHECKPOINT_INTERVAL_IN_CLUSTER: Bytes = Bytes(128 << 20);
 pub struct Sources {
     /// The file. If `None`, `ARYAVARTH_CONFIG` can name it.
     pub file: Option<PathBuf>,
-    /// Environment variables. Those that do not begin with `ARYAVARTH_` are ignored.
+    /// Environment variables. Outside the image, only those of this server count.
     pub environment: Vec<(OsString, OsString)>,
     /// Options and their values, without the leading `--`. The last of two equal ones counts.
     pub flags: Vec<(String, String)>,
     /// What `redis-server` was started with. It overrides all others.
     pub redis: Option<RedisArguments>,
+}
+
+impl Sources {
+    /// Removes the variables that would ask a client, such as a health check, for protections.
+    pub fn remove_requests(&mut self) {
+        let asks =
+            |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);
+        self.environment.retain(|(name, _)| !asks(name));
+    }
 }
 
 impl Config {
@@ -70,8 +81,10 @@ impl Config {
         for (name, value) in &sources.flags {
             problems.extend(take_flag(&mut config, name, value).err());
         }
-        if let Some(arguments) = &sources.redis {
-            problems.extend(redis::load(&mut config, arguments));
+        let mut requests = own_requests(&config, &sources.environment);
+        match take_redis_options(&mut config, sources) {
+            Ok(more) => requests.extend(more),
+            Err(more) => problems.extend(more),
         }
         if config.replicated == Switch::Yes {
             config.cluster = Switch::Yes;
@@ -80,6 +93,7 @@ impl Config {
         if problems.is_empty() {
             problems =
                 check(&config).into_iter().map(|mismatch| mismatch.problem(&config)).collect();
+            problems.extend(requests.into_iter().filter_map(|request| request.unmet(&config)));
         }
         config.suit_cluster();
         if problems.is_empty() { Ok(config) } else { Err(ConfigError { problems }) }
@@ -130,9 +144,27 @@ fn toml_file(sources: &Sources) -> Option<PathBuf> {
     sources.file.clone().or_else(named)
 }
 
+/// Applies the options of `redis-server` and the variables of the image. Returns the protections
+/// that the variables ask for.
+fn take_redis_options(
+    config: &mut Config,
+    sources: &Sources,
+) -> Result<Vec<Request>, Vec<Problem>> {
+    let image = Image::read(&sources.environment).map_err(|problem| vec![problem])?;
+    let directives = image.as_ref().map(|image| (&image.defaults[..], &image.overrides[..]));
+    let (defaults, overrides) = directives.unwrap_or_default();
+    let problems =
+        redis::load(config, defaults, &sources.redis.clone().unwrap_or_default(), overrides);
+    match image {
+        _ if !problems.is_empty() => Err(problems),
+        Some(image) => image.finish(config).map_err(|problem| vec![problem]),
+        None => Ok(Vec::new()),
+    }
+}
+
 fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(), Problem> {
     let name = name.to_string_lossy();
-    let is_other = name == FILE_VARIABLE || CLIENT_VARIABLES.contains(&name.as_ref());
+    let is_other = OTHER_VARIABLES.iter().chain(&LOGIN_VARIABLES).any(|other| *other == name);
     let Some(rest) = name.strip_prefix(PREFIX).filter(|_| !is_other) else { return Ok(()) };
     if is_of_kubernetes(rest, value) {
         return Ok(());
@@ -150,10 +182,10 @@ fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(),
     assign(config, setting, value, place)
 }
 
-/// Whether Kubernetes sets this variable in each pod for a service whose name begins with
-/// `aryavarth`: `…_SERVICE_HOST`, `…_SERVICE_PORT_<name>`, `…_PORT=tcp://…`,
+/// Whether Kubernetes sets this variable in each pod for a service:
+/// `…_SERVICE_HOST`, `…_SERVICE_PORT_<name>`, `…_PORT=tcp://…`,
 /// `…_PORT_6379_TCP_ADDR`.
-fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
+pub fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
     let is_port = |part: &str| part.starts_with(|first: char| first.is_ascii_digit());
     let words: Vec<&str> = name.split('_').collect();
     let has = |pair: [&str; 2]| words.windows(2).any(|words| words == pair);

@@ -28,6 +28,7 @@ settings. The server checks all of them at the start, and reports all errors at 
 An unknown name is an error. This includes environment variables that begin with `ARYAVARTH_`, except those of the
 command line (`ARYAVARTH_ADDR`, `ARYAVARTH_USER`, `ARYAVARTH_PASSWORD`, `ARYAVARTH_FROM_PASSWORD`), and those that
 Kubernetes sets for a service with the name `aryavarth` (`ARYAVARTH_SERVICE_HOST` and similar ones).
+A [protection that a variable asks for](security.md#requested-protections) is in force, or the start fails.
 
 * **Sizes** are written as in Redis: the units `kb`, `mb` and `gb` are powers of 1024 (as are `KiB`, `MiB` and `GiB`),
   the units `k`, `m` and `g` are powers of 1000, and a number without a unit is in bytes.

@@ -17,10 +17,10 @@ use super::kind::Kind;
 use super::redis::RedisOptions;
 use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
-    BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, FileMode, HostName,
-    KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnDamage, OutputLimits,
-    Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share,
-    Span, Switch, TlsVersion, UserLine,
+    BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EvictionPolicy,
+    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
+    OnDamage, OutputLimits, Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing,
+    Seconds, Secret, Share, Span, Switch, TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -188,7 +188,7 @@ settings! {
         "announce-address" announce_address: Option<Address> = None, Restart;
         /// Failure domain of this node, such as a rack; replicas are spread over zones
         "zone" zone: Option<Zone> = None, Restart;
-        /// File with the secret that all nodes of the cluster share
+        /// File with the secret that all nodes of the cluster share; required if clients are restricted
         "cluster-secret-file" cluster_secret_file: Option<PathBuf> = None, Restart;
         /// Certificate that this node presents to other nodes, in PEM; without one, only the secret
         /// authenticates nodes
@@ -248,6 +248,9 @@ settings! {
         /// Public host names under which the admin endpoint can be reached; addresses and local
         /// names always work
         "admin-hosts" admin_hosts: Vec<HostName> = Vec::new(), Live;
+        /// Who can open the console: all who reach the admin endpoint, local (browsers on this
+        /// machine, or behind a forwarded port), none
+        "admin-console" admin_console: ConsoleReach = ConsoleReach::All, Restart;
         /// Changes of keys that clients can subscribe to, as letters of Redis: K or E, and classes
         /// such as A for all
         "notify-keyspace-events" notify_keyspace_events: KeyEvents = KeyEvents::NONE, Live;

@@ -24,6 +24,8 @@ pub enum FileError {
     /// The file has no line for the user `default`, who could then do everything without a
     /// password.
     NoDefault(PathBuf),
+    /// The file lets `default` in without a password, although `requirepass` is set.
+    OpenDefault(PathBuf),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +45,12 @@ impl fmt::Display for FileError {
                 f,
                 "{} has no line for the user `default`, who could do everything without a password: add \
                  `user default off`, or `user default on nopass ~* &* +@all` if that is meant",
+                path.display()
+            ),
+            FileError::OpenDefault(path) => write!(
+                f,
+                "{} gives the user `default` the rule `nopass`, so `requirepass` would have no effect: \
+                 remove that line or `requirepass`",
                 path.display()
             ),
             FileError::Lines(path, errors) => {
@@ -70,7 +78,10 @@ impl AclStore {
     /// gets `password`.
     pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
         let mut users = self.read_file(path)?;
+        let default = users.by_name.get(DEFAULT);
+        let is_open = default.is_some_and(|user| user.is_enabled() && user.needs_no_password());
         match password {
+            Some(_) if is_open => return Err(FileError::OpenDefault(path.to_owned())),
             // The file takes precedence over the password, as in Redis.
             _ if users.contains(DEFAULT) => {}
             Some(password) => users.protect_default(password, self.commands),

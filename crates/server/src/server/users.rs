@@ -144,7 +144,7 @@ mod tests {
         assert!(acl.authenticate(b"default", b"pw").is_ok());
     }
 
-    /// As in Redis.
+    /// As in Redis, unless the server would then need no password.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the file of an operator")]
     fn the_aclfile_takes_precedence_over_requirepass() {
@@ -161,5 +161,7 @@ mod tests {
         std::fs::write(&path, "user bob on >file ~* +@all\n").unwrap();
         load(&acl, &config).unwrap();
         assert!(accepts(b"pw") && !accepts(b"file"));
+        std::fs::write(&path, "user default on nopass ~* +@all\n").unwrap();
+        assert!(load(&acl, &config).unwrap_err().to_string().contains("would have no effect"));
     }
 }

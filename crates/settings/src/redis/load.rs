@@ -49,17 +49,50 @@ const NEAREST: [&str; 13] = [
     "unixsocketperm",
 ];
 
-/// Applies all options of `redis-server`. Returns all errors.
-pub fn load(config: &mut Config, arguments: &RedisArguments) -> Vec<Problem> {
+/// Protections that Redis lacks, so no script for Redis passes them empty on purpose.
+const NEVER_EMPTY: [&str; 2] = ["cluster-secret-file", "sentinel-password"];
+
+/// An option from another place than the file or the command line.
+pub struct Directive {
+    /// The name, and the values.
+    pub words: Vec<String>,
+    pub place: Place,
+}
+
+impl Directive {
+    pub fn new(words: &[&str], place: Place) -> Directive {
+        Directive { words: words.iter().map(|word| (*word).to_owned()).collect(), place }
+    }
+}
+
+/// Applies `defaults`, all options of `redis-server`, and `overrides`. Returns all errors.
+pub fn load(
+    config: &mut Config,
+    defaults: &[Directive],
+    arguments: &RedisArguments,
+    overrides: &[Directive],
+) -> Vec<Problem> {
     let mut loader = Loader { base: PathBuf::new(), depth: 0, problems: Vec::new(), config };
+    for Directive { words, place } in defaults {
+        loader.directive(words, place.clone());
+    }
     if let Some(path) = &arguments.file {
         loader.file(path);
     }
     loader.text(Path::new("standard input"), &arguments.input);
     for option in &arguments.options {
-        loader.directive(option, Place::Flag(option[0].clone()));
+        loader.directive(option, Place::Flag(without_value(&option[0]).to_owned()));
+    }
+    // A shell may have put the same variable on the command line.
+    for extra in overrides.iter().filter(|extra| !arguments.options.contains(&extra.words)) {
+        loader.directive(&extra.words, extra.place.clone());
     }
     loader.problems
+}
+
+/// `--name=value` is an error, whose message must not show the value.
+fn without_value(name: &str) -> &str {
+    name.split_once('=').map_or(name, |(name, _)| name)
 }
 
 struct Loader<'a> {
@@ -107,9 +140,13 @@ impl Loader<'_> {
     }
 
     fn directive(&mut self, words: &[String], place: Place) {
-        let name = name_in_redis(&words[0]).to_ascii_lowercase();
+        let name = name_in_redis(without_value(&words[0])).to_ascii_lowercase();
         let values: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let outcome = match (name.as_str(), &values[..]) {
+            _ if words[0].contains('=') => Err("wrong number of arguments: write a space instead of `=`".into()),
+            (name, [""]) if NEVER_EMPTY.contains(&name) && !matches!(place, Place::File { .. }) => {
+                Err("must not be empty: set a value, or remove the option".into())
+            }
             (name, _) if IGNORED.contains(&name) => Ok(()),
             // The formats of Valkey, and the usual versions.
             ("log-format", ["legacy" | "logfmt"]) | ("tls-protocols", [""]) => Ok(()),
@@ -150,7 +187,10 @@ impl Loader<'_> {
         let path = self.base.join(pattern);
         let paths = if pattern.contains(['*', '?', '[']) {
             let found = glob::glob(&path.to_string_lossy());
-            found.map_err(|error| Refused::from(error.msg))?.filter_map(Result::ok).collect()
+            let found = found.map_err(|error| Refused::from(error.msg))?;
+            // A directory that cannot be read may have the file with the password.
+            let found = found.collect::<Result<Vec<PathBuf>, _>>();
+            found.map_err(|error| Refused::from(error.to_string().as_str()))?
         } else {
             vec![path]
         };

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use arguments::{NO_SENTINEL, RedisArguments, RedisCall};
-pub use load::load;
+pub use load::{Directive, load};
 pub use options::{GROUPS, RedisOption, VALKEY_NAMES, name_in_redis, option, options};
 pub use rewrite::rewritten;
 

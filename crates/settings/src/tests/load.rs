@@ -283,13 +283,7 @@ fn variables_have_one_spelling_too() {
 
 #[test]
 fn what_is_for_the_client_is_passed_over() {
-    let variables = [
-        "ARYAVARTH_ADDR",
-        "ARYAVARTH_USER",
-        "ARYAVARTH_PASSWORD",
-        "ARYAVARTH_FROM_PASSWORD",
-        "ARYAVARTH_PEERS_SERVICE_HOST",
-    ];
+    let variables = ["ARYAVARTH_ADDR", "ARYAVARTH_FROM_PASSWORD", "ARYAVARTH_PEERS_SERVICE_HOST"];
     let config = Config::load(&from(&variables.map(|name| (name, "x")), &[])).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
     let message = Config::load(&from(&[], &[("user", "alice on")])).unwrap_err().to_string();

@@ -2,6 +2,7 @@
 
 mod load;
 mod pages;
+mod protections;
 mod redis_names;
 mod rewrite;
 mod run_time;

@@ -19,6 +19,6 @@ pub use output::{OutputLimit, OutputLimits};
 pub use percentiles::Percentiles;
 pub use secrets::{Secret, UserLine};
 pub use words::{
-    ChannelsOfNewUsers, ClientCertificates, EvictionPolicy, LogFormat, LogLevel, OnDamage,
-    RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
+    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EvictionPolicy, LogFormat, LogLevel,
+    OnDamage, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
 };

@@ -95,6 +95,15 @@ words! {
 }
 
 words! {
+    /// Who can open the console.
+    pub enum ConsoleReach {
+        All = "all",
+        Local = "local",
+        None = "none",
+    }
+}
+
+words! {
     /// Which keys are evicted while the data exceeds `maxmemory`.
     pub enum EvictionPolicy {
         VolatileLru = "volatile-lru",
@@ -150,6 +159,7 @@ macro_rules! kinds_of_words {
 kinds_of_words!(
     ChannelsOfNewUsers,
     ClientCertificates,
+    ConsoleReach,
     EvictionPolicy,
     LogLevel,
     LogFormat,

@@ -1,0 +1,229 @@
+//! The variables and files of the container images of Bitnami, Redis Stack and Valkey.
+//!
+//! ```text
+//!  variables ◀── mounted files ◀── the command ◀── REDIS_ARGS, …_EXTRA_FLAGS     then the password
+//! ```
+//!
+//! They count only in our image. Elsewhere, `REDIS_PASSWORD` belongs to an application.
+
+mod password;
+mod table;
+mod variables;
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use self::table::{FILES, Form, OPTION_LISTS, ROWS, Row, When};
+use self::variables::{Given, PREFIXES, Variables, problem};
+use crate::error::{Place, Problem};
+use crate::protection::{Protection, Request, resembled, switch};
+use crate::redis::{Directive, NO_SENTINEL, RedisCall};
+use crate::table::Config;
+use crate::types::Switch;
+
+/// Which variables count: `none`; `protections`, which the image sets; or `all`, which its entry
+/// point sets if the container has no command.
+pub const IMAGE_VARIABLE: &str = "ARYAVARTH_IMAGE_VARIABLES";
+
+const USUAL_PORT: &str = "6379";
+const PRIMARY_HOST: &[&str] = &["MASTER_HOST", "PRIMARY_HOST"];
+
+/// What the variables ask for.
+pub struct Image<'a> {
+    variables: Variables<'a>,
+    /// Options that the command overrides.
+    pub defaults: Vec<Directive>,
+    /// Options that override the command.
+    pub overrides: Vec<Directive>,
+    requests: Vec<Request>,
+}
+
+impl<'a> Image<'a> {
+    /// `None` outside the image.
+    pub fn read(environment: &'a [(OsString, OsString)]) -> Result<Option<Image<'a>>, Problem> {
+        let variables = Variables::new(environment);
+        let has_command = match variables.exact(IMAGE_VARIABLE)?.map(|it| it.text).as_deref() {
+            None | Some("none") => return Ok(None),
+            Some("protections") => true,
+            Some("all") => false,
+            Some(_) => {
+                return Err(problem(
+                    IMAGE_VARIABLE,
+                    "not an allowed value",
+                    "allowed: none, protections, all",
+                ));
+            }
+        };
+        let mut image =
+            Image { variables, defaults: Vec::new(), overrides: Vec::new(), requests: Vec::new() };
+        image.read_rows(When::Always)?;
+        if !has_command {
+            image.read_rows(When::NoCommand)?;
+            image.read_replication()?;
+        }
+        image.read_network()?;
+        if !has_command {
+            image.find_files();
+        }
+        if let Some(file) = image.variables.get(&["OVERRIDES_FILE"])? {
+            image.defaults.retain(|other| other.words != ["include", &file.text]);
+            image.add(&file, &["include", &file.text]);
+        }
+        image.read_option_lists()?;
+        image.read_requests()?;
+        Ok(Some(image))
+    }
+
+    /// Completes the settings after all other sources. Returns the requested protections.
+    pub fn finish(mut self, config: &mut Config) -> Result<Vec<Request>, Problem> {
+        self.requests.extend(password::apply(&self.variables, config)?);
+        // A variable and a file may remove the same command.
+        let mut seen = std::collections::BTreeSet::new();
+        let renamed = &mut config.redis.renamed_commands;
+        renamed.retain(|(old, new)| !new.is_empty() || seen.insert(old.to_ascii_lowercase()));
+        if config.port != 0 && self.requests.iter().any(|request| request.0 == Protection::Tls) {
+            let note =
+                format!("port {} serves clients without TLS: set it to 0 to close it", config.port);
+            config.redis.notes.push(note);
+        }
+        Ok(self.requests)
+    }
+
+    fn add(&mut self, given: &Given, words: &[&str]) {
+        self.defaults.push(Directive::new(words, given.place()));
+    }
+
+    fn text_or(&self, names: &[&str], default: &str) -> Result<String, Problem> {
+        Ok(self.variables.get(names)?.map_or(default.to_owned(), |given| given.text))
+    }
+
+    fn read_rows(&mut self, when: When) -> Result<(), Problem> {
+        for Row(names, option, form, _) in ROWS.iter().filter(|row| row.3 == when) {
+            let Some(given) = self.variables.get(names)? else { continue };
+            match (form, switch(&given.text)) {
+                (Form::Switch, Some(switch)) => self.add(&given, &[option, switch.word()]),
+                (Form::Switch | Form::Text, _) => self.add(&given, &[option, &given.text]),
+                (Form::Commands, _) => {
+                    for command in given.text.replace(',', " ").split_whitespace() {
+                        self.add(&given, &[option, command, ""]);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn read_network(&mut self) -> Result<(), Problem> {
+        if let Some(remote) = self.variables.get(&["ALLOW_REMOTE_CONNECTIONS"])?
+            && remote.switch()? == Switch::No
+        {
+            self.add(&remote, &["bind", "127.0.0.1"]);
+        }
+        if let Some(tls) = self.variables.get(&["TLS_ENABLED"])?
+            && tls.switch()? == Switch::Yes
+        {
+            let port = self.text_or(&["TLS_PORT_NUMBER", "TLS_PORT"], USUAL_PORT)?;
+            // With two different ports, Bitnami's images serve both.
+            if port == self.text_or(&["PORT_NUMBER"], USUAL_PORT)? {
+                self.add(&tls, &["port", "0"]);
+            }
+            self.add(&tls, &["tls-port", &port]);
+            self.read_rows(When::Tls)?;
+        }
+        Ok(())
+    }
+
+    fn read_replication(&mut self) -> Result<(), Problem> {
+        let primary = self.variables.get(PRIMARY_HOST)?;
+        let Some(mode) = self.variables.get(&["REPLICATION_MODE"])? else {
+            // These are the variables of Bitnami's image for Sentinels.
+            let watched = primary.and(self.variables.get(&["MASTER_SET", "PRIMARY_SET"])?);
+            let Some(given) = self.variables.get(&["SENTINEL_QUORUM"])?.or(watched) else {
+                return Ok(());
+            };
+            return Err(problem(&given.variable, "asks for a Sentinel", NO_SENTINEL));
+        };
+        self.read_rows(When::Replication)?;
+        match mode.text.as_str() {
+            "master" | "primary" => return Ok(()),
+            "slave" | "replica" => {}
+            _ => {
+                return Err(problem(
+                    &mode.variable,
+                    "not an allowed value",
+                    "allowed: master, primary, slave, replica",
+                ));
+            }
+        }
+        let (host, port) = if let Some(sentinel) = self.variables.get(&["SENTINEL_HOST"])? {
+            let name =
+                self.text_or(&["SENTINEL_MASTER_NAME", "SENTINEL_PRIMARY_NAME"], "mymaster")?;
+            (format!("{name}@{}", sentinel.text), self.text_or(&["SENTINEL_PORT_NUMBER"], "26379")?)
+        } else if let Some(primary) = primary {
+            (
+                primary.text,
+                self.text_or(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"], USUAL_PORT)?,
+            )
+        } else {
+            let advice = "set REDIS_MASTER_HOST or VALKEY_PRIMARY_HOST";
+            return Err(problem(&mode.variable, "a replica needs a primary", advice));
+        };
+        self.add(&mode, &["replicaof", &host, &port]);
+        Ok(())
+    }
+
+    /// A file in a directory that cannot be read counts as present, so that the start fails.
+    fn find_files(&mut self) {
+        let found = FILES.iter().filter(|file| Path::new(file).try_exists().unwrap_or(true));
+        let include = |file: &&str| Directive::new(&["include", file], Place::Whole(file.into()));
+        self.defaults.extend(found.map(include));
+    }
+
+    fn read_option_lists(&mut self) -> Result<(), Problem> {
+        for name in OPTION_LISTS {
+            let Some(given) = self.variables.get(&[name])? else { continue };
+            // The images split at spaces, and keep quotes. Redis reads `--save ""` as empty.
+            let words = given.text.split_whitespace();
+            let words = words.map(|word| if matches!(word, "''" | "\"\"") { "" } else { word });
+            let Ok(RedisCall::Serve(list)) = RedisCall::parse(words.map(OsString::from)) else {
+                return Err(problem(
+                    &given.variable,
+                    "not a list of options",
+                    "write --NAME VALUE …",
+                ));
+            };
+            if let Some(file) = list.file {
+                self.add(&given, &["include", &file.to_string_lossy()]);
+            }
+            let options = list.options.into_iter();
+            self.overrides.extend(options.map(|words| Directive { words, place: given.place() }));
+        }
+        Ok(())
+    }
+
+    /// Finds the variables that ask for a protection, in a known spelling or in a similar one.
+    fn read_requests(&mut self) -> Result<(), Problem> {
+        let tls = self.variables.get(&["TLS_ENABLED"])?;
+        let is_tls_off = tls.is_some_and(|tls| switch(&tls.text) == Some(Switch::No));
+        for (name, value) in &self.variables.0 {
+            let rest = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
+            let rest = rest.unwrap_or_default().trim_end_matches("_FILE");
+            if *name == "REQUIREPASS" {
+                self.requests
+                    .push(Request(Protection::Password, Place::Variable((*name).to_owned())));
+            } else if !(password::NAMES.contains(&rest) || (is_tls_off && rest.starts_with("TLS_")))
+            {
+                self.requests.extend(resembled(
+                    &["redis", "valkey"],
+                    name,
+                    &value.to_string_lossy(),
+                ));
+            }
+        }
+        if let Some(variable) = self.variables.present(&["ACLFILE"]) {
+            // An empty one is harmless only beside a password.
+            self.requests.push(Request(Protection::Password, Place::Variable(variable)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,69 @@
+//! `REDIS_PASSWORD`: Bitnami's images require it from clients, and the official ones ignore it.
+//! Here it is the password, unless another source has set one.
+
+use super::variables::{Variables, problem};
+use crate::error::{Place, Problem};
+use crate::protection::{Protection, Request};
+use crate::table::Config;
+use crate::types::{Secret, Switch};
+
+pub const NAMES: &[&str] = &["PASSWORD"];
+const ALLOW_EMPTY: &str = "ALLOW_EMPTY_PASSWORD";
+
+/// Called after all other sources.
+pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Request>, Problem> {
+    let given = variables.get(NAMES);
+    if config.has_password() {
+        // The command may have read the file as root, so an unreadable one is no error.
+        let differing = given.ok().flatten();
+        let differing =
+            differing.filter(|it| config.requirepass.reveal().is_some_and(|set| set != it.text));
+        let Some(given) = differing else { return Ok(None) };
+        let other = config.place_of("requirepass");
+        if matches!(other, Place::Variable(_)) {
+            return Err(problem(
+                &given.variable,
+                format!("differs from {other}"),
+                "remove one of the two",
+            ));
+        }
+        config
+            .redis
+            .notes
+            .push(format!("{} is not used: {other} sets the password", given.variable));
+        return Ok(None);
+    }
+    let Some(given) = given? else { return check_absence(variables, config) };
+    if given.variable == "REDIS_PASSWORD" && is_login_of_application(variables)? {
+        let note = "REDIS_PASSWORD is not used: with REDIS_USER=default and REDIS_PORT, it is the \
+                    login of an application. To require it, set ARYAVARTH_REQUIREPASS";
+        config.redis.notes.push(note.to_owned());
+        return check_allowance(variables);
+    }
+    if config.place_of("requirepass") == Place::Default {
+        config.requirepass = Secret::new(given.text.as_str());
+        config.origins.note("requirepass", given.place());
+    }
+    Ok(Some(Request(Protection::Password, given.place())))
+}
+
+/// Templates give these to the official image, and then check its health without a password.
+fn is_login_of_application(variables: &Variables<'_>) -> Result<bool, Problem> {
+    let is_default = variables.exact("REDIS_USER")?.is_some_and(|user| user.text == "default");
+    Ok(is_default && variables.exact("REDIS_PORT")?.is_some())
+}
+
+/// An empty variable is usually a secret that a script has not found.
+fn check_absence(variables: &Variables<'_>, config: &Config) -> Result<Option<Request>, Problem> {
+    match variables.present(NAMES) {
+        Some(empty) if variables.exact(ALLOW_EMPTY)?.is_none() && config.aclfile.is_none() => {
+            Err(problem(&empty, "must not be empty", "set a password, or ALLOW_EMPTY_PASSWORD=yes"))
+        }
+        _ => check_allowance(variables),
+    }
+}
+
+fn check_allowance(variables: &Variables<'_>) -> Result<Option<Request>, Problem> {
+    let Some(allowed) = variables.exact(ALLOW_EMPTY)? else { return Ok(None) };
+    Ok((allowed.switch()? == Switch::No).then(|| Request(Protection::Password, allowed.place())))
+}

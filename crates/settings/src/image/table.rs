@@ -1,0 +1,56 @@
+//! The variables of Bitnami's images that stand for one option of Redis.
+
+/// When a variable counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum When {
+    Always,
+    /// The container has no command of its own.
+    NoCommand,
+    /// `TLS_ENABLED` is yes.
+    Tls,
+    /// The container has no command, and `REPLICATION_MODE` is set.
+    Replication,
+}
+
+#[derive(Clone, Copy)]
+pub enum Form {
+    Text,
+    /// `true`, `1` and the like mean yes or no. The option checks other words.
+    Switch,
+    /// Names of commands to remove, with commas or spaces between them.
+    Commands,
+}
+
+/// The names of a variable after the prefix, and its option.
+pub struct Row(pub &'static [&'static str], pub &'static str, pub Form, pub When);
+
+pub const ROWS: [Row; 13] = [
+    Row(&["ACLFILE"], "aclfile", Form::Text, When::Always),
+    Row(&["DISABLE_COMMANDS"], "rename-command", Form::Commands, When::Always),
+    Row(&["PORT_NUMBER"], "port", Form::Text, When::NoCommand),
+    Row(&["IO_THREADS"], "io-threads", Form::Text, When::NoCommand),
+    Row(&["REPLICA_IP"], "replica-announce-ip", Form::Text, When::NoCommand),
+    Row(&["REPLICA_PORT"], "replica-announce-port", Form::Text, When::NoCommand),
+    Row(&["TLS_CERT_FILE"], "tls-cert-file", Form::Text, When::Tls),
+    Row(&["TLS_KEY_FILE"], "tls-key-file", Form::Text, When::Tls),
+    Row(&["TLS_CA_FILE"], "tls-ca-cert-file", Form::Text, When::Tls),
+    Row(&["TLS_AUTH_CLIENTS"], "tls-auth-clients", Form::Switch, When::Tls),
+    // A primary needs these as well, after a failover.
+    Row(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"], "masterauth", Form::Text, When::Replication),
+    Row(&["MASTER_USER", "PRIMARY_USER"], "masteruser", Form::Text, When::Replication),
+    Row(&["TLS_ENABLED"], "tls-replication", Form::Switch, When::Replication),
+];
+
+/// Variables with options, after the prefix: that of Redis Stack, and that of Bitnami and Valkey.
+pub const OPTION_LISTS: [&str; 2] = ["ARGS", "EXTRA_FLAGS"];
+
+/// Files that the images read if they exist. Later ones override earlier ones.
+pub const FILES: [&str; 7] = [
+    "/redis-stack.conf",
+    "/opt/bitnami/redis/etc/redis.conf",
+    "/opt/bitnami/valkey/etc/valkey.conf",
+    "/opt/bitnami/redis/mounted-etc/redis.conf",
+    "/opt/bitnami/valkey/mounted-etc/valkey.conf",
+    "/opt/bitnami/redis/mounted-etc/overrides.conf",
+    "/opt/bitnami/valkey/mounted-etc/overrides.conf",
+];

@@ -1,0 +1,94 @@
+//! Reads a variable of the images in all its spellings: `REDIS_X`, `VALKEY_X`, and the file that
+//! `REDIS_X_FILE` or `VALKEY_X_FILE` names. Spellings that are set must agree.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use crate::disk;
+use crate::error::{Place, Problem};
+use crate::load::is_of_kubernetes;
+use crate::protection::switch;
+use crate::types::Switch;
+
+pub const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
+
+/// The environment, without the variables that Kubernetes sets for services.
+pub struct Variables<'a>(pub BTreeMap<&'a str, &'a OsStr>);
+
+/// The value of a variable. It may be a secret.
+pub struct Given {
+    pub variable: String,
+    pub text: String,
+}
+
+impl Given {
+    pub fn place(&self) -> Place {
+        Place::Variable(self.variable.clone())
+    }
+
+    pub fn switch(&self) -> Result<Switch, Problem> {
+        switch(&self.text)
+            .ok_or_else(|| problem(&self.variable, "neither yes nor no", "write yes or no"))
+    }
+}
+
+pub fn problem(variable: &str, what: impl Into<String>, advice: &str) -> Problem {
+    let place = Place::Variable(variable.to_owned());
+    Problem { place, setting: None, what: what.into(), advice: Some(advice.to_owned()) }
+}
+
+impl<'a> Variables<'a> {
+    pub fn new(environment: &'a [(OsString, OsString)]) -> Variables<'a> {
+        let all = environment.iter().filter_map(|(name, value)| Some((name.to_str()?, &**value)));
+        Variables(all.filter(|(name, value)| !is_of_kubernetes(name, value)).collect())
+    }
+
+    /// The variable with exactly this name, unless it is empty.
+    pub fn exact(&self, variable: &str) -> Result<Option<Given>, Problem> {
+        let Some(value) = self.0.get(variable).filter(|value| !value.is_empty()) else {
+            return Ok(None);
+        };
+        let text = value
+            .to_str()
+            .ok_or_else(|| problem(variable, "the value is not UTF-8", "change it"))?;
+        Ok(Some(Given { variable: variable.to_owned(), text: text.to_owned() }))
+    }
+
+    /// The value of the variables with these names after the prefix, unless all are empty.
+    pub fn get(&self, names: &[&str]) -> Result<Option<Given>, Problem> {
+        let mut found = Vec::new();
+        for variable in spellings(names) {
+            found.extend(self.exact(&variable)?);
+            found.extend(self.exact(&format!("{variable}_FILE"))?.map(content).transpose()?);
+        }
+        if let Some(other) = found.iter().find(|other| other.text != found[0].text) {
+            let what = format!("differs from {}", found[0].variable);
+            return Err(problem(&other.variable, what, "remove one of the two"));
+        }
+        Ok(found.pop())
+    }
+
+    /// A spelling of these names that is set, also to an empty value.
+    pub fn present(&self, names: &[&str]) -> Option<String> {
+        let mut all = spellings(names).flat_map(|name| [format!("{name}_FILE"), name]);
+        all.find(|name| self.0.contains_key(name.as_str()))
+    }
+}
+
+fn spellings(names: &[&str]) -> impl Iterator<Item = String> {
+    names.iter().flat_map(|name| PREFIXES.map(|prefix| format!("{prefix}{name}")))
+}
+
+/// The content of the file that a variable names, without final line breaks.
+fn content(Given { variable, text: path }: Given) -> Result<Given, Problem> {
+    let text = disk::read_text(Path::new(&path)).map_err(|error| {
+        let advice = "the server's user must be able to read it: by default redis (999)";
+        problem(&variable, format!("{path} cannot be read: {error}"), advice)
+    })?;
+    if text.trim().is_empty() {
+        let advice = "write the value into it, or remove the variable";
+        return Err(problem(&variable, format!("{path} is empty"), advice));
+    }
+    Ok(Given { variable, text: text.trim_end_matches(['\r', '\n']).to_owned() })
+}

@@ -1,0 +1,217 @@
+//! Protections that an operator has asked for. Each is in force, or the start fails.
+//!
+//! ```text
+//!  variables ─▶ requests ──┐
+//!  all sources ─▶ Config ──┴─▶ a problem for each request that the final settings do not meet
+//! ```
+//!
+//! Requests are compared with the final settings, so no order of sources can drop a protection.
+
+use std::ffi::OsString;
+
+use super::error::{Place, Problem};
+use super::load::is_of_kubernetes;
+use super::spelling::closest;
+use super::table::Config;
+use super::types::{Switch, UserLine};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protection {
+    Password,
+    AclFile,
+    Tls,
+    DisabledCommands,
+    LocalClients,
+    ClusterSecret,
+    SentinelPassword,
+}
+
+/// Names of variables that ask for a protection, without prefix, separators and a final `FILE`.
+const NAMES: [(Protection, &[&str]); 6] = [
+    (
+        Protection::Password,
+        &[
+            "password",
+            "pass",
+            "passwd",
+            "pwd",
+            "auth",
+            "authpassword",
+            "defaultpassword",
+            "hostpassword",
+            "rootpassword",
+            "requirepass",
+            "requirepassword",
+        ],
+    ),
+    (Protection::AclFile, &["acl", "aclfile"]),
+    (
+        Protection::Tls,
+        &[
+            "tls",
+            "ssl",
+            "tlsenabled",
+            "sslenabled",
+            "enabletls",
+            "usetls",
+            "tlsport",
+            "tlsportnumber",
+            "tlscert",
+            "tlskey",
+            "tlsauthclients",
+        ],
+    ),
+    (Protection::DisabledCommands, &["disablecommands", "renamecommand"]),
+    (Protection::LocalClients, &["allowremoteconnections"]),
+    (Protection::ClusterSecret, &["clustersecret"]),
+];
+
+/// Options that ask for a protection.
+const OPTIONS: [(Protection, &str); 4] = [
+    (Protection::Password, "--requirepass"),
+    (Protection::AclFile, "--aclfile"),
+    (Protection::Tls, "--tls-port"),
+    (Protection::DisabledCommands, "--rename-command"),
+];
+
+impl Protection {
+    pub fn is_in_force(self, config: &Config) -> bool {
+        match self {
+            // An `aclfile` must have a line for `default`, which the server checks.
+            Protection::Password => config.has_password() || config.aclfile.is_some(),
+            Protection::AclFile => config.aclfile.is_some(),
+            Protection::Tls => config.tls_port != 0,
+            Protection::DisabledCommands => !config.redis.renamed_commands.is_empty(),
+            Protection::LocalClients => config.bind.iter().all(|bind| bind.address.is_loopback()),
+            Protection::ClusterSecret => config.cluster_secret_file.is_some(),
+            Protection::SentinelPassword => config.sentinel_password.reveal().is_some(),
+        }
+    }
+
+    /// What it is, and the setting that provides it.
+    fn description(self) -> (&'static str, &'static str) {
+        match self {
+            Protection::Password => ("a password", "requirepass"),
+            Protection::AclFile => ("a file of users", "aclfile"),
+            Protection::Tls => ("TLS", "tls-port"),
+            Protection::DisabledCommands => ("disabled commands", "rename-command"),
+            Protection::LocalClients => ("local clients only", "bind"),
+            Protection::ClusterSecret => ("a cluster secret", "cluster-secret-file"),
+            Protection::SentinelPassword => ("a Sentinel password", "sentinel-password"),
+        }
+    }
+}
+
+/// A protection, and the place that asks for it.
+pub struct Request(pub Protection, pub Place);
+
+impl Request {
+    /// The problem, if the protection is absent.
+    pub fn unmet(self, config: &Config) -> Option<Problem> {
+        let Request(protection, place) = self;
+        let (wanted, setting) = protection.description();
+        let advice = match config.place_of(setting) {
+            other if other == Place::Default || other == place => {
+                format!("set `{setting}`, or remove {place}")
+            }
+            other => format!("{other} overrides it: remove one of the two"),
+        };
+        let what = format!("asks for {wanted}, but the server would start without this protection");
+        let problem = Problem { place, setting: None, what, advice: Some(advice) };
+        (!protection.is_in_force(config)).then_some(problem)
+    }
+}
+
+/// The requests of this server's own sources. `config` has no options of Redis yet.
+pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Vec<Request> {
+    use Protection::{AclFile, ClusterSecret, Password, SentinelPassword, Tls};
+    let given = [Password, AclFile, Tls, ClusterSecret, SentinelPassword].into_iter();
+    let given = given.filter(|protection| protection.is_in_force(config));
+    let given = given.map(|it| Request(it, config.place_of(it.description().1)));
+    let mut requests: Vec<Request> = given.filter(|it| it.1 != Place::Default).collect();
+    if config.tls_cert_file.is_some() && config.place_of("tls-port") == Place::Default {
+        requests.push(Request(Tls, config.place_of("tls-cert-file")));
+    }
+    for (name, value) in environment {
+        let name = name.to_string_lossy();
+        if LOGIN_VARIABLES.contains(&name.as_ref()) {
+            requests.push(Request(Password, Place::Variable(name.into_owned())));
+        } else if !name.starts_with(super::PREFIX) && !is_of_kubernetes(&name, value) {
+            requests.extend(resembled(&["aryavarth"], &name, &value.to_string_lossy()));
+        }
+    }
+    requests
+}
+
+/// The login of the command line. An operator who gives it to a server expects a password.
+pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
+
+/// The requests of a variable whose name resembles that of a protection, or whose value has the
+/// option of one. The prefix may be misspelled, too.
+pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
+    let lower = name.trim().to_ascii_lowercase();
+    let after_similar_prefix = || {
+        let (first, rest) = lower.split_once(['_', '-', '.'])?;
+        closest(first, prefixes.iter().copied()).map(|_| rest)
+    };
+    let after_prefix = || prefixes.iter().find_map(|prefix| lower.strip_prefix(prefix));
+    let Some(rest) = after_similar_prefix().or_else(after_prefix) else { return Vec::new() };
+    let rest = rest.replace(['_', '-', '.'], "");
+    let rest = rest.trim_end_matches("file");
+    // Short words are too close to others: `AUTH` to `AUTO`, `TLS` to `TTL`.
+    let is_like = |known: &&str| {
+        let with_file = format!("{known}file");
+        *known == rest
+            || (known.len() > 6 && closest(rest, [*known, &with_file].into_iter()).is_some())
+    };
+    let is_wanted = |protection: Protection| match protection {
+        Protection::LocalClients => switch(value) == Some(Switch::No),
+        _ => !value.is_empty() && switch(value) != Some(Switch::No),
+    };
+    let by_name = NAMES.iter().filter(|(it, names)| is_wanted(*it) && names.iter().any(is_like));
+    let words: Vec<&str> = value.split_whitespace().collect();
+    let by_value = OPTIONS
+        .iter()
+        .filter(|(_, option)| words.windows(2).any(|pair| pair[0] == *option && pair[1] != "0"));
+    let protections = by_name.map(|row| row.0).chain(by_value.map(|row| row.0));
+    protections.map(|protection| Request(protection, Place::Variable(name.to_owned()))).collect()
+}
+
+/// A switch as people write it in variables.
+pub fn switch(text: &str) -> Option<Switch> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "yes" | "true" | "on" | "1" => Some(Switch::Yes),
+        "no" | "false" | "off" | "0" => Some(Switch::No),
+        _ => None,
+    }
+}
+
+impl Config {
+    /// Whether `requirepass` or a `user` line makes clients log in.
+    pub(crate) fn has_password(&self) -> bool {
+        let closes_default = |user: &UserLine| {
+            let words: Vec<&str> = user.line.split_ascii_whitespace().collect();
+            let has = |rule: &str| words.iter().any(|word| word.eq_ignore_ascii_case(rule));
+            words.first() == Some(&"default") && !(has("on") && has("nopass"))
+        };
+        self.requirepass.reveal().is_some() || self.user.iter().any(closes_default)
+    }
+
+    /// A setting that restricts clients, and that a process could bypass by joining as a node.
+    pub fn client_protection(&self) -> Option<&'static str> {
+        use Protection::{AclFile, DisabledCommands, LocalClients, SentinelPassword, Tls};
+        let has_remote_peers = self.peer_address.is_some_and(|peer| !peer.ip().is_loopback());
+        let row = |it: Protection| (it.is_in_force(self), it.description().1);
+        let settings = [
+            (self.requirepass.reveal().is_some(), "requirepass"),
+            (!self.user.is_empty(), "user"),
+            row(AclFile),
+            row(Tls),
+            row(DisabledCommands),
+            row(SentinelPassword),
+            (has_remote_peers && self.protected_mode == Switch::Yes, "protected-mode"),
+            (has_remote_peers && LocalClients.is_in_force(self), "bind"),
+        ];
+        settings.into_iter().find_map(|(is_set, name)| is_set.then_some(name))
+    }
+}
