@@ -86,6 +86,9 @@ impl Site {
                 lines.push(format!("backup-to {backups}"));
             }
             if count > 1 {
+                let secret = dir.with_extension("secret");
+                std::fs::write(&secret, "the secret of all nodes")?;
+                lines.push(format!("cluster-secret-file {}", secret.display()));
                 lines.push(format!("peer-address {peer}\njoin {}", peers.join(",")));
             }
             nodes.push(Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?);

@@ -34,6 +34,9 @@ pub trait Host: Send + Sync + 'static {
     /// The settings that may change while the node runs.
     fn policy(&self) -> Policy;
 
+    /// Whether a client without a login lacks any permission.
+    fn restricts_clients(&self) -> bool;
+
     /// Puts the cluster-wide settings and users in force. The topology may be older than an earlier
     /// one.
     fn adopt(&self, topology: &Topology);

@@ -89,9 +89,10 @@ impl ClusterOptions {
         }
         let secret = match &config.cluster_secret_file {
             Some(path) => read_secret(path)?,
-            None => Vec::new(),
+            None if tls.is_some() => Vec::new(),
+            None => secret_without_file(config)?,
         };
-        if secret.is_empty() && !peer.ip().is_loopback() {
+        if secret.is_empty() && tls.is_none() && !peer.ip().is_loopback() {
             tracing::warn!(
                 "no `cluster-secret-file`: any process that reaches {peer} can join this cluster"
             );
@@ -133,6 +134,24 @@ impl Policy {
             records_changes: config.changes_kept().is_some(),
         }
     }
+}
+
+/// The secret of a node with neither a file nor certificates; empty if clients are unrestricted.
+fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
+    let Some(protection) = config.client_protection() else { return Ok(Vec::new()) };
+    // In Redis Cluster, this password lets a node copy the data of another.
+    let password = config.redis.named("masterauth");
+    if password.is_empty() {
+        let detail = format!(
+            "`{protection}` restricts clients, but any process could join as a node and read all \
+             data: give all nodes the same file, made with `openssl rand -base64 32`"
+        );
+        return Err(NodeError::Setting { setting: "cluster-secret-file", detail });
+    }
+    tracing::warn!(
+        "no `cluster-secret-file`: `masterauth` is the secret, and must stay the same on all nodes"
+    );
+    Ok(password.into())
 }
 
 /// Reads the secret of the cluster, without surrounding white space.

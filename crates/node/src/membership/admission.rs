@@ -32,11 +32,15 @@ pub(crate) async fn forward_join_request(
     member: &Arc<Member>,
     applicant: Applicant,
 ) -> PeerResponse {
-    member.ask_meta(PeerRequest::Join(applicant)).await
+    match check_authenticated(member) {
+        Ok(()) => member.ask_meta(PeerRequest::Join(applicant)).await,
+        Err(error) => PeerResponse::Refused(error.to_string()),
+    }
 }
 
 /// Admits a new node. Asking twice returns the same id.
 pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welcome, NodeError> {
+    check_authenticated(member)?;
     if let Some(topology) = member.topology() {
         applicant.newest_version.check_runs_in(topology.version())?;
     }
@@ -83,6 +87,18 @@ pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welc
     let node = find(&topology).ok_or(NodeError::NoLeader)?.id;
     let ClusterId(cluster) = topology.cluster();
     Ok(Welcome { cluster, node: node.0, topology: topology.encode() })
+}
+
+/// Fails if the cluster has no secret, and clients were restricted after its start.
+fn check_authenticated(member: &Member) -> Result<(), NodeError> {
+    let options = &member.context.options;
+    if options.secret.is_empty() && options.tls.is_none() && member.context.host.restricts_clients()
+    {
+        let why = "the cluster restricts its clients, but has no secret for its nodes: restart all \
+                   nodes with the same `cluster-secret-file`";
+        return Err(NodeError::Refused(why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Fails if this node cannot connect to a new one: it would get replicas that never arrive.

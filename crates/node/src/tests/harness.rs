@@ -63,6 +63,10 @@ impl Host for FakeHost {
         Box::pin(std::future::ready(b"-CLUSTERDOWN There are no clients here".to_vec()))
     }
 
+    fn restricts_clients(&self) -> bool {
+        false
+    }
+
     fn policy(&self) -> Policy {
         Policy {
             lost_after: self.lost_after,

@@ -42,6 +42,11 @@ impl Secret {
         Secret(bytes.into().into())
     }
 
+    /// Whether the cluster has no secret, so that any process can prove it.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn proof(&self, end: End, channel: &[u8; 32]) -> Hmac<Sha256> {
         let mut mac =
             Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");

@@ -67,6 +67,20 @@ async fn silent_connections_are_limited_and_nodes_can_still_connect() {
     };
     let bounded = || (silent.iter().filter(|stream| is_open(stream)).count() <= 128).then_some(());
     eventually(bounded).await.expect("far fewer files are open than connections were made");
+    assert!(silent.iter().any(is_open), "only the timeout has closed them");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long; `.ci/run full` runs it"]
+async fn a_handshake_ends_after_five_seconds() {
+    let cluster = Cluster::start(1).await;
+    let began = tokio::time::Instant::now();
+    let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(9))).unwrap();
+    // The beginning of a TLS record.
+    stream.write_all(&[22, 3, 1]).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+    assert!(began.elapsed() >= Duration::from_secs(5));
 }
 
 /// An HTTP/2 client that skips the handshake.

@@ -64,6 +64,11 @@ impl Host for ServerHost {
         Policy::of(&server.config.current())
     }
 
+    fn restricts_clients(&self) -> bool {
+        let login = self.0.upgrade().map(|server| server.acl.default_login());
+        !login.is_some_and(|it| it.needs_no_authentication() && it.last_seen().is_unrestricted())
+    }
+
     fn adopt(&self, topology: &Topology) {
         if let Some(server) = self.0.upgrade() {
             adopt::adopt(&server, topology);

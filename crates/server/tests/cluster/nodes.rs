@@ -32,7 +32,7 @@ struct Site {
 }
 
 /// The process of a single server. It is killed when this is dropped.
-pub struct Single(Child);
+pub struct Single(pub Child);
 
 impl Single {
     pub fn signal(&self, signal: &str) {
@@ -103,6 +103,7 @@ impl Cluster {
             certificates: None,
             directory: tempfile::tempdir().unwrap(),
         };
+        std::fs::write(cluster.directory.path().join("secret"), "the secret of all tests").unwrap();
         (0..count).for_each(|_| cluster.settle());
         cluster
     }
@@ -201,6 +202,7 @@ impl Cluster {
             .arg("--dir")
             .arg(store)
             .args(["--addr", client, "--peer-addr", peer])
+            .env("ARYAVARTH_CLUSTER_SECRET_FILE", self.directory.path().join("secret"))
             .env_remove("ARYAVARTH_ADDR")
             .env_remove("ARYAVARTH_DIR")
             // What is ours to read is no setting of theirs.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Connection, Reply};
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
+use crate::nodes::{Cluster, Single, TIMEOUT};
 
 /// The exit code of a node that may not run.
 const REFUSED: Option<i32> = Some(14);
@@ -195,4 +195,37 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
     });
     waiting.kill().unwrap();
     waiting.wait().unwrap();
+}
+
+#[test]
+fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
+    let places = Cluster::plan(4, 1);
+    let node = |at: usize, words: &[&str]| {
+        let mut command = places.serve(&places.store(at), places.address(at), places.peer(at));
+        command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words).stderr(Stdio::null());
+        command
+    };
+    let await_ok = |at: usize, words: &str| {
+        let begun = Instant::now();
+        let mut client = Command::new(crate::program());
+        client.args(["--addr", places.address(at), "cli"]).args(words.split(' '));
+        while !client.output().unwrap().status.success() {
+            assert!(begun.elapsed() < TIMEOUT, "{words}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    let (code, said) = end(&mut node(0, &["--init", "--requirepass", "secret"]));
+    assert!(code == Some(2) && said.contains("cluster-secret-file"), "{said}");
+
+    let _later = Single(node(0, &["--init"]).spawn().unwrap());
+    await_ok(0, "SET key value");
+    await_ok(0, "CONFIG SET requirepass secret");
+    assert_refused(&mut node(1, &["--join", places.peer(0)]), &["has no secret"]);
+
+    let mut as_redis = node(2, &["--init"]);
+    as_redis.env("ARYAVARTH_IMAGE_VARIABLES", "all");
+    as_redis.env("REDIS_ARGS", "--requirepass secret --masterauth secret");
+    let _as_redis = Single(as_redis.spawn().unwrap());
+    await_ok(2, "AUTH secret");
+    assert_refused(&mut node(3, &["--join", places.peer(2)]), &["secrets differ"]);
 }
