@@ -21,7 +21,7 @@ use self::key_wait::KeyWait;
 pub use self::transaction::Transaction;
 use self::waiting::Waiting;
 use self::watched_keys::WatchedKeys;
-use crate::acl::{AclStore, Login};
+use crate::acl::{AclStore, DelayedError, Login};
 use crate::clients::{Client, Receiver};
 use crate::error::{CommandResult, LONG_REPLY};
 use crate::net::Transfer;
@@ -129,9 +129,7 @@ pub struct Session {
     /// The user that runs the commands.
     pub login: Login,
     pub login_state: LoginState,
-    /// Whether the client's next login has been delayed already, because of failed logins from its
-    /// address.
-    pub login_held: bool,
+    pub login_error: DelayedError,
     /// When the client connected, or was reset.
     pub since: Duration,
     pub sender: Sender,
@@ -194,7 +192,7 @@ impl Session {
             client,
             login,
             login_state,
-            login_held: false,
+            login_error: DelayedError::default(),
             sender: Sender::Client,
             protocol: Protocol::Two,
             database: Database::FIRST,

@@ -499,6 +499,7 @@ fn two_thousand_idle_clients_take_no_buffers() {
 
 #[test]
 fn who_does_not_log_in_is_closed() {
+    assert_eq!(Config::default().auth_timeout.0, Duration::from_secs(60));
     let host = Host::start(&[("requirepass", "secret"), ("auth-timeout", "300ms")]);
     let mut known = host.client();
     assert_eq!(known.ask(b"AUTH secret\r\n", 5), "+OK\r\n");

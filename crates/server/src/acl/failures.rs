@@ -1,59 +1,127 @@
-//! Slows down password guessing. After some failed logins from an address, each further one is
-//! delayed by up to a second, and then checked when it is its turn:
+//! Slows down password guessing. After some failed logins from an address, each new wrong password
+//! pauses the logins from that address, and the error is delayed:
 //!
 //! ```text
-//!  connection 1: AUTH ─ delay ─▶ checked
-//!  connection 2: AUTH ─ delay ─▶ ├ SPACING ┤▶ checked
-//!  connection 3: AUTH ─ delay ─▶ ├ SPACING ┼ SPACING ┤▶ checked
+//!  login ─▶ waits while its address is paused ─▶ checked ─┬─ right: answered
+//!                                                         ├─ wrong, as lately: delay, answered
+//!                                                         └─ wrong and new: pause; delay, answered
 //! ```
 //!
-//! So more connections do not allow more guesses. No user is locked out: the right password is
-//! accepted after the same delay. Other addresses are not delayed.
+//! # Invariants
+//! - During a pause, no password is checked. Otherwise a guesser with many connections would only
+//!   look for the reply that is not delayed.
+//! - Only a new guess causes a pause. So behind a proxy, a client with an outdated password does
+//!   not slow down the others.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use aryavarth_topology::network_of;
 use parking_lot::Mutex;
 
+use super::PasswordDigest;
+
 /// Failed logins of an address that cause no delay: people mistype.
 const FREE: u32 = 3;
-/// The first delay. It doubles with each further failure.
+/// The first delay of an error. It doubles with each further failure.
 const SHORTEST: Duration = Duration::from_millis(10);
 const LONGEST: Duration = Duration::from_secs(1);
-/// Minimum time between two delayed logins from the same address, and from all addresses.
-const SPACING: Duration = Duration::from_millis(100);
-const SPACING_OF_ALL: Duration = Duration::from_millis(10);
+/// The pause after a guess: for its address, and for all addresses without free failures.
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_OF_ALL: Duration = Duration::from_millis(10);
 /// Time without a failed login after which an address's failures are forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
-/// Maximum number of addresses that are remembered.
+/// Maximum number of addresses that are remembered, and of wrong logins for each.
 const MAX_ADDRESSES: usize = 10_000;
+const MAX_GUESSES: usize = 8;
 
 /// The addresses from which logins have failed lately.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FailedLogins(Mutex<Table>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Table {
     by_address: HashMap<IpAddr, Failures>,
-    /// The earliest time of the next delayed login.
-    next: Duration,
+    paused_until: Duration,
+    /// Orders the logins that wait, so that no connection is always the last.
+    lottery: fastrand::Rng,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug, Default)]
 struct Failures {
     count: u32,
     /// Time of the last failure, by the monotonic clock.
     last: Duration,
-    /// The earliest time of the next delayed login from the address.
-    next: Duration,
+    paused_until: Duration,
+    /// Keyed hashes of the last wrong logins, newest first.
+    guesses: [u64; MAX_GUESSES],
+}
+
+/// A connection's wrong login that was counted, and the time of its error.
+#[derive(Debug, Default)]
+pub struct DelayedError(Option<Duration>);
+
+pub struct Attempt<'a> {
+    pub address: IpAddr,
+    pub user: &'a [u8],
+    pub password: &'a [u8],
+}
+
+impl Default for FailedLogins {
+    fn default() -> FailedLogins {
+        let lottery = fastrand::Rng::with_seed(0);
+        FailedLogins(Mutex::new(Table {
+            by_address: HashMap::new(),
+            paused_until: Duration::ZERO,
+            lottery,
+        }))
+    }
 }
 
 impl FailedLogins {
-    /// Records a failed login.
-    pub fn add(&self, address: IpAddr, now: Duration) {
-        let known = &mut self.0.lock().by_address;
+    /// When to call this again for the same login; `None` if it is answered now.
+    pub fn wait(
+        &self,
+        attempt: &Attempt<'_>,
+        now: Duration,
+        delayed: &mut DelayedError,
+        is_right: impl FnOnce() -> bool,
+    ) -> Option<Duration> {
+        if delayed.0.is_some() {
+            delayed.0 = delayed.0.filter(|until| now < *until);
+            return delayed.0;
+        }
+        let network = network_of(attempt.address);
+        if let Some(until) = self.0.lock().pause(network, now) {
+            return Some(until);
+        }
+        // Passwords can be long, so they are hashed without the lock.
+        let digest = |text| PasswordDigest::of(text).to_string();
+        let guess = (!is_right()).then(|| [attempt.user, attempt.password].map(digest));
+        let mut table = self.0.lock();
+        if let Some(until) = table.pause(network, now) {
+            return Some(until);
+        }
+        let guess = table.by_address.hasher().hash_one(guess?);
+        delayed.0 = table.add(network, guess, now).map(|delay| now + delay);
+        delayed.0
+    }
+}
+
+impl Table {
+    /// When a login may try again, if its address is paused.
+    fn pause(&mut self, network: IpAddr, now: Duration) -> Option<Duration> {
+        let failures = self.by_address.get(&network);
+        let failures = failures.filter(|it| it.count >= FREE && !it.is_forgotten(now))?;
+        let end = failures.paused_until.max(self.paused_until);
+        (now < end).then(|| end + PAUSE.mul_f32(self.lottery.f32()))
+    }
+
+    /// Records a failed login. Returns the delay of its error.
+    fn add(&mut self, network: IpAddr, guess: u64, now: Duration) -> Option<Duration> {
+        let known = &mut self.by_address;
         if known.len() >= MAX_ADDRESSES {
             known.retain(|_, failures| !failures.is_forgotten(now));
         }
@@ -64,40 +132,17 @@ impl FailedLogins {
             // With so many attackers at once it does not matter which are forgotten.
             known.clear();
         }
-        let new = Failures { count: 0, last: now, next: now };
-        let failures = known.entry(network_of(address)).or_insert(new);
+        let failures = known.entry(network).or_default();
         if failures.is_forgotten(now) {
-            failures.count = 0;
+            *failures = Failures::default();
         }
         (failures.count, failures.last) = (failures.count.saturating_add(1), now);
-    }
-
-    /// Until when a login from this address has to wait; `None` if it is checked now. `is_delayed` is
-    /// whether it has waited already.
-    pub fn wait(&self, address: IpAddr, now: Duration, is_delayed: bool) -> Option<Duration> {
-        let delay = self.delay(address, now)?;
-        if !is_delayed {
-            return Some(now + delay);
+        let doublings = failures.count.checked_sub(FREE + 1)?;
+        if !failures.guesses.contains(&guess) {
+            failures.guesses.rotate_right(1);
+            failures.guesses[0] = guess;
+            (failures.paused_until, self.paused_until) = (now + PAUSE, now + PAUSE_OF_ALL);
         }
-        let mut table = self.0.lock();
-        let Table { by_address, next } = &mut *table;
-        let failures = by_address.get_mut(&network_of(address))?;
-        if now < *next || now < failures.next {
-            return Some(now + SPACING);
-        }
-        (*next, failures.next) = (now + SPACING_OF_ALL, now + SPACING);
-        None
-    }
-
-    /// Delay of the next login from this address; `None` if it is checked at once.
-    pub fn delay(&self, address: IpAddr, now: Duration) -> Option<Duration> {
-        let known = &mut self.0.lock().by_address;
-        let failures = *known.get(&network_of(address))?;
-        if failures.is_forgotten(now) {
-            known.remove(&network_of(address));
-            return None;
-        }
-        let doublings = failures.count.checked_sub(FREE)?;
         Some(SHORTEST.saturating_mul(1 << doublings.min(16)).min(LONGEST))
     }
 }
@@ -112,61 +157,75 @@ impl Failures {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
+    const ONE: [u8; 4] = [10, 0, 0, 1];
+    const RIGHT: u64 = u64::MAX;
+
+    #[derive(Debug, PartialEq, Eq)]
+    enum Outcome {
+        Paused,
+        /// With the delay of the reply in milliseconds.
+        Checked(u128),
+    }
+
+    /// A login over a new connection.
+    fn log_in(
+        failed: &FailedLogins,
+        address: impl Into<IpAddr>,
+        password: u64,
+        millis: u64,
+    ) -> Outcome {
+        let attempt =
+            Attempt { address: address.into(), user: b"u", password: &password.to_le_bytes() };
+        let (now, mut delayed) = (Duration::from_millis(millis), DelayedError::default());
+        match failed.wait(&attempt, now, &mut delayed, || password == RIGHT) {
+            Some(_) if delayed.0.is_none() => Outcome::Paused,
+            until => Outcome::Checked(until.map_or(0, |until| (until - now).as_millis())),
+        }
     }
 
     #[test]
     fn only_the_address_that_fails_often_has_to_wait() {
         let failed = FailedLogins::default();
-        let (attacker, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
-        let mut delays = Vec::new();
-        for _ in 0..12 {
-            delays.push(failed.delay(attacker, at(5)).map_or(0, |delay| delay.as_millis()));
-            failed.add(attacker, at(5));
-        }
-        assert_eq!(delays, [0, 0, 0, 10, 20, 40, 80, 160, 320, 640, 1000, 1000]);
-        assert_eq!(failed.delay(other, at(5)), None);
-        assert_eq!(failed.delay(attacker, at(65)), None, "it is forgotten");
-    }
-
-    /// Simulates connections that guess all the time, and counts their guesses within 10 s.
-    fn guesses(addresses: &[IpAddr], connections: usize) -> usize {
-        let (failed, mut count) = (FailedLogins::default(), 0);
-        let mut waiting = vec![(Duration::ZERO, false); connections];
-        for now in (0..10_000).map(Duration::from_millis) {
-            for (number, (until, is_delayed)) in waiting.iter_mut().enumerate() {
-                let address = addresses[number % addresses.len()];
-                while *until <= now {
-                    match failed.wait(address, now, *is_delayed) {
-                        Some(moment) => (*until, *is_delayed) = (moment, true),
-                        None => {
-                            failed.add(address, now);
-                            (count, *is_delayed) = (count + 1, false);
-                        }
-                    }
-                }
-            }
-        }
-        count
+        let delays: Vec<Outcome> = (0..12).map(|it| log_in(&failed, ONE, it, it * 100)).collect();
+        assert_eq!(
+            delays,
+            [0, 0, 0, 10, 20, 40, 80, 160, 320, 640, 1000, 1000].map(Outcome::Checked)
+        );
+        assert_eq!(log_in(&failed, [10, 0, 0, 2], 0, 1100), Outcome::Checked(0));
+        assert_eq!(log_in(&failed, ONE, RIGHT, 1199), Outcome::Paused);
+        assert_eq!(log_in(&failed, ONE, RIGHT, 1200), Outcome::Checked(0));
+        assert_eq!(log_in(&failed, ONE, 20, 1200), Outcome::Checked(1000));
+        assert_eq!(log_in(&failed, ONE, 21, 61_200), Outcome::Checked(0), "it is forgotten");
     }
 
     #[test]
     fn more_connections_do_not_allow_more_guesses() {
-        let one = guesses(&[[10, 0, 0, 1].into()], 400);
-        assert!((50..=110).contains(&one), "{one} guesses from an address");
-        let many: Vec<IpAddr> = (0..200).map(|last| [10, 0, 0, last].into()).collect();
-        let all = guesses(&many, 1000);
-        assert!(all <= 200 * FREE as usize + 1010, "{all} guesses from all addresses");
+        // For 10 s, a guesser opens a connection each millisecond, and awaits no reply.
+        let guesses = |addresses: u64| {
+            let failed = FailedLogins::default();
+            let guess = |now| log_in(&failed, [10, 0, 0, (now % addresses) as u8], now, now);
+            (0..10_000).map(guess).filter(|outcome| *outcome != Outcome::Paused).count()
+        };
+        assert_eq!(guesses(1), 3 + 100);
+        assert!((1000..=200 * 3 + 1000).contains(&guesses(200)));
+    }
+
+    #[test]
+    fn outdated_passwords_do_not_pause_other_clients() {
+        let failed = FailedLogins::default();
+        for now in 0..2000 {
+            log_in(&failed, ONE, now % 3, now);
+            assert!(now < 1000 || log_in(&failed, ONE, RIGHT, now) == Outcome::Checked(0));
+        }
     }
 
     #[test]
     fn a_block_of_ipv6_addresses_is_one() {
         let failed = FailedLogins::default();
-        for last in 0..FREE as u16 {
-            failed.add([0x2001, 0xdb8, 0, 1, 0, 0, 0, last].into(), at(0));
+        for last in 0..=FREE as u16 {
+            log_in(&failed, [0x2001, 0xdb8, 0, 1, 0, 0, 0, last], 0, 0);
         }
-        assert!(failed.delay([0x2001, 0xdb8, 0, 1, 9, 9, 9, 9].into(), at(0)).is_some());
-        assert_eq!(failed.delay([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1].into(), at(0)), None);
+        assert_eq!(log_in(&failed, [0x2001, 0xdb8, 0, 1, 9, 9, 9, 9], 0, 0), Outcome::Paused);
+        assert_eq!(log_in(&failed, [0x2001, 0xdb8, 0, 2, 0, 0, 0, 1], 0, 0), Outcome::Checked(0));
     }
 }

@@ -39,7 +39,7 @@ mod tests;
 
 pub use check::{Denial, DryRunError, Opening, commands_in, dry_run};
 pub use error::{RuleError, SetUserError};
-pub use failures::FailedLogins;
+pub use failures::{Attempt, DelayedError, FailedLogins};
 pub use file::{FileError, LineError};
 pub use log::{AclLog, LogContext, LogEntry, LogEvent, Reason};
 pub use password::{GenerateError, PasswordDigest, generate_password};

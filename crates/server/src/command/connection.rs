@@ -144,14 +144,7 @@ fn log_in(
     password: &[u8],
 ) -> CommandResult {
     let server = cx.server();
-    let (address, now) = (cx.session.client.origin.address(), clock::monotonic());
-    // A single login was delayed before it came here. One in a transaction cannot be delayed, so it
-    // is refused.
-    if cx.mode == Mode::Transaction && server.acl.failed_logins.delay(address, now).is_some() {
-        return Err(CommandError::text(
-            "ERR logins have failed too often: log in outside of MULTI",
-        ));
-    }
+    let address = cx.session.client.origin.address();
     match server.acl.authenticate(name, password) {
         Ok(login) => {
             let (client, user) = (cx.session.client.id.0, String::from_utf8_lossy(name));
@@ -161,7 +154,6 @@ fn log_in(
         }
         Err(wrong) => {
             cx.turn.stats.denied_login();
-            server.acl.failed_logins.add(address, now);
             tracing::debug!(client = cx.session.client.id.0, %address, "login failed");
             let context = match cx.mode {
                 Mode::Single => LogContext::TopLevel,
@@ -183,13 +175,24 @@ fn log_in(
 
 /// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
 pub(crate) fn is_wrong_login(server: &Server, spec: &Command, args: Args<'_>) -> bool {
-    let login = match (spec.id, args.len()) {
-        (CommandId::HELLO, _) => parse_greeting(args).ok().and_then(|greeting| greeting.login),
-        (_, 2) if server.acl.default_login().last_seen().needs_no_password() => return true,
-        (_, 2) => Some((&b"default"[..], &args[1])),
-        _ => args.get(1).zip(args.get(2)),
-    };
-    login.is_some_and(|(name, password)| server.acl.authenticate(name, password).is_err())
+    if spec.id == CommandId::AUTH
+        && args.len() == 2
+        && server.acl.default_login().last_seen().needs_no_password()
+    {
+        return true;
+    }
+    credentials(spec, args)
+        .is_some_and(|(name, password)| server.acl.authenticate(name, password).is_err())
+}
+
+/// The user and the password, if the request is a login.
+pub(crate) fn credentials<'a>(spec: &Command, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match (spec.id, args.len()) {
+        (CommandId::HELLO, _) => parse_greeting(args).ok()?.login,
+        (CommandId::AUTH, 2) => Some((b"default", args.get(1)?)),
+        (CommandId::AUTH, _) => args.get(1).zip(args.get(2)),
+        _ => None,
+    }
 }
 
 /// What `HELLO` asks for.

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use super::evaluate::Flow;
-use crate::acl::LogContext;
+use crate::acl::{Attempt, LogContext};
+use crate::command::connection::credentials;
 use crate::command::{Command, registry};
 use crate::config::Switch;
 use crate::data::turn::Turn;
@@ -73,26 +74,17 @@ impl Turn<'_> {
     }
 
     /// The time until which a login is delayed, as earlier ones from the same address have failed.
-    /// `None` if it is no login, or if it is checked now.
+    /// `None` if it is no login, or if it runs now. A login in a transaction waits before it is queued.
     pub(super) fn delay_login(
         &self,
         session: &mut Session,
         spec: &'static Command,
         args: Args<'_>,
     ) -> Option<Duration> {
-        let is_login = match spec.id {
-            CommandId::AUTH => true,
-            CommandId::HELLO => args.len() > 2,
-            _ => false,
-        };
-        if !is_login {
-            return None;
-        }
-        let (failed, address) = (&self.server.acl.failed_logins, session.client.origin.address());
-        let is_delayed = std::mem::take(&mut session.login_held);
-        let until = failed.wait(address, self.began, is_delayed)?;
-        session.login_held = true;
-        Some(until)
+        let (user, password) = credentials(spec, args)?;
+        let attempt = Attempt { address: session.client.origin.address(), user, password };
+        let is_right = || self.server.acl.authenticate(user, password).is_ok();
+        self.server.acl.failed_logins.wait(&attempt, self.began, &mut session.login_error, is_right)
     }
 
     /// Checks the commands that the client has queued, before its transaction is forwarded.

@@ -138,12 +138,7 @@ impl<'s> Router<'s> {
             && let Some(leader) = leadership.other_leader()
             && is_wrong_login(self.server, spec, args)
         {
-            let route = self.pass_on(session, leader);
-            if session.tunnel.is_some() {
-                let address = session.client.origin.address();
-                self.server.acl.failed_logins.add(address, clock::monotonic());
-            }
-            return KeyLocation::Decided(route);
+            return KeyLocation::Decided(self.pass_on(session, leader));
         }
         KeyLocation::Nowhere
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::events::Event;
 use super::queries::Queries;
 use super::subscriptions::{By, Subscriptions};
-use crate::acl::{FailedLogins, PasswordDigest};
+use crate::acl::{Attempt, DelayedError, FailedLogins, PasswordDigest};
 use crate::resp::{Args, Protocol, Reply};
 use crate::version::REDIS_VERSION;
 
@@ -48,7 +48,9 @@ pub struct Session {
     name: Option<Box<[u8]>>,
     /// Whether the client has sent the right `sentinel-password`.
     pub has_logged_in: bool,
-    is_login_delayed: bool,
+    login_error: DelayedError,
+    /// Set by a login that must wait. Its error is not sent.
+    repeat_at: Option<Duration>,
     pub subscriptions: Subscriptions,
 }
 
@@ -60,7 +62,8 @@ impl Session {
             protocol: Protocol::default(),
             name: None,
             has_logged_in: false,
-            is_login_delayed: false,
+            login_error: DelayedError::default(),
+            repeat_at: None,
             subscriptions: Subscriptions::default(),
         }
     }
@@ -69,19 +72,15 @@ impl Session {
     pub fn run(&mut self, args: Args<'_>, env: &Environment<'_>, output: &mut Vec<u8>) -> After {
         let Some(command) = args.get(0) else { return After::Continue };
         let command = printable(command).to_ascii_lowercase();
-        if env.password.is_some() && matches!(command.as_str(), "auth" | "hello") {
-            let is_delayed = std::mem::take(&mut self.is_login_delayed);
-            if let Some(until) = env.failed_logins.wait(self.address, env.now, is_delayed) {
-                self.is_login_delayed = true;
-                return After::RepeatAt(until);
-            }
-        }
         let mut reply = Reply::new(output, self.protocol);
         if command == "quit" {
             reply.ok();
             return After::Close;
         }
         if let Err(error) = self.answer(&command, args, env, &mut reply) {
+            if let Some(time) = self.repeat_at.take() {
+                return After::RepeatAt(time);
+            }
             reply.error(&error);
         }
         After::Continue
@@ -152,8 +151,11 @@ impl Session {
     fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> Answer {
         let Some(wanted) = env.password else { return Ok(()) };
         let is_right = PasswordDigest::of(password).matches(&PasswordDigest::of(wanted.as_bytes()));
-        if !bool::from(is_right) || user != b"default" {
-            env.failed_logins.add(self.address, env.now);
+        let is_right = bool::from(is_right) && user == b"default";
+        let attempt = Attempt { address: self.address, user, password };
+        self.repeat_at =
+            env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
+        if self.repeat_at.is_some() || !is_right {
             return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
         }
         self.has_logged_in = true;

@@ -234,9 +234,10 @@ fn a_password_is_required_if_set_and_guesses_are_delayed() {
     ]);
     port.expect(&[
         ("AUTH guess", "-WRONGPASS"),
-        ("AUTH secret", "delayed"),
         ("AUTH secret", "+OK"),
+        ("AUTH another", "delayed"),
     ]);
+    port.expect(&[("HELLO 2 AUTH default secret", "delayed"), ("PING", "-NOAUTH")]);
 }
 
 /// A connection, and the end of its client. Neither blocks.
