@@ -162,7 +162,7 @@ networkPolicy:
   extraIngress: []
 
 metrics:
-  # Whether other pods may read the admin endpoint (port 9121).
+  # Whether other pods may read metrics and status (port 9121). The console stays closed to them: see config.admin-console.
   enabled: false
   serviceMonitor:
     enabled: false

@@ -1,6 +1,9 @@
 {{/* The settings of the server that are the same in all pods. */}}
 {{- define "aryavarth.settings" -}}
 {{- $settings := dict "dir" "/data" "protected-mode" false -}}
+{{- if not (hasKey .Values.config "admin-console") -}}
+  {{- $_ := set $settings "admin-console" "local" -}}
+{{- end -}}
 {{- if .Values.tls.enabled -}}
   {{- $_ := set $settings "port" 0 -}}
   {{- $_ := set $settings "tls-port" 6379 -}}

@@ -1,4 +1,5 @@
 """What an operator does with each architecture. The scenarios run at the same time."""
+import http.client
 import time
 import urllib.request
 
@@ -143,6 +144,9 @@ def check_service_monitor(release):
     for endpoint, ports in targets:
         with urllib.request.urlopen(f"http://{endpoint['addresses'][0]}:{ports[scrape['port']]}{scrape['path']}") as page:
             assert b"aryavarth_shard_term" in page.read()
+        console = http.client.HTTPConnection(endpoint["addresses"][0], ports[scrape["port"]])
+        console.request("GET", "/api/activity", headers={"Host": "localhost"})
+        assert console.getresponse().status == 403, "other pods can open the console"
 
 
 def replicated_with_tls(release):

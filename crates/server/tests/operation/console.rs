@@ -229,10 +229,10 @@ fn wrong_passwords_delay_further_logins_and_are_in_the_acl_log() {
     let service = Service::start(&[PASSWORD]);
     let mut client = service.connect();
     ask(&mut client, "AUTH open-sesame\r\n", "+OK\r\n");
+    let began = Instant::now();
     for _ in 0..10 {
         assert_eq!(Browser::new(&service).log_in("default", "guess"), 403);
     }
-    let began = Instant::now();
     logged_in(&service, "default", PASSWORD.1);
     assert!(began.elapsed() >= Duration::from_secs(1));
     ask(&mut client, "ACL LOG\r\n", "*1\r\n*20\r\n$5\r\ncount\r\n:10\r\n");
@@ -269,4 +269,18 @@ fn only_bounded_commands_of_the_key_browser_run() {
     assert_eq!(status(70, &["GETRANGE", "k", "0", "65535"]), 413);
     assert_eq!(Browser::new(&service).log_in("default", &"x".repeat(9000)), 413);
     eventually("its connections are closed", || service.server().clients.count() == 0);
+}
+
+#[test]
+fn the_console_can_be_closed_while_metrics_are_open() {
+    for (reach, at_localhost) in [("local", 200), ("none", 403)] {
+        let service = Service::start(&[PASSWORD, ("admin-console", reach)]);
+        let mut remote = Browser::with(&service, &format!("Host: 10.0.0.7:9121\r\n{JSON}"));
+        for path in ["/", "/api/activity", "/api/history", "/api/cluster"] {
+            assert_eq!(remote.send("GET", path, "").0, 403, "{path}");
+        }
+        assert_eq!(remote.log_in("default", PASSWORD.1), 403);
+        assert_eq!(remote.send("GET", "/metrics", "").0, 200);
+        assert_eq!(Browser::new(&service).log_in("default", PASSWORD.1), at_localhost);
+    }
 }

@@ -4,15 +4,18 @@
 //! The checks here protect what needs no token: the login, and a server without a password.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::middleware::Next;
 use axum::response::Response;
 
+use super::Console;
 use super::json::Refusal;
 use crate::clients::Origin;
+use crate::config::ConsoleReach;
 
 const TOKEN: &str = "x-console-token";
 /// Headers by which proxies name the client.
@@ -38,6 +41,27 @@ impl Browser {
     pub fn origin(&self) -> Origin {
         Origin::Network { peer: self.ends.peer, local: self.ends.local }
     }
+}
+
+/// Refuses a request that `admin-console` excludes.
+pub async fn check_reach(
+    State(console): State<Arc<Console>>,
+    Extension(ends): Extension<Ends>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    // The proxy of a service mesh connects from a loopback address, but to that of the pod.
+    let is_local =
+        ends.local.ip().to_canonical().is_loopback() && is_local(ends.peer.ip(), request.headers());
+    // Until the server runs, the console has only its static files.
+    match console.slot.server().map(|server| server.config.current().admin_console) {
+        None | Some(ConsoleReach::All) => {}
+        Some(ConsoleReach::Local) if is_local => {}
+        Some(_) => {
+            return Err(Refusal::forbidden("`admin-console` closes the console to this browser."));
+        }
+    }
+    Ok(next.run(request).await)
 }
 
 /// Adds the [`Browser`] to a request, or refuses the request.

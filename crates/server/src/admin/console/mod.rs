@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::StatusCode;
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{get, post};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -77,6 +77,7 @@ impl Console {
             .route_layer(from_fn(browser::identify))
             .route("/", get(assets::index))
             .route("/console/{name}", get(assets::file))
+            .route_layer(from_fn_with_state(Arc::clone(self), browser::check_reach))
             .with_state(Arc::clone(self))
     }
 
