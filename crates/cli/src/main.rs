@@ -33,13 +33,19 @@ mod units;
 
 use std::process::ExitCode;
 
+use aryavarth_exit::arguments::{SecretValues, given, hide_secrets};
 use aryavarth_exit::{command_line, exit, failure, logical_backup};
 
 use crate::arguments::Arguments;
 use crate::output::{Output, Style};
 
 fn main() -> ExitCode {
-    let mut words = std::env::args_os();
+    hide_secrets(|option| match option {
+        b"a" | b"pass" | b"password" => SecretValues::First,
+        _ if aryavarth_settings::is_secret(option) => SecretValues::First,
+        _ => SecretValues::None,
+    });
+    let mut words = given().iter().cloned();
     if words.next().is_some_and(|program| redis_cli::is_name(&program)) {
         return redis_cli::run(words.collect());
     }

@@ -4,6 +4,7 @@
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
+pub mod arguments;
 pub mod command_line;
 pub mod exit;
 pub mod failure;

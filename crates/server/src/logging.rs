@@ -15,6 +15,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use tracing::level_filters::LevelFilter;
@@ -74,7 +75,7 @@ fn open(path: &Path) -> Box<dyn io::Write> {
 /// Of the operating system.
 #[expect(clippy::disallowed_methods, reason = "the log is no part of the store")]
 pub fn open_log(path: &Path) -> io::Result<std::fs::File> {
-    OpenOptions::new().append(true).create(true).open(path)
+    OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
 /// Escapes control characters. Each call of `write` must have a whole event.

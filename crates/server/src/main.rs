@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use aryavarth_exit::arguments::{SecretValues, given, hide_secrets};
 use aryavarth_exit::command_line::quoted;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{
@@ -20,7 +21,7 @@ use aryavarth_exit::failure::{
 use aryavarth_exit::logical_backup;
 use aryavarth_server::cluster::{NodeError, Start};
 use aryavarth_server::config::{
-    Config, LogFormat, Place, ServerArguments, Sources, Task, standalone,
+    Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
 };
 use aryavarth_server::signals::Signal;
 use aryavarth_server::{Error, Running, Server, end_process_on_panic, logging, start_node};
@@ -36,6 +37,11 @@ mod archive;
 mod redis;
 
 fn main() -> ExitCode {
+    hide_secrets(|option| {
+        // The new name of a command serves as a password.
+        let is_secret = is_secret(option) || option.eq_ignore_ascii_case(b"rename-command");
+        if is_secret { SecretValues::All } else { SecretValues::None }
+    });
     if redis::is_called() {
         return redis::main();
     }
@@ -61,14 +67,17 @@ fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error
         .version(env!("CARGO_PKG_VERSION"))
         .about("Serve a store to Redis clients; the same as `aryavarth serve`")
         .arg(json);
-    let matches = standalone(command).try_get_matches()?;
+    let matches = standalone(command).try_get_matches_from(given())?;
     Ok((ServerArguments::from_arg_matches(&matches)?, Style::of(matches.get_flag("json"))))
 }
 
 fn run(arguments: ServerArguments) -> Result<()> {
     let environment = std::env::vars_os().collect();
-    let sources =
+    let mut sources =
         Sources { file: arguments.file, environment, flags: arguments.flags, ..Sources::default() };
+    if arguments.task == Task::CheckHealth {
+        sources.remove_requests();
+    }
     let config = Config::load(&sources).map_err(|error| failure(error.into()))?;
     if arguments.task == Task::CheckHealth {
         return check_health(&config);

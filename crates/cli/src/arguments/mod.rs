@@ -95,7 +95,7 @@ impl Arguments {
     /// Parses the command line. `--help` and `--version` are errors, too.
     pub fn read() -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
-        let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+        let matches = command.try_get_matches_from_mut(aryavarth_exit::arguments::given())?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         match (is_typed("dir"), is_typed("addr")) {

@@ -263,7 +263,7 @@ fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
 pub fn address(option: &str, text: &str, style: Style) -> Result<Address> {
     let address = Address::parse(text)
         .map_err(|detail| Failure::new(Exit::Usage, format!("{option}: {detail}")))?;
-    let is_typed = std::env::args_os().any(|typed| {
+    let is_typed = aryavarth_exit::arguments::given().iter().any(|typed| {
         let typed = typed.as_encoded_bytes();
         typed.ends_with(text.as_bytes())
     });

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Reads a whole file.
@@ -11,9 +12,9 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     fs::read(path)
 }
 
-/// Creates a file, or replaces its content.
+/// Creates a file that only this user can read, or replaces the content of one.
 pub fn create(path: &Path) -> io::Result<File> {
-    File::create(path)
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
 /// The files in a directory.

@@ -27,6 +27,7 @@ use super::found::sync_directory;
 use super::save::dump_path;
 use crate::clock;
 use crate::config::{Config, HANDOVER, Switch};
+use crate::os::files::create_private;
 
 pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
@@ -195,7 +196,7 @@ pub(super) fn renew_append_only(config: &Config) -> io::Result<()> {
     let next = old.iter().filter_map(number).max().unwrap_or(0).saturating_add(1);
     let [base, later] = ["base.rdb", "incr.aof"].map(|end| format!("{}.{next}.{end}", all.name));
     link(&dump_path(config), &all.folder.join(&base))?;
-    File::create(all.folder.join(&later))?.sync_all()?;
+    create_private(&all.folder.join(&later))?.sync_all()?;
     sync_directory(&all.manifest)?;
     let lines = format!("file {base:?} seq {next} type b\nfile {later:?} seq {next} type i\n");
     replace(&all.manifest, &lines)?;
@@ -285,7 +286,7 @@ fn link(file: &Path, copy: &Path) -> io::Result<()> {
 
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let unfinished = path.with_extension("unfinished");
-    let mut file = File::create(&unfinished)?;
+    let mut file = create_private(&unfinished)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;

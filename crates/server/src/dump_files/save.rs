@@ -8,7 +8,7 @@
     reason = "the files belong to Redis, and are no part of the store"
 )]
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -21,6 +21,7 @@ use super::own_files::{self, Header, Lineage};
 use crate::clock;
 use crate::config::{Config, RdbFormat};
 use crate::error::{CommandError, CommandResult};
+use crate::os::files::create_private;
 use crate::server::Server;
 use crate::value::rdb::Format;
 
@@ -112,7 +113,8 @@ fn write_file(
     let header = Header { sequence: Some(dump.sequence), lineage: own_files::lineage(&config) };
     let format = format(&config, dump, proceed)?;
     let (now, (name, mark)) = (clock::wall().as_secs().to_string(), header.setting());
-    let mut file = Guarded { to: BufWriter::with_capacity(1 << 20, File::create(path)?), proceed };
+    let mut file =
+        Guarded { to: BufWriter::with_capacity(1 << 20, create_private(path)?), proceed };
     let written = dump.write_rdb(&mut file, format, &[("ctime", &now), (name, &mark)])?;
     file.flush()?;
     file.to.get_ref().sync_all()?;

@@ -22,8 +22,7 @@ pub const WORD: &str = "--archive";
 
 pub fn main() -> ExitCode {
     end_process_on_panic(Exit::Panicked.code().into());
-    let words: Vec<OsString> = std::env::args_os().skip(2).collect();
-    let ended = match &words[..] {
+    let ended = match &aryavarth_exit::arguments::given()[2..] {
         [task, url] if task == "storage" => {
             let storage = ObjectStorage::open(&url.to_string_lossy(), || false);
             serve(&storage, io::stdin().lock(), io::stdout().lock()).map(|()| Exit::Done)

@@ -1,12 +1,12 @@
 //! `redis-server` and `valkey-server`: this program under the names of Redis, with its command line and its file.
 
-use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
+use aryavarth_exit::arguments::given;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
 use aryavarth_server::cluster::Start;
@@ -55,7 +55,7 @@ pub fn main() -> ExitCode {
     if has_name_in(&SENTINEL_NAMES) {
         return Failure::new(Exit::Usage, NO_SENTINEL).report(Style::Text);
     }
-    let call = match RedisCall::parse(std::env::args_os().skip(1)) {
+    let call = match RedisCall::parse(given().iter().skip(1).cloned()) {
         Ok(call) => call,
         Err(text) => return Failure::new(Exit::Usage, text).report(Style::Text),
     };
@@ -178,7 +178,7 @@ fn start_in_background(input: &str) -> Result<()> {
 }
 
 fn spawn(input: &str) -> io::Result<Child> {
-    let words: Vec<OsString> = std::env::args_os().collect();
+    let words = given();
     let mut command = Command::new(std::env::current_exe()?);
     command.arg0(&words[0]).args(&words[1..]).env(IN_BACKGROUND, "yes");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());

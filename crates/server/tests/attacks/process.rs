@@ -37,7 +37,7 @@ impl Server {
         let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir().unwrap();
         let port = free_port("127.0.0.1");
-        let script = format!("ulimit -v {ADDRESS_SPACE}; exec \"$0\" \"$@\"");
+        let script = format!("umask 022; ulimit -v {ADDRESS_SPACE}; exec \"$0\" \"$@\"");
         let log = std::fs::File::create(directory.path().join("log")).unwrap();
         let process = Process::new("sh")
             .args(["-c", &script, env!("CARGO_BIN_EXE_aryavarth-server")])
@@ -72,6 +72,15 @@ impl Server {
     /// What the process has in its address space.
     pub fn mappings(&self) -> String {
         std::fs::read_to_string(format!("/proc/{}/maps", self.process.id())).unwrap()
+    }
+
+    /// What `ps` shows.
+    pub fn command_line(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/cmdline", self.process.id())).unwrap()
+    }
+
+    pub fn store(&self) -> std::path::PathBuf {
+        self.directory.path().join("store")
     }
 
     pub fn port(&self) -> u16 {

@@ -28,7 +28,10 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
         .map(|number| connect_from([127, 0, addresses, 1 + number % addresses], port))
         .collect();
     let (began, mut read) = (Instant::now(), 0);
-    sockets.iter_mut().for_each(|socket| socket.write_all(&b"AUTH guess\r\n".repeat(100)).unwrap());
+    for (number, socket) in sockets.iter_mut().enumerate() {
+        let guesses: String = (0..100).map(|guess| format!("AUTH {number}-{guess}\r\n")).collect();
+        socket.write_all(guesses.as_bytes()).unwrap();
+    }
     while began.elapsed() < Duration::from_secs(2) || read < 3 * WRONG.len() {
         assert!(began.elapsed() < PATIENCE, "not even the free guesses were checked");
         for socket in &mut sockets {
@@ -53,6 +56,71 @@ fn many_connections_and_addresses_do_not_allow_many_guesses() {
     );
     // The right password still works.
     assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
+}
+
+#[test]
+fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
+    let server = Server::start(&["--requirepass", "secret"]);
+    for guess in 0..4 {
+        assert!(!server.connect().ask(&words(&format!("AUTH {guess}"))).unwrap().is_ok());
+    }
+    let mut outdated: Vec<_> = (0..30).map(|_| server.connect()).collect();
+    for client in &mut outdated {
+        client.stream.write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
+    }
+    let began = Instant::now();
+    for _ in 0..100 {
+        assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
+        assert!(began.elapsed() < Duration::from_secs(7), "right logins take turns");
+    }
+}
+
+#[test]
+fn each_way_to_log_in_is_slowed_down() {
+    for (before, login) in
+        [("PING", "HELLO 2 AUTH default"), ("MULTI", "AUTH"), ("AUTH secret", "AUTH default")]
+    {
+        let server = Server::start(&["--requirepass", "secret"]);
+        let began = Instant::now();
+        for guess in 0..8 {
+            let mut client = server.connect();
+            for line in ["AUTH secret", before, &format!("{login} {guess}")] {
+                client.ask(&words(line)).unwrap();
+            }
+        }
+        assert!(began.elapsed() >= Duration::from_millis(400), "{before}, {login}");
+    }
+}
+
+#[test]
+fn the_list_of_processes_shows_no_password() {
+    let server = Server::start(&["--requirepass", "hunter2", "--sentinel-password=hunter3"]);
+    let line = server.command_line();
+    assert!(line.contains("--dir") && !line.contains("hunter"), "{line}");
+    assert!(server.connect().ask(&words("AUTH hunter2")).unwrap().is_ok());
+}
+
+#[test]
+fn other_users_can_read_no_copy_of_the_data() {
+    let (backups, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = Server::start(&["--backup-to", &format!("file://{}", backups.path().display())]);
+    let mut client = server.connect();
+    for line in ["SET key secret", "SAVE", &format!("BGSAVE TO {}/new", copies.path().display())] {
+        assert!(!matches!(client.ask(&words(line)).unwrap(), Value::Error(_)), "{line}");
+    }
+    for directory in [&*server.store(), backups.path(), copies.path()] {
+        let files = |mode: &str| {
+            let mut find = std::process::Command::new("find");
+            find.arg(directory).args(["-type", "f", "-size", "+0", "-perm", mode]);
+            String::from_utf8(find.output().unwrap().stdout).unwrap()
+        };
+        let began = Instant::now();
+        while files("/400").lines().count() < 2 {
+            assert!(began.elapsed() < PATIENCE, "{directory:?} stays empty");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(files("/077"), "");
+    }
 }
 
 #[test]

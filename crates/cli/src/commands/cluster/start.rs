@@ -237,7 +237,7 @@ fn start(
     fs::create_dir_all(&own).map_err(|error| io(&own, &error))?;
     let client = port(arguments, number);
     let log_path = log_path(directory, number);
-    let log = OpenOptions::new().create(true).append(true).open(&log_path);
+    let log = OpenOptions::new().create(true).append(true).mode(0o640).open(&log_path);
     let log = log.map_err(|error| io(&log_path, &error))?;
     let mut command = Command::new(serve::program());
     command

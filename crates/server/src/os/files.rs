@@ -1,0 +1,16 @@
+//! Files with data that are no part of the store.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// Creates a file that only this user can read. An existing file or link is removed first, as it
+/// would keep its permissions or lead elsewhere.
+#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
+pub fn create_private(path: &Path) -> io::Result<File> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::options().write(true).create_new(true).mode(0o600).open(path),
+    }
+}
