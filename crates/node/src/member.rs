@@ -276,6 +276,11 @@ impl Member {
             log_positions,
             started: Instant::now(),
         });
+        // The host takes its first topology for the state before the restart. The meta group, which
+        // is followed from here on, may begin with an older one.
+        if let Some(topology) = &known {
+            member.context.host.adopt(topology);
+        }
         questions.begin(&member);
         for group in member.node.groups() {
             member.follow_group(&group);
