@@ -2,7 +2,8 @@
 //!
 //! The source may have extended a lifetime with a command that has not arrived yet. A key that expired
 //! here meanwhile would be lost. So the expiry clock stands still during a snapshot, without a
-//! connection, and while the stream has a backlog. The source sends `DEL` for the keys that expire.
+//! connection, and while the stream has a backlog. Otherwise it runs an hour behind, for the delays that
+//! this server cannot see. The source sends `DEL` for the keys that expire.
 //!
 //! That clock governs removal, and what the commands of the source see. Clients read by the running
 //! clock (`ReadClock`), so they see no key after its deadline.
@@ -15,12 +16,11 @@ use super::{Following, Master};
 
 /// Milliseconds without a backlog after which the clock runs.
 const CAUGHT_UP_AFTER: u64 = 1_000;
-/// Milliseconds by which the clock stays behind: for commands on their way, and the clocks' difference.
-const MARGIN: u64 = 500;
-/// The clock counts as stopped when it is this many milliseconds behind.
-const STOPPED_AT: u64 = 1_000;
-/// Milliseconds by which the clocks of the other nodes of a cluster stay behind. They learn late of a stop.
-const MARGIN_OF_OTHERS: u64 = 2_000;
+/// Milliseconds by which the clock stays behind. It must run, as it also removes the old entries of the
+/// change stream.
+const MARGIN: u64 = 3_600_000;
+/// The clock counts as stopped after this many milliseconds without progress.
+const STOPPED_AT: u64 = 10_000;
 /// The clock is further ahead only after a node of the cluster had a wrong time.
 const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
@@ -50,14 +50,14 @@ pub(super) fn advance(store: &KvStore, following: &Following) {
 
 /// Advances the clock of a node while another node keeps up with the source.
 pub(super) fn advance_behind_others(store: &KvStore) {
-    let behind = UnixMillis(store.clock().running().0.saturating_sub(MARGIN_OF_OTHERS));
-    store.clock().set_hold(Some(behind));
+    let behind = UnixMillis(store.clock().running().0.saturating_sub(MARGIN));
+    store.clock().set_hold(Some(behind.max(store.now())));
 }
 
 /// Whether this server keeps up with all masters.
 pub(super) fn has_caught_up(store: &KvStore, following: &Following) -> bool {
     let slowest = following.least(|master| master.caught_up_to).unwrap_or_default();
-    store.clock().running().0.saturating_sub(slowest.0) < STOPPED_AT
+    store.clock().running().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
 /// Lets the clock run, as no more commands follow.

@@ -25,6 +25,8 @@ use crate::config::Config;
 const BEAT: Duration = Duration::from_secs(1);
 /// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// After this time without a byte, the expiry clock stops: the network may hold back commands.
+const LONGEST_SILENCE: Duration = Duration::from_secs(60);
 /// Longest line before a snapshot, in bytes.
 const MAX_LINE: u64 = 4096;
 const BUFFER: usize = 256 << 10;
@@ -143,7 +145,7 @@ impl Read for Link {
             if now.saturating_sub(self.last_beat) >= BEAT {
                 self.send_beat()?;
             }
-            if self.is_applied {
+            if self.is_applied && now.saturating_sub(self.last_read) < LONGEST_SILENCE {
                 self.pace.note_applied(&self.master);
             }
             match self.stream.read(into) {

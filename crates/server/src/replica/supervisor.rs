@@ -28,8 +28,6 @@ use crate::server::replicated::Leadership;
 const TICK: Duration = Duration::from_millis(5);
 /// and while it does not.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// Other nodes must learn within this time that this one is behind the source.
-const LATE_REPORT: Duration = Duration::from_millis(900);
 /// How long `REPLICAOF` waits for its effect on this node.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -143,7 +141,7 @@ impl Supervisor<'_> {
     }
 
     /// Lets the other nodes know whether keys may expire.
-    fn report_pace(&mut self, shared: &ClusterMark) -> CommandResult {
+    fn report_pace(&self, shared: &ClusterMark) -> CommandResult {
         let following = self.server.replica.following();
         let has_caught_up =
             following.is_some_and(|it| expiry::has_caught_up(&self.server.store, &it));
@@ -151,18 +149,9 @@ impl Supervisor<'_> {
         if pace == shared.pace {
             return Ok(());
         }
-        let begun = clock::monotonic();
-        let reported = cluster_mark::update(self.cluster, |old| {
+        cluster_mark::update(self.cluster, |old| {
             Ok(old.map(|old| if old == *shared { ClusterMark { pace, ..old } } else { old }))
-        });
-        let is_late = reported.is_err() || clock::monotonic().saturating_sub(begun) > LATE_REPORT;
-        if is_late && pace == Pace::Behind && self.server.is_sharded() {
-            tracing::warn!(
-                "other nodes may have let keys expire too early: loading a new snapshot"
-            );
-            self.assign(None);
-        }
-        reported
+        })
     }
 
     /// Makes the cluster independent. No thread follows the source any more.

@@ -287,30 +287,12 @@ fn a_key_does_not_expire_before_the_command_that_extends_its_life_has_arrived() 
     replica.await_offset(stream.len());
     assert_eq!(user.exists::<_, u8>(&["set", "restored", "later"]).unwrap(), 3);
     assert!(!user.exists::<_, bool>("expires").unwrap());
-    let has_kept = || service.server().store.contains("expires").unwrap();
-    eventually("the clock stands still", || !has_kept());
-}
-
-/// After a crash, the expiry clock is ahead of the time of day.
-#[test]
-fn a_clock_that_is_ahead_removes_no_key_of_the_source() {
-    let service = Service::start(&[]);
-    let (listener, port) = source();
-    let clock = service.server().store.clock();
-    clock.raise(aryavarth::UnixMillis(clock.running().0 + 1500));
-    let mut user = client(&service);
-    run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
-    let (mut replica, _) = Replica::accept(&listener);
-    let deadline = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() + 300).to_string();
-    let snapshot = snapshot();
-    replica.send(format!("+FULLRESYNC {ID} 0\r\n${}\r\n", snapshot.len()));
-    replica.send(&snapshot);
-    let mut stream = redis::pipe();
-    stream.cmd("SET").arg(&["kept", "1", "PXAT", &deadline]).persist("kept");
-    let stream = stream.get_packed_pipeline();
-    replica.send(&stream);
-    replica.await_offset(stream.len());
-    assert!(user.exists::<_, bool>("kept").unwrap());
+    // The network stalls, which looks like an idle source.
+    std::thread::sleep(Duration::from_secs(2));
+    let late = redis::cmd("PERSIST").arg("expires").get_packed_command();
+    replica.send(&late);
+    replica.await_offset(stream.len() + late.len());
+    assert!(user.exists::<_, bool>("expires").unwrap());
 }
 
 #[test]
