@@ -68,6 +68,13 @@ impl fmt::Display for FileError {
 
 impl std::error::Error for FileError {}
 
+impl UserSet {
+    /// Whether clients need no login.
+    pub fn is_open(&self) -> bool {
+        self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.needs_no_password())
+    }
+}
+
 impl AclStore {
     /// Replaces all users by those of a file: `ACL LOAD`, and at the start.
     pub fn load(&self, path: &Path) -> Result<(), FileError> {
@@ -78,10 +85,8 @@ impl AclStore {
     /// gets `password`.
     pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
         let mut users = self.read_file(path)?;
-        let default = users.by_name.get(DEFAULT);
-        let is_open = default.is_some_and(|user| user.is_enabled() && user.needs_no_password());
         match password {
-            Some(_) if is_open => return Err(FileError::OpenDefault(path.to_owned())),
+            Some(_) if users.is_open() => return Err(FileError::OpenDefault(path.to_owned())),
             // The file takes precedence over the password, as in Redis.
             _ if users.contains(DEFAULT) => {}
             Some(password) => users.protect_default(password, self.commands),

@@ -97,6 +97,9 @@ pub(crate) fn unset(
 pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResult {
     let acl = &server.acl;
     let file = acl.read_file(path).map_err(CommandError::because)?;
+    if file.is_open() && server.config.current().requirepass.reveal().is_some() {
+        return Err(CommandError::because(FileError::OpenDefault(path.to_owned())));
+    }
     let names: BTreeSet<&[u8]> = file.users().map(User::name).collect();
     update(server, author, |shared, epoch| {
         // Without a line, `default` stays: this node's `requirepass` may be a revoked password.
