@@ -142,7 +142,7 @@ impl Name {
         let slots = |first: u64, last: u64| {
             Some(Slots { first: first.try_into().ok()?, last: last.try_into().ok()? })
         };
-        // Plans add to times.
+        // Restore plans add to these times, which must not overflow.
         let is_time = |time: u64| i64::try_from(time).is_ok();
         Some(match (kind, &numbers?[..]) {
             ("log", &[after_time, after_number, time, number, until, first, last])

@@ -73,7 +73,7 @@ fn overwrite(line: &[u8], masked: &[u8]) -> Option<()> {
     let memory = File::options().read(true).write(true).open("/proc/self/mem").ok()?;
     let mut found = vec![0; line.len()];
     memory.read_exact_at(&mut found, start).ok()?;
-    // Under an emulator or a loader, other arguments are there.
+    // Under an emulator or a loader, this address holds other arguments.
     (found == line).then(|| memory.write_all_at(masked, start).ok())?
 }
 

@@ -1,5 +1,5 @@
-//! The list of what scripts reach of the standard library of Lua. All else is removed from the
-//! interpreter, so a function that this file forgets is missing, and not unguarded.
+//! The parts of Lua's standard library that scripts can use. All others are removed from the
+//! interpreter, so a forgotten function cannot run without a guard.
 //!
 //! The other libraries (`redis`, `cjson` …) are our own.
 

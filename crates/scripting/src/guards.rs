@@ -40,7 +40,7 @@ const COMPILING: usize = 16;
 const MAX_RESULTS: i64 = 8000;
 /// Number of elements that are sorted without counting.
 const SORTED_AT_ONCE: usize = 1000;
-/// Number of gaps that a list may have in any case when its elements are moved.
+/// Number of gaps in a list that a move of its elements always tolerates.
 const MOVED_GAPS: usize = 1 << 20;
 /// Bytes of an element of a list.
 const ELEMENT_SIZE: usize = 16;
@@ -363,7 +363,8 @@ unsafe fn count_moved(state: *mut lua_State, position: i64) {
     }
 }
 
-/// `table.foreach(table, function)`, `table.foreachi(…)`: a function of C runs no instructions.
+/// `table.foreach(table, function)`, `table.foreachi(…)`. Counts the calls of a C callback, as it
+/// runs no Lua instructions.
 pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int {
     // SAFETY: as in `call_and_stop`.
     unsafe {

@@ -40,8 +40,8 @@ pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 pub(crate) enum Refusable {
     /// While Lua runs a script.
     All,
-    /// While `mlua` runs. It protects what it allocates, but each of its calls can run the garbage
-    /// collector, which replaces the table of all strings: by a new block of a power of two.
+    /// While `mlua` runs. It protects its own allocations, but any call can run the garbage
+    /// collector. The collector reallocates the string table, whose size is a power of two.
     AllButStringTable,
     Nothing,
 }
@@ -80,7 +80,7 @@ impl Memory {
         }
     }
 
-    /// Runs `work`, which no error of Lua may leave.
+    /// Runs `work`. No Lua error may escape from it.
     pub(crate) fn refusing<R>(&self, refusable: Refusable, work: impl FnOnce() -> R) -> R {
         let before = self.refusable.replace(refusable);
         let result = work();

@@ -13,8 +13,8 @@ use crate::patterns::{Capture, Length, Matcher};
 
 /// Characters without which a pattern is plain text.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
-/// Bytes of the thread's stack from which `gsub` is refused. Lua allows 200 nested calls, and their
-/// buffers would fill the 2 MiB of an ordinary thread.
+/// Stack usage at which `gsub` is refused, in bytes. Lua allows 200 nested calls, and their buffers
+/// would fill the 2 MiB of an ordinary thread.
 const MAX_STACK: usize = 1 << 20;
 
 /// An argument or an upvalue that is a string. A number becomes one.

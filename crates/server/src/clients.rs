@@ -156,7 +156,7 @@ pub struct Client {
     pub no_touch: AtomicBool,
     /// Whether the connection is closed, or must be.
     pub killed: AtomicBool,
-    /// A hash of the cluster-wide rules that it has last given its own user; 0 if there are none.
+    /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
     pub own_rules: AtomicU64,
     /// Total bytes received from it.
     pub received: AtomicU64,

@@ -53,7 +53,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Removes the variables that would ask a client, such as a health check, for protections.
+    /// Removes the variables that request protections. A client, such as a health check, reads the
+    /// settings without them.
     pub fn remove_requests(&mut self) {
         let asks =
             |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);

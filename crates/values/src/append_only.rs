@@ -19,7 +19,7 @@ use crate::integer;
 const MAX_LINE_LENGTH: u64 = 64 << 10;
 /// Number of bytes of an argument that are allocated before they were read.
 const FIRST_CAPACITY: u64 = 1 << 20;
-/// Memory that a server needs for an argument besides its bytes, about.
+/// Approximate memory overhead of an argument in the server, in bytes.
 const ARGUMENT_OVERHEAD: u64 = 32;
 
 /// The names of the files in a manifest, in the order in which they are loaded. `None` if the manifest is
@@ -81,7 +81,7 @@ impl<R: BufRead> Commands<R> {
         Commands { from, offset, transaction: None, memory: u64::MAX }
     }
 
-    /// Refuses a command or a transaction that needs more bytes of memory, before they are read.
+    /// Refuses a command or a transaction that needs more than `memory` bytes, before reading it.
     pub fn within(self, memory: u64) -> Commands<R> {
         Commands { memory, ..self }
     }

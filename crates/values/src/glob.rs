@@ -65,7 +65,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Pattern::new(pattern).matches(text)
 }
 
-/// About the bytes of memory that [`Pattern::new`] takes.
+/// Approximate memory that [`Pattern::new`] allocates, in bytes.
 pub fn memory(pattern: &[u8]) -> usize {
     let stars = memchr::memchr_iter(b'*', pattern).take(MAX_TEXT).count();
     let has_sets = memchr::memchr2(b'?', b'[', pattern).is_some();

@@ -1,4 +1,4 @@
-//! A server that states absurd lengths gets an error, and neither memory nor a panic.
+//! Absurd lengths from a server cause an error, not a large allocation or a panic.
 
 use std::io::{BufReader, Write};
 use std::net::TcpListener;
@@ -8,8 +8,8 @@ use aryavarth_resp::ReplyDecoder;
 use assert_cmd::Command;
 use predicates::str::contains;
 
-/// Runs `redis-cli` against a server that has one reply to all commands, and a line without end for
-/// an inline command.
+/// Runs `redis-cli` against a server that sends the same reply to each command. An inline command
+/// gets an endless line.
 fn fails_with(arguments: &str, reply: impl Fn(u16) -> String, message: &str) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

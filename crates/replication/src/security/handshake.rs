@@ -42,7 +42,7 @@ impl Secret {
         Secret(bytes.into().into())
     }
 
-    /// Whether the cluster has no secret, so that any process can prove it.
+    /// Whether the cluster has no secret, so any process passes this check.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

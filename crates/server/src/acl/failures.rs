@@ -59,7 +59,7 @@ struct Failures {
     guesses: [u64; MAX_GUESSES],
 }
 
-/// A connection's wrong login that was counted, and the time of its error.
+/// When to send the error for a failed login that is already counted.
 #[derive(Debug, Default)]
 pub struct DelayedError(Option<Duration>);
 

@@ -313,7 +313,7 @@ impl Selector {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
-    /// Whether it has no key pattern, and a rule names the command. Redis' users for replicas,
+    /// Whether the selector names the command and has no key pattern. Redis' users for replicas,
     /// Sentinels and exporters look like this: `+psync +replconf +ping`.
     pub fn is_dedicated_to(&self, spec: &Spec) -> bool {
         let container = spec.full_name.split('|').next().unwrap_or_default();

@@ -25,7 +25,7 @@ pub struct UserSet {
     pub(super) by_name: BTreeMap<Box<[u8]>, Arc<User>>,
     /// The names that the cluster defines.
     pub(super) shared: SharedUsers,
-    /// The only own users that the cluster admits; `None` for all.
+    /// The node's own users that the cluster admits; `None` admits all.
     pub(super) admitted: Option<BTreeSet<String>>,
 }
 

@@ -52,7 +52,7 @@ impl ClientMemory {
         Charge { budget: self.budget(limit), taken: 0, left: FREE }
     }
 
-    /// Counts so many bytes until the result is dropped.
+    /// Counts `bytes` until the result is dropped.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.change(0, bytes);
         Held { memory: Arc::clone(self), bytes }
@@ -114,7 +114,7 @@ impl Drop for Held {
 #[derive(Debug)]
 pub struct Charge<'m> {
     budget: Budget<'m>,
-    /// Bytes that count for all clients.
+    /// Bytes that this charge has added to the total of all clients.
     taken: usize,
     /// Bytes that the command may use before it takes more.
     left: usize,
@@ -158,7 +158,7 @@ impl Charge<'_> {
         self.budget.limit = usize::MAX;
     }
 
-    /// Makes so many further bytes free.
+    /// Allows `bytes` more without counting them.
     pub fn allow(&mut self, bytes: usize) {
         self.left += bytes;
     }

@@ -30,8 +30,8 @@ pub enum Content {
     Unaddressed(Arc<Unaddressed>),
 }
 
-/// Messages that all workers get. Each addresses one at a time, so their memory does not depend on the
-/// number of subscriptions.
+/// Messages that all workers get. A worker finds the recipients of one message at a time, so memory
+/// does not grow with the number of subscriptions.
 #[derive(Debug)]
 pub struct Unaddressed {
     /// Channels, each followed by its payload.

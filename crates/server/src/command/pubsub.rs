@@ -239,7 +239,7 @@ fn begin(
     kind: Kind,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    // The connection counts them only after its turn.
+    // The connection counts new subscriptions only after its turn.
     if !cx.turn.held_back.take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
     {
         return Err(NO_MEMORY);

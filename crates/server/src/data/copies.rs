@@ -6,7 +6,7 @@
 //!  charge_write   all that the command writes, with its copies on the way to the log
 //! ```
 //!
-//! All fail if clients may not use so much memory, but a command that has written something continues.
+//! Each fails at the memory limit of clients, unless the command has already written.
 //! `tests/memory` finds the commands that lack a call.
 
 use aryavarth::EntryRef;
@@ -17,7 +17,7 @@ use crate::clients::memory::Charge;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::resp::Args;
 
-/// Length of a write from which its copies count.
+/// Minimum length of a write whose copies count, in bytes.
 pub(crate) const LONG_WRITE: usize = 1 << 20;
 /// Memory of an element or an argument besides its bytes.
 pub(crate) const OVERHEAD: usize = 64;
@@ -25,7 +25,7 @@ pub(crate) const OVERHEAD: usize = 64;
 const COPIES: usize = 2;
 
 impl<'s> Context<'_, 's> {
-    /// Called before the command copies so many bytes.
+    /// Called before the command copies `bytes`.
     #[inline]
     pub(crate) fn charge(&mut self, bytes: usize) -> CommandResult {
         if self.turn.copies.take(bytes) {
@@ -49,14 +49,14 @@ impl<'s> Context<'_, 's> {
         done
     }
 
-    /// Called before the command copies an element of so many bytes, which it may also write.
+    /// Called before the command copies an element of length `bytes`, which it may also write.
     #[inline]
     pub(super) fn charge_element(&mut self, bytes: usize) -> CommandResult {
         let copies = if self.spec.may_write() { self.copies_of_write() } else { 1 };
         self.charge((bytes + OVERHEAD) * copies)
     }
 
-    /// Called before the command writes so many bytes in all. Earlier charges count towards them.
+    /// Called before the command writes `bytes` in total. Earlier charges count towards that.
     pub(crate) fn charge_write(&mut self, bytes: usize) -> CommandResult {
         self.charge(self.turn.copies.lacks(bytes.saturating_mul(self.copies_of_write())))
     }
@@ -85,7 +85,7 @@ pub(crate) fn own_copies(args: Args<'_>) -> usize {
     4 * (args.bytes() + args.len() * OVERHEAD)
 }
 
-/// A copy of a value, which counts.
+/// Copies a value, and charges for the copy.
 pub(super) fn copy(entry: EntryRef<'_>, charge: &mut Charge<'_>) -> Result<Value, CommandError> {
     charge.take(entry.value.len()).then(|| Value::of(entry)).ok_or(NO_MEMORY)
 }

@@ -74,7 +74,7 @@ pub(crate) fn target_of_copy(
         let backups = backups.display();
         Err(CommandError::new(format!("ERR {why}: choose a directory below {backups}")))
     };
-    // The names of their temporary files begin with these paths, too.
+    // Compares prefixes, to protect the temporary files beside these paths, too.
     let is_taken = |path: PathBuf| {
         target.as_os_str().as_encoded_bytes().starts_with(path.as_os_str().as_encoded_bytes())
     };

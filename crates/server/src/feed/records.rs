@@ -55,7 +55,7 @@ pub(crate) fn whole(store: &KvStore, key: &[u8], effect: Effect<'_>) -> Option<C
     Some(commands)
 }
 
-/// The bytes with which the commands of [`whole`] repeat the key.
+/// Bytes that the commands of [`whole`] need for repetitions of the key.
 pub(crate) fn repeated_bytes(store: &KvStore, key: &[u8], effect: Effect<'_>) -> usize {
     match effect {
         Effect::Set { value, tag, .. } if tag == ValueType::Hash.tag() => {

@@ -28,7 +28,8 @@ const LONGEST: usize = 1 << 16;
 /// Number of inputs that share a server. Its start takes longer than most of them.
 const INPUTS_PER_SERVER: usize = 500;
 
-/// Loads a dump file. Its checksum is at the end, so it hides nothing. Returns the number of values.
+/// Loads a dump file, and returns the number of values. A wrong checksum does not stop the fuzzer,
+/// as it is checked last.
 pub fn rdb(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = Snapshot::open_base(bytes, LONGEST) else { return 0 };
     let (mut packed, mut values) = (Vec::new(), 0);

@@ -5,8 +5,8 @@
 //!                                               __keyevent@0__:set  a
 //! ```
 //!
-//! Many events times many patterns would take much memory and time, perhaps while a queue is locked. So
-//! only the first events of a batch are addressed here. The workers address the others as they deliver.
+//! Matching many events against many patterns takes memory and time, perhaps under a queue's lock.
+//! So this module finds recipients only for a batch's first events; workers find the rest.
 //!
 //! In a cluster, a node notifies its own clients of the keys that it leads.
 
@@ -74,7 +74,7 @@ pub(super) struct Events<'n> {
     compared: usize,
     /// Whether the workers address further messages.
     is_deferring: bool,
-    /// The channels and payloads of those.
+    /// The channels and payloads of the deferred messages.
     deferred: OwnedRequest,
 }
 

@@ -35,7 +35,8 @@ const MAX_KEYS: usize = 4096;
 const MEMORY_OF_KEY: usize = 256;
 /// Bytes of keys that may be kept or copied needlessly.
 const SPARE: usize = 1 << 20;
-/// How often the keys of a batch may be copied for different prefixes. Further clients forget all keys.
+/// Maximum number of copies of a batch's keys for different prefixes. Further clients get an
+/// invalidation of all keys.
 const MAX_COPIES: usize = 4;
 
 /// A range of prefixes.

@@ -1,6 +1,6 @@
 //! Logs the signal by which the process crashes, as after a stack overflow or a failed allocation.
 //!
-//! A handler must neither lock nor allocate. So the lines are prepared, and have no time.
+//! A handler must neither lock nor allocate, so its lines are prepared and have no timestamp.
 
 use std::ffi::{CString, c_int};
 use std::io;

@@ -79,7 +79,7 @@ impl<'s> Shards<'s> {
         offset: u64,
     ) -> io::Result<()> {
         let (spec, database) = (self.server.acl.commands.of_request(words), self.database);
-        // The leaders trust this node, and do not know that the command is a source's.
+        // The leaders trust this node, and cannot see that the command comes from a source.
         if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
             self.refused.push(Refused { offset, error });
             return Ok(());

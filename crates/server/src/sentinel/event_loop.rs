@@ -93,7 +93,7 @@ impl EventLoop {
             }
             let config = self.server.config.current();
             if password != config.sentinel_password {
-                // This port has no `CLIENT KILL` for the logins with the old password.
+                // This port has no `CLIENT KILL` to end logins that used the old password.
                 password = config.sentinel_password.clone();
                 self.connections.clear();
             }

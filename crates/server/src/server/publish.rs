@@ -14,7 +14,7 @@ use crate::notify::SHORT_BACKLOG;
 
 /// Bytes of undelivered messages above which publishers and writers wait.
 const MAX_BACKLOG: usize = 64 << 20;
-/// They wait earlier if the messages take this part of the memory of clients.
+/// Publishers also wait if the backlog exceeds the memory limit of clients divided by this.
 const BACKLOG_PART: usize = 4;
 
 impl Server {

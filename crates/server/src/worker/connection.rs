@@ -26,8 +26,8 @@ const SENT_AT_ONCE: usize = 4 << 20;
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum number of bytes that are kept for a client that has not logged in.
 pub(super) const MAX_UNKNOWN_INPUT: usize = 20 << 10;
-/// Bytes of replies after which the tunnel of such a client is closed. Its follower would buffer them, as
-/// it cannot know that the login has failed.
+/// Bytes of replies after which the tunnel of a client without a login is closed. The follower
+/// would buffer them, as it cannot know that the login has failed.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
 /// What a connection waits for before its next request is evaluated.

@@ -27,7 +27,7 @@ impl Connections {
         if memory == counted {
             return;
         }
-        // A replay counts, but neither it nor a client is disconnected for it.
+        // The memory of a replay counts, but causes no disconnection of the replay or a client.
         if !connection.session.sender.is_trusted() {
             connection.client().memory.store(memory, Ordering::Relaxed);
         }

@@ -36,7 +36,7 @@ impl Connections {
     }
 }
 
-/// Whether the client receives commands or data without requests, and may no longer ask for that.
+/// Whether the client receives a stream, such as `MONITOR`, and has lost the permission for it.
 fn has_lost_stream(session: &Session) -> bool {
     let may_run_any = |names: &[&str]| {
         registry::all().filter(|command| names.contains(&command.full_name)).any(|command| {

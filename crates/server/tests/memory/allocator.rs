@@ -28,7 +28,7 @@ thread_local! {
 pub struct Peaks {
     pub allocated: isize,
     pub counted: isize,
-    /// Allocated beyond [`FACTOR`] times the highest count until then. A later count is too late.
+    /// Bytes allocated beyond [`FACTOR`] times the highest count before the allocation.
     pub uncounted: isize,
 }
 

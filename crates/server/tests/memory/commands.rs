@@ -141,7 +141,7 @@ fn each_command_counts_long_words_times_many_elements() {
     check("", [Shape { long: KINDS, width: 0, many: 300 }]);
 }
 
-/// The count for one long word could hide the lack of another.
+/// The charge for one long word could hide a missing charge for another.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn each_command_counts_each_long_word_in_turn() {

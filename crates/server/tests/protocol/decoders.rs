@@ -45,8 +45,8 @@ fn conversations_of_any_kind() {
     feed(400, 600, fuzzing::conversation);
 }
 
-/// Runs the committed inputs of a target, each also with some changed bytes. All but the former
-/// findings must be valid, or the fuzzer would start before the first check.
+/// Runs the seeds of a target, each also with some changed bytes. All seeds except former findings
+/// must be valid, so that the fuzzer gets past the first check.
 fn replay(name: &str, target: fn(&[u8]) -> usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/seeds").join(name);
     for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {

@@ -221,7 +221,7 @@ impl<'a> Image<'a> {
             }
         }
         if let Some(variable) = self.variables.present(&["ACLFILE"]) {
-            // An empty one is harmless only beside a password.
+            // An empty `ACLFILE` is harmless only if a password is set.
             self.requests.push(Request(Protection::Password, Place::Variable(variable)));
         }
         Ok(())

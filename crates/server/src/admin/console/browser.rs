@@ -50,7 +50,7 @@ pub async fn check_reach(
     request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    // The proxy of a service mesh connects from a loopback address, but to that of the pod.
+    // The proxy of a service mesh connects from a loopback address to the pod's address.
     let is_local =
         ends.local.ip().to_canonical().is_loopback() && is_local(ends.peer.ip(), request.headers());
     // Until the server runs, the console has only its static files.

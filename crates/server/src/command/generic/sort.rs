@@ -193,7 +193,7 @@ fn follow(
     pattern: &[u8],
     element: &[u8],
 ) -> Result<Option<Vec<u8>>, CommandError> {
-    // Elements times patterns may be too many for a worker.
+    // The number of lookups (elements × patterns) may be too large for a worker.
     cx.work().count_element()?;
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));

@@ -322,7 +322,8 @@ fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
     let author = Author::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| {
         if server.replicated.is_some() {
-            // Nodes only log their errors. This one writes again, so that the client gets its error.
+            // Nodes only log a failed save. This node saves again to return any error to the
+            // client.
             shared_users::save(server, &author)?;
         }
         server.acl.save(&path, server.saved_users()).map_err(|error| {

@@ -117,7 +117,7 @@ fn keep_part(server: &Server, staging: &Staging, bytes: &[u8]) -> CommandResult 
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
     let limit = server.memory.budget(server.config.hot().clients_memory()).limit;
-    // The first part has fitted as a request.
+    // The first part has already passed the memory limit as a request.
     if !parts.bytes.is_empty() && server.memory.total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }

@@ -17,7 +17,7 @@ use crate::value::list::End;
 /// Up to this many elements at an end of a collection are read from this end on and then reversed.
 /// That takes less time than a search for the inner one.
 const FEW: usize = 64;
-/// So few elements of up to this many bytes need no charge.
+/// Maximum length of an element that needs no charge in a read of at most [`FEW`], in bytes.
 const SHORT: usize = 64 << 10;
 
 impl Elements<'_, '_, '_> {

@@ -105,7 +105,7 @@ impl GroupReader<'_> {
     }
 }
 
-/// Called before so many pending entries are written. The records of each repeat both names.
+/// Called before pending entries are written. Each repeats the group and consumer names.
 pub(super) fn charge_pending(
     cx: &mut Context<'_, '_>,
     count: usize,

@@ -75,7 +75,7 @@ pub(super) fn run(
             cx.turn.published.truncate(published);
             cx.session.select(database);
             reply.buffer().truncate(start);
-            // The queue was locked, so only the undone writes can have raised it.
+            // The queue was locked, so only the undone writes can have raised the flag.
             cx.session.watch_flag.lower();
         }
         Some(Movable::Never) | None => {

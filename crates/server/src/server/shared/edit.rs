@@ -46,7 +46,7 @@ impl Author {
         Author { client, login, database: session.database, command }
     }
 
-    /// A node that was cut off has admitted the command by users that may be outdated.
+    /// Checks the author's permission again: a node that was cut off may have had outdated users.
     fn check(&self, server: &Server) -> CommandResult {
         let mut login = self.login.clone();
         if revocation::is_revoked(server, &self.client, &mut login) {

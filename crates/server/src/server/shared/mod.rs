@@ -37,7 +37,7 @@ use crate::config::is_secret;
 pub(crate) struct SharedState {
     adopted: Mutex<adopt::Adopted>,
     digest: Mutex<Option<compare::CachedDigest>>,
-    /// Held during an edit, so that those of one node do not make each other start again.
+    /// Serializes the edits of this node, so that they do not force each other to retry.
     editing: Mutex<()>,
     holds_clients: AtomicBool,
 }
