@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::deliver::HeldInvalidations;
 use super::ready::RecentTurns;
 use crate::clients::{Client, Origin};
 use crate::config::{Hot, OutputLimit};
@@ -64,6 +65,7 @@ pub(super) struct Connection {
     pub is_behind: bool,
     pub output: Output,
     pub blocked_on: BlockedOn,
+    pub held_invalidations: HeldInvalidations,
     /// Whether the socket may have more bytes without another event.
     pub readable: bool,
     /// Whether the socket accepted all bytes of the last write.
@@ -118,6 +120,7 @@ impl Connection {
             is_behind: false,
             output: Output::default(),
             blocked_on: BlockedOn::Nothing,
+            held_invalidations: HeldInvalidations::default(),
             readable: true,
             writable: true,
             listed: false,

@@ -73,7 +73,9 @@ impl Connections {
 
     /// Ends the wait of a connection, and lets it continue with its requests.
     pub fn resume(&mut self, token: usize) {
-        (self.slab[token].blocked_on, self.slab[token].readable) = (BlockedOn::Nothing, true);
+        let connection = &mut self.slab[token];
+        (connection.blocked_on, connection.readable) = (BlockedOn::Nothing, true);
+        connection.held_invalidations.release(connection.session.protocol, &mut connection.output);
         self.list(token);
     }
 

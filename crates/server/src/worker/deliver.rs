@@ -5,9 +5,10 @@
 //! ```
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::STEP;
-use super::connection::Connection;
+use super::connection::{BlockedOn, Connection};
 use super::connections::{Connections, SENT_EARLY, note_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::clients::message::Content;
@@ -22,6 +23,8 @@ use crate::server::Server;
 const AT_ONCE: usize = 64;
 /// Number of deliveries for which an empty queue keeps memory.
 const KEPT: usize = 4096;
+/// Bytes of held invalidations above which one invalidation of all keys replaces them.
+const MAX_HELD: usize = 16 << 10;
 
 /// Messages for clients that were received and not delivered yet.
 #[derive(Default)]
@@ -87,6 +90,11 @@ fn deliver_to(server: &Server, connection: &mut Connection, delivery: &Delivery)
     if !content.concerns(connection.session.receiver.as_deref(), protocol) {
         return;
     }
+    if let Content::Invalidation(keys) = content
+        && connection.blocked_on == BlockedOn::Job
+    {
+        return connection.held_invalidations.add(keys.clone());
+    }
     let hard = connection.output_limit(server.config.hot()).hard;
     // No limit is set for a client that tracks keys and reads nothing.
     let most = if hard > 0 { hard } else { MAX_UNSENT };
@@ -95,6 +103,30 @@ fn deliver_to(server: &Server, connection: &mut Connection, delivery: &Delivery)
         return connection.end("output buffer limit");
     }
     write(content, protocol, &mut connection.output, delivery.to.len());
+}
+
+/// Invalidations that wait for the reply of a job. That reply may have an old value, which the client
+/// would cache for ever if the invalidation came first.
+#[derive(Default)]
+pub(crate) struct HeldInvalidations {
+    keys: Vec<Option<Arc<[u8]>>>,
+    bytes: usize,
+}
+
+impl HeldInvalidations {
+    fn add(&mut self, keys: Option<Arc<[u8]>>) {
+        self.bytes += size_of_val(&keys) + keys.as_ref().map_or(0, |keys| keys.len());
+        match self.bytes > MAX_HELD {
+            true => self.keys = vec![None],
+            false => self.keys.push(keys),
+        }
+    }
+
+    pub fn release(&mut self, protocol: Protocol, output: &mut Output) {
+        for keys in std::mem::take(self).keys {
+            write(&Content::Invalidation(keys), protocol, output, 1);
+        }
+    }
 }
 
 /// Appends a message to the output of one of `receivers` clients.

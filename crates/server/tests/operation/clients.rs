@@ -169,3 +169,18 @@ fn a_lower_limit_is_heeded_without_anything_new() {
     service.set("maxmemory-clients", "1mb").unwrap();
     assert!(is_closed(&mut stream));
 }
+
+#[test]
+fn an_invalidation_follows_the_late_reply_with_the_old_value() {
+    let service = Service::start(&[]);
+    let mut client = service.connect();
+    let quietly = "CLIENT REPLY OFF\r\nHELLO 3\r\nCLIENT TRACKING ON\r\nCLIENT REPLY ON\r\n";
+    ask(&mut client, quietly, "+OK\r\n");
+    for key in 'a'..'f' {
+        let script = "EVAL \"for i = 1, 5e6 do end\" 0";
+        let queued = format!("MULTI\r\nGET {key}\r\nSET {key} new\r\n{script}\r\n");
+        ask(&mut client, &queued, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+        ask(&mut client, "EXEC\r\n", "*3\r\n_\r\n+OK\r\n_\r\n");
+        ask(&mut client, "", &format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n{key}\r\n"));
+    }
+}
