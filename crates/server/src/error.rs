@@ -12,8 +12,8 @@ use crate::config::{ConfigError, Place};
 
 pub use command::{
     BEYOND_RANGE, CommandError, CommandResult, IN_TRANSACTION, LEADERLESS, LOADING, LONG_REPLY,
-    LOST, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED, SCRIPT_NOT_RUN,
-    WRONG_LENGTH, clipped, whole,
+    LOST, NO_MEMORY, NO_MEMORY_TEXT, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
+    SCRIPT_NOT_RUN, WRONG_LENGTH, clipped, whole,
 };
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -121,9 +121,10 @@ pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
 
 /// The reply to a command that would copy too much.
-pub const NO_MEMORY: CommandError = CommandError::text(
-    "ERR The command needs more memory than is left for clients (maxmemory-clients)",
-);
+pub const NO_MEMORY: CommandError = CommandError::text(NO_MEMORY_TEXT);
+/// The error of a script begins with it, too, if one of its commands has failed so.
+pub const NO_MEMORY_TEXT: &str =
+    "ERR The command needs more memory than is left for clients (maxmemory-clients)";
 
 /// The reply to another node in place of one that is too long.
 pub const LONG_REPLY: CommandError = CommandError::text(

@@ -162,8 +162,7 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
-    /// Runs a part that may write, and counts what it adds to the batch beyond its arguments. A
-    /// refusal would apply half of a transaction, so only the batch's own limit applies.
+    /// Runs a part that may write, and counts what it adds to the batch beyond its arguments.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let before = self.queue().open_bytes();
         let result = self.run(args, reply);

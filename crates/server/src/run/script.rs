@@ -26,7 +26,7 @@ use self::host::{Place, Rights, ScriptHost};
 use super::Resolver;
 use crate::clock;
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, OUT_OF_MEMORY};
+use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::scripting::functions::{self, Loaded};
 use crate::scripting::running::{Allowance, Kind, Running};
@@ -169,13 +169,18 @@ pub(crate) fn run(
     cx.session.select(database);
     match outcome? {
         Ok(()) => Ok(()),
-        Err(RunError::Raised { text, .. }) => Err(CommandError::new(text)),
-        Err(RunError::Stopped) => {
+        Err(RunError::Raised { text, .. }) if !text.starts_with(NO_MEMORY_TEXT) => {
+            Err(CommandError::new(text))
+        }
+        Err(error) => {
             // Half of a script must not take effect.
             cx.queue().roll_back(savepoint);
             cx.turn.published.truncate(published);
             cx.depends = earlier;
             reply.buffer().truncate(start);
+            if let RunError::Raised { text, .. } = error {
+                return Err(CommandError::new(text));
+            }
             after_stop(cx, program, (args, keys), resolver, reply)
                 .map_err(|error| running.and_then(|running| running.killed()).unwrap_or(error))
         }

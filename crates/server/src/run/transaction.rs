@@ -24,7 +24,7 @@ use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
 use crate::data::context::{After, Context};
 use crate::data::turn::Source;
-use crate::error::{CommandError, CommandResult, NO_REPLICAS};
+use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use crate::resp::{Args, Reply};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
@@ -136,7 +136,7 @@ pub(crate) fn run(
 /// Runs all commands of a transaction.
 ///
 /// # Errors
-/// If it writes, and a key has a corrupt record. Nothing has run then.
+/// If it writes, and a key has a corrupt record. Also if a write lacks memory. No key has changed then.
 fn run_all(
     cx: &mut Context<'_, '_>,
     transaction: &Transaction,
@@ -156,12 +156,23 @@ fn run_while(
 ) -> CommandResult {
     check_keys(cx, transaction)?;
     cx.first_own = cx.queue().gathered().0;
-    let start = reply.buffer().len();
+    let (savepoint, published) = (cx.queue().savepoint(), cx.turn.published.len());
+    let (database, depends, start) = (cx.session.database, cx.depends, reply.buffer().len());
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         // All writes are done, and the replies to reads would be dropped.
         if !cx.overflows(reply, start) || !spec.flags.contains(Flags::READONLY) {
-            run_queued(cx, resolver(args).expect("only known commands are queued"), args, reply);
+            let entry = resolver(args).expect("only known commands are queued");
+            let error = run_queued(cx, entry, args, reply);
+            // Redis would have run the command, so applications do not expect the others without it.
+            if error.is_some_and(|text| spec.may_write() && text.starts_with(NO_MEMORY_TEXT)) {
+                cx.queue().roll_back(savepoint);
+                cx.turn.published.truncate(published);
+                cx.session.select(database);
+                cx.depends = depends;
+                reply.buffer().truncate(start);
+                return Err(aborted(NO_MEMORY_TEXT));
+            }
         }
         if !continues(&mut cx.turn.allowance) {
             break;
@@ -230,19 +241,23 @@ fn are_unchanged(
     !server.write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
-/// Runs a command of the transaction and writes its reply or its error.
-fn run_queued(cx: &mut Context<'_, '_>, entry: Entry, args: Args<'_>, reply: &mut Reply<'_>) {
+/// Runs a command of the transaction and writes its reply or its error. Returns that error.
+fn run_queued(
+    cx: &mut Context<'_, '_>,
+    entry: Entry,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Option<String> {
     let start = reply.buffer().len();
     let result = cx.time_part(entry.0, args, |cx| {
         permit(cx, entry.0, args)?;
         cx.run_part(entry, cx.first_own, args, reply)
     });
-    if let Err(error) = result {
-        let text = error.to_string();
-        cx.turn.stats.error(&text);
-        reply.buffer().truncate(start);
-        reply.error(&text);
-    }
+    let text = result.err()?.to_string();
+    cx.turn.stats.error(&text);
+    reply.buffer().truncate(start);
+    reply.error(&text);
+    Some(text)
 }
 
 /// Checks permissions again: they may have changed since the command was queued.

@@ -185,3 +185,15 @@ fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
     let kept = || allocator::allocated() - before - host.server().memory.total() as isize;
     eventually("the memory is freed", || kept() < 3 << 20);
 }
+
+#[test]
+fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    host.client().run(&[words("SET v").arg(vec![b'x'; 2 << 20])]);
+    let script = "redis.call('INCR', 'n') for i = 1, 20 do redis.call('COPY', 'v', 'c' .. i) end";
+    let transaction = requests("MULTI ; INCR n ; { COPY v key ; } EXEC", 20);
+    for requests in [transaction, vec![cmd("EVAL").arg(script).arg("0")]] {
+        assert_refused(&host, &requests);
+        assert_eq!(host.client().ask(&[cmd("DBSIZE")]), Some(vec![Value::Integer(1)]));
+    }
+}
