@@ -121,7 +121,9 @@ fn change_in_transactions(cluster: &Cluster, node: usize) {
     assert_eq!(transaction(&mut client, &lines), "[OK 1 OK [timeout 400] OK 2 [a]]");
     expect(&mut client, &[("GET old", "nil"), ("WATCH a", "OK"), ("INCR a", "3")]);
     assert_eq!(transaction(&mut client, &["ACL DELUSER ann"]), "nil");
-    assert!(transaction(&mut client, &["ACL DELUSER ann", "SELECT 1"]).contains("run 'select'"));
+    assert!(transaction(&mut client, &["ACL DELUSER ann", "HELLO 2"]).contains("run 'hello'"));
+    let lines = ["SELECT 1", "CONFIG SET timeout 400", "INCR a", "UNWATCH", "SELECT 0"];
+    assert_eq!(transaction(&mut client, &lines), "[OK OK 1 OK OK]");
     expect_at_each_node(cluster, "ACL USERS", "[ann default]");
     expect_at_each_node(cluster, "CONFIG GET timeout", "[timeout 400]");
     let of_sentinel = ["SLAVEOF NO ONE", "CONFIG REWRITE", "CLIENT KILL TYPE pubsub"];

@@ -26,19 +26,18 @@ const TIME_ON_WORKER: Duration = Duration::from_millis(50);
 
 /// When a command can move to another thread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Movable {
+pub(super) enum Movable {
     Never,
     BeforeItRuns,
     Always,
 }
 
-fn movable(spec: &Spec) -> Movable {
+pub(super) fn movable(spec: &Spec) -> Movable {
     let (container, subcommand) = spec.full_name.split_once('|').unwrap_or((spec.full_name, ""));
     match (container, subcommand) {
         _ if spec.is_script() || spec.id == CommandId::SELECT => Movable::Always,
-        ("config" | "function" | "script" | "unwatch" | "role", _)
-        | ("acl", "whoami")
-        | ("client", "getname" | "id" | "info" | "list" | "setinfo" | "setname") => {
+        ("acl" | "config" | "function" | "script" | "unwatch" | "role", _)
+        | ("client", "getname" | "id" | "info" | "kill" | "list" | "setinfo" | "setname") => {
             Movable::BeforeItRuns
         }
         _ if spec.changes_session() || spec.flags.contains(Flags::NOSCRIPT) => Movable::Never,

@@ -4,11 +4,10 @@
 //! transaction runs as a long one: on another thread, with its keys locked.
 
 use super::aborted;
+use super::scripted::{Movable, movable};
 use crate::error::CommandResult;
 use crate::server::Server;
 use crate::session::Transaction;
-use crate::spec::Spec;
-use crate::spec::flags::Flags;
 
 const CHANGES: [&str; 5] = ["config|set", "acl|setuser", "acl|deluser", "acl|load", "acl|save"];
 
@@ -19,7 +18,8 @@ pub(super) fn is_shared_change(server: &Server, transaction: &Transaction) -> bo
 
 /// Refuses the whole transaction if one of its commands needs the worker of the connection.
 pub(super) fn admit(transaction: &Transaction) -> CommandResult {
-    let Some((spec, _)) = transaction.commands().find(|(spec, _)| !is_movable(spec)) else {
+    let Some((spec, _)) = transaction.commands().find(|(spec, _)| movable(spec) == Movable::Never)
+    else {
         return Ok(());
     };
     Err(aborted(&format!(
@@ -27,11 +27,4 @@ pub(super) fn admit(transaction: &Transaction) -> CommandResult {
          outside of the transaction",
         spec.full_name
     )))
-}
-
-fn is_movable(spec: &Spec) -> bool {
-    matches!(spec.full_name.split('|').next(), Some("config" | "acl"))
-        || matches!(spec.full_name, "client|kill" | "client|list" | "client|id" | "client|getname")
-        || spec.runs_script()
-        || !(spec.flags.contains(Flags::NOSCRIPT) || spec.changes_session())
 }
