@@ -141,7 +141,14 @@ impl User {
     /// Whether the user may see the values of all keys in the reply of this command.
     pub fn sees_all_values(&self, spec: &Spec) -> bool {
         self.all_selectors()
-            .any(|it| it.allows_some(spec) && it.permits_all_values(spec, KeyFlags::ACCESS))
+            .any(|it| it.allows_some(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS))
+    }
+
+    fn permits_all_values(&self, selector: &Selector, spec: &Spec, flags: KeyFlags) -> bool {
+        // Redis' users for replicas, Sentinels and exporters look like this: `+psync +replconf +ping`.
+        let is_dedicated =
+            || selector.names(spec) && !self.all_selectors().any(Selector::has_key_patterns);
+        selector.databases == Databases::All && (selector.allows_every_key(flags) || is_dedicated())
     }
 
     fn examine<A: Arguments + ?Sized>(
@@ -152,8 +159,10 @@ impl User {
     ) -> Result<(), Denial> {
         let mut heaviest = Denial::Database;
         for selector in self.all_selectors() {
+            let is_permitted = |flags| self.permits_all_values(selector, spec, flags);
             match selector.permits(spec, arguments, selected) {
-                Ok(()) => return Ok(()),
+                Ok(()) if spec.all_values.is_none_or(is_permitted) => return Ok(()),
+                Ok(()) => heaviest = heaviest.max(Denial::AllValues),
                 Err(denial) => heaviest = heaviest.max(denial),
             }
         }
@@ -175,9 +184,6 @@ impl Selector {
         if !spec.flags.contains(Flags::NOAUTH) && !self.allows_command(spec, first) {
             return Err(Denial::Command);
         }
-        if spec.all_values.is_some_and(|flags| !self.permits_all_values(spec, flags)) {
-            return Err(Denial::AllValues);
-        }
         if !self.allows_all_keys() {
             let mut keys = spec.accessed_keys(arguments);
             let denied =
@@ -192,11 +198,6 @@ impl Selector {
             Some(index) => Err(Denial::Channel(index)),
             None => Ok(()),
         }
-    }
-
-    fn permits_all_values(&self, spec: &Spec, flags: KeyFlags) -> bool {
-        self.databases == Databases::All
-            && (self.allows_every_key(flags) || self.is_dedicated_to(spec))
     }
 
     fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {

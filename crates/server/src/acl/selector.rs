@@ -313,15 +313,18 @@ impl Selector {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
-    /// Whether the selector names the command and has no key pattern. Redis' users for replicas,
-    /// Sentinels and exporters look like this: `+psync +replconf +ping`.
-    pub fn is_dedicated_to(&self, spec: &Spec) -> bool {
+    pub fn has_key_patterns(&self) -> bool {
+        !self.patterns.is_empty()
+    }
+
+    /// Whether a rule allows the command by its name, and not by a category.
+    pub fn names(&self, spec: &Spec) -> bool {
         let container = spec.full_name.split('|').next().unwrap_or_default();
         let grants = |rule: &CommandRule| {
             rule.permission == Permission::Allow
                 && [spec.full_name, container].iter().any(|name| *name.as_bytes() == *rule.text)
         };
-        self.patterns.is_empty() && self.rules.iter().any(grants)
+        self.rules.iter().any(grants)
     }
 
     /// Whether it allows every key.

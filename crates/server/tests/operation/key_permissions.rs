@@ -91,6 +91,7 @@ fn the_usual_users_of_replicas_and_sentinels_need_no_key_pattern() {
     for (rules, request, reply) in [
         ("+psync +replconf +ping", "PSYNC ? -1", "+"),
         ("allchannels +multi +slaveof +exec", "SLAVEOF host 1", "+"),
+        ("+changes (~app:* +get)", "CHANGES 0", "$"),
         ("~app:* +psync", "PSYNC ? -1", "$"),
         ("~app:* +@all", "REPLICAOF host 1", "$"),
         ("%R~* +@all", "REPLACEDATA BEGIN", "$"),

@@ -18,6 +18,8 @@ use crate::spec::Spec;
 
 /// Maximum size of all entries as JSON. Each change of the topology sends them to all nodes.
 const MAX_BYTES: usize = 128 << 10;
+/// Further bytes for changes that add no user, so that a revocation succeeds at the limit.
+const RESERVE: usize = 16 << 10;
 /// How often a change is tried while other changes come first.
 const ATTEMPTS: usize = 8;
 
@@ -89,8 +91,9 @@ pub(super) fn update<T>(
         author.check(server)?;
         let old = topology.settings().get(SHARED_SETTING);
         let mut shared = super::stored(&topology).map_err(|_| UNREADABLE)?;
+        let users = shared.users.len();
         let outcome = edit(&mut shared, topology.epoch().0)?;
-        let new = encode(server, &mut shared)?;
+        let new = encode(server, &mut shared, users)?;
         let store =
             || topology_settings::replace(cluster, SHARED_SETTING, old.cloned(), Some(new.clone()));
         let Err(error) = author.spared(&shared, store) else { break outcome };
@@ -111,8 +114,8 @@ pub(super) fn update<T>(
     Ok(outcome)
 }
 
-/// The entries as JSON.
-fn encode(server: &Server, shared: &mut Shared) -> Result<String, CommandError> {
+/// The entries as JSON. `users` is the number of users before the change.
+fn encode(server: &Server, shared: &mut Shared, users: usize) -> Result<String, CommandError> {
     let mut text = serde_json::to_string(shared).map_err(CommandError::because)?;
     // Applications create and delete users without end. The nodes of a sharded cluster may have
     // different users, so one of them cannot list those of all.
@@ -120,7 +123,8 @@ fn encode(server: &Server, shared: &mut Shared) -> Result<String, CommandError> 
         forget_deleted_users(server, shared);
         text = serde_json::to_string(shared).map_err(CommandError::because)?;
     }
-    if text.len() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(text) }
+    let limit = if shared.users.len() > users { MAX_BYTES } else { MAX_BYTES + RESERVE };
+    if text.len() > limit { Err(TOO_LARGE) } else { Ok(text) }
 }
 
 /// Replaces the entries of deleted users by the list of the own users that remain.
