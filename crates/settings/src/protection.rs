@@ -9,11 +9,12 @@
 
 use std::ffi::OsString;
 
+use super::disk;
 use super::error::{Place, Problem};
 use super::load::is_of_kubernetes;
 use super::spelling::closest;
 use super::table::Config;
-use super::types::{Switch, UserLine};
+use super::types::Switch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
@@ -77,8 +78,7 @@ const OPTIONS: [(Protection, &str); 4] = [
 impl Protection {
     pub fn is_in_force(self, config: &Config) -> bool {
         match self {
-            // An `aclfile` must have a line for `default`, which the server checks.
-            Protection::Password => config.has_password() || config.aclfile.is_some(),
+            Protection::Password => config.has_password() || config.aclfile_requires_login(),
             Protection::AclFile => config.aclfile.is_some(),
             Protection::Tls => config.tls_port != 0,
             Protection::DisabledCommands => !config.redis.renamed_commands.is_empty(),
@@ -189,12 +189,15 @@ pub fn switch(text: &str) -> Option<Switch> {
 impl Config {
     /// Whether `requirepass` or a `user` line makes clients log in.
     pub(crate) fn has_password(&self) -> bool {
-        let closes_default = |user: &UserLine| {
-            let words: Vec<&str> = user.line.split_ascii_whitespace().collect();
-            let has = |rule: &str| words.iter().any(|word| word.eq_ignore_ascii_case(rule));
-            words.first() == Some(&"default") && !(has("on") && has("nopass"))
-        };
-        self.requirepass.reveal().is_some() || self.user.iter().any(closes_default)
+        self.requirepass.reveal().is_some() || self.user.iter().any(|it| closes_default(&it.line))
+    }
+
+    /// Also true if the `aclfile` cannot be read: the server then stops with a better error.
+    pub(crate) fn aclfile_requires_login(&self) -> bool {
+        let Some(path) = &self.aclfile else { return false };
+        let Ok(bytes) = disk::read(path) else { return true };
+        let text = String::from_utf8_lossy(&bytes);
+        text.lines().filter_map(|line| line.trim().strip_prefix("user")).any(closes_default)
     }
 
     /// A setting that restricts clients, and that a process could bypass by joining as a node.
@@ -214,4 +217,11 @@ impl Config {
         ];
         settings.into_iter().find_map(|(is_set, name)| is_set.then_some(name))
     }
+}
+
+/// Whether a user's name and rules are those of a `default` that needs a login.
+fn closes_default(line: &str) -> bool {
+    let words: Vec<&str> = line.split_ascii_whitespace().collect();
+    let has = |rule: &str| words.iter().any(|word| word.eq_ignore_ascii_case(rule));
+    words.first() == Some(&"default") && !(has("on") && has("nopass"))
 }

@@ -39,7 +39,9 @@ fn describes_machine(name: &str) -> bool {
 fn obstacle(name: &str) -> Option<&'static str> {
     let target = Target::find(name)?;
     if name == "requirepass" {
-        Some("it belongs to a user: use ACL CLUSTER-SETUSER default resetpass >PASSWORD")
+        Some(
+            "it belongs to a user: use ACL CLUSTER-SETUSER default resetpass >PASSWORD, or ACL CLUSTER-UNSETUSER default",
+        )
     } else if target.is_fixed() {
         Some("it is read only at the start: set it on each node")
     } else if describes_machine(name) {

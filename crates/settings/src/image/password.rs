@@ -56,7 +56,9 @@ fn is_login_of_application(variables: &Variables<'_>) -> Result<bool, Problem> {
 /// An empty variable is usually a secret that a script has not found.
 fn check_absence(variables: &Variables<'_>, config: &Config) -> Result<Option<Request>, Problem> {
     match variables.present(NAMES) {
-        Some(empty) if variables.exact(ALLOW_EMPTY)?.is_none() && config.aclfile.is_none() => {
+        Some(empty)
+            if variables.exact(ALLOW_EMPTY)?.is_none() && !config.aclfile_requires_login() =>
+        {
             Err(problem(&empty, "must not be empty", "set a password, or ALLOW_EMPTY_PASSWORD=yes"))
         }
         _ => check_allowance(variables),

@@ -61,6 +61,9 @@ const IN_IMAGE: &[Case] = &[
     ("REDIS_ARGS=--requirepass ''", "", NO_PASSWORD),
     ("REDIS_TLS_ENABLED=true", "", Fails("the certificate is missing")),
     ("REDIS_TLS_ENABLED=;CERTS", "", NO_TLS),
+    ("REDIS_ACLFILE=@/open;ALLOW_EMPTY_PASSWORD=no", "", NO_PASSWORD),
+    ("REDIS_ACLFILE=@/open;REDIS_PASSWORD=", "", Fails("must not be empty")),
+    ("REDIS_ACLFILE=@/closed;ALLOW_EMPTY_PASSWORD=no", "", Has("requirepass", "")),
     // Misspelled.
     ("REDIS_PASWORD=hunter2", "", NO_PASSWORD),
     ("REDIS_PASS=hunter2", "", NO_PASSWORD),
@@ -116,8 +119,13 @@ const EVERYWHERE: &[Case] = &[
 #[expect(clippy::disallowed_methods, reason = "the files of an operator")]
 fn load(variables: &str, options: &str) -> Result<Config, String> {
     let directory = tempfile::tempdir().unwrap();
-    for (name, text) in [("secret", "hunter2\n"), ("empty", "\n"), ("conf", "requirepass hunter2")]
-    {
+    for (name, text) in [
+        ("secret", "hunter2\n"),
+        ("empty", "\n"),
+        ("conf", "requirepass hunter2"),
+        ("open", "user default on nopass +@all\n"),
+        ("closed", "user default off\n"),
+    ] {
         std::fs::write(directory.path().join(name), text).unwrap();
     }
     let variables = variables
