@@ -16,13 +16,15 @@ use crate::error::CommandError;
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";
+/// Marks the directory of a node. Several nodes may share a machine.
+const NODE_FILE: &str = "cluster.toml";
 const PROTECTED: &str = "enable-protected-configs";
 
 /// The names in `dir` that belong to the store, the node or the server.
 const OWN: [&str; 11] = [
     SEGMENTS,
     "logs",
-    "cluster.toml",
+    NODE_FILE,
     "cluster.topology",
     "cluster.marks",
     "cluster.version",
@@ -67,7 +69,7 @@ pub(crate) fn target_of_copy(
     target: &Path,
 ) -> Result<PathBuf, CommandError> {
     let unusable = || CommandError::text("ERR the path cannot be resolved: write it without ..");
-    let target = resolve(target).ok_or_else(unusable)?;
+    let target = resolve(&config.dir.join(target)).ok_or_else(unusable)?;
     let own = resolve(&config.dir).ok_or_else(unusable)?;
     let backups = resolve(&own.join(BACKUPS)).ok_or_else(unusable)?;
     let refuse = |why| {
@@ -87,8 +89,8 @@ pub(crate) fn target_of_copy(
     }
     if target.starts_with(&backups) {
         Ok(target)
-    } else if target.starts_with(&own) {
-        refuse("the directory of the server is reserved for its own files")
+    } else if target.ancestors().any(|it| it == own || it.join(NODE_FILE).exists()) {
+        refuse("the directory of a server is reserved for its own files")
     } else if client.is_local() || client.is_enabled_by(config.redis.named(PROTECTED)) {
         Ok(target)
     } else {

@@ -102,6 +102,8 @@ fn a_copy_of_the_store_stays_away_from_the_files_of_the_server() {
         assert!(copy(target).starts_with("-ERR"), "{target}");
     }
     assert_eq!([copy("data/backups/monday"), copy("outside")], ["+OK", "+OK"]);
+    assert_eq!(call(&service, &["BGSAVE", "TO", "backups/friday"]), "+OK");
+    assert!(scratch.path().join("data/backups/friday").is_dir());
 }
 
 #[test]
