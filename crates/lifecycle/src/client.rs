@@ -16,6 +16,16 @@ const TRANSIENT: [&str; 6] =
 
 pub struct Client(BufReader<TcpStream>);
 
+/// The requests behind a blocked command count towards `client-query-buffer-limit`, as in Redis. So a
+/// pipeline is split if they could exceed its lowest value.
+fn split_after_blocking(commands: &[Words]) -> Option<(&[Words], &[Words])> {
+    const MAX_BEHIND: usize = 768 << 10;
+    let blocks = |words: &Words| matches!(words[0][..], [b'B', b'L' | b'R' | b'Z', ..]);
+    let (first, rest) = commands.split_at(commands.iter().position(blocks)? + 1);
+    let bytes: usize = rest.iter().flatten().map(|word| word.len() + "$0000\r\n\r\n".len()).sum();
+    (bytes > MAX_BEHIND).then_some((first, rest))
+}
+
 impl Client {
     pub fn connect(port: u16) -> Result<Client> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -27,6 +37,9 @@ impl Client {
 
     /// Sends all commands without waiting for a reply. Lasting errors are among the replies.
     pub fn pipeline(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
+        if let Some((first, rest)) = split_after_blocking(commands) {
+            return Ok([self.pipeline(first)?, self.pipeline(rest)?].concat());
+        }
         let mut bytes = Vec::new();
         for words in commands {
             words.iter().collect::<Command>().pack_into(&mut bytes);
