@@ -22,7 +22,8 @@ generated_code() {
 
 lints() {
     need_component clippy clippy
-    cargo clippy --workspace --all-targets -- -D warnings
+    # In a directory of its own, as Cargo locks it.
+    cargo clippy --workspace --all-targets --target-dir "$TARGET/lints" -- -D warnings
 }
 
 library_documentation() {
