@@ -34,7 +34,7 @@ impl BatchLimits<'_, '_, '_> {
     /// batch would fail, including the commands of other clients.
     #[inline]
     pub fn check(&mut self, key: &[u8], length: usize) -> CommandResult {
-        self.cx.open(key, Opening::Write)?;
+        super::opening::open(self.cx, key, Opening::Write)?;
         self.cx.work().expect_bytes(length)?;
         let hot = self.cx.turn.server.config.hot();
         let (longest_key, longest_value) = (hot.max_key_length(), hot.max_value_length());

@@ -313,7 +313,7 @@ impl<'s> Context<'_, 's> {
         key: &[u8],
         take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        self.open(key, Opening::Read)?;
+        super::opening::open(self, key, Opening::Read)?;
         let answer = self.find(key, take)?;
         if self.server().eviction.uses.kept() != Kept::Nothing {
             self.turn.has_looked_up = true;

@@ -20,32 +20,30 @@ use crate::error::{CommandError, CommandResult, RESERVED};
 
 const NO_PERMISSION: CommandError = CommandError::text("NOPERM No permissions to access a key");
 
-impl Context<'_, '_> {
-    /// Called before a command reads or writes a key.
-    ///
-    /// # Errors
-    /// If the key is reserved, or the user has no permission for it.
-    #[inline]
-    pub(crate) fn open(&mut self, key: &[u8], opening: Opening) -> CommandResult {
-        #[cfg(test)]
-        self.turn.opened.push((key.to_vec(), opening));
-        if !is_reserved(key) && self.session.login.last_seen().opens_all_keys() {
-            return Ok(());
-        }
-        self.examine(key, opening)
+/// Called before a command reads or writes a key.
+///
+/// # Errors
+/// If the key is reserved, or the user has no permission for it.
+#[inline]
+pub(super) fn open(cx: &mut Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
+    #[cfg(test)]
+    cx.turn.opened.push((key.to_vec(), opening));
+    if !is_reserved(key) && cx.session.login.last_seen().opens_all_keys() {
+        return Ok(());
     }
+    examine(cx, key, opening)
+}
 
-    #[cold]
-    fn examine(&self, key: &[u8], opening: Opening) -> CommandResult {
-        if is_reserved(key) {
-            return Err(RESERVED);
-        }
-        // As in Redis, the names of all keys are visible to every user.
-        let is_exempt = self.session.sender.is_trusted() || self.spec.is_about_all_keys;
-        let user = self.session.login.last_seen();
-        match is_exempt || user.permits_opening(self.spec, key, opening) {
-            true => Ok(()),
-            false => Err(NO_PERMISSION),
-        }
+#[cold]
+fn examine(cx: &Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
+    if is_reserved(key) {
+        return Err(RESERVED);
+    }
+    // As in Redis, the names of all keys are visible to every user.
+    let is_exempt = cx.session.sender.is_trusted() || cx.spec.is_about_all_keys;
+    let user = cx.session.login.last_seen();
+    match is_exempt || user.permits_opening(cx.spec, key, opening) {
+        true => Ok(()),
+        false => Err(NO_PERMISSION),
     }
 }

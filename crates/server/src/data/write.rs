@@ -136,7 +136,7 @@ impl Context<'_, '_> {
     }
 
     fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
-        if let Err(error) = self.open(key, Opening::Write) {
+        if let Err(error) = super::opening::open(self, key, Opening::Write) {
             // `call` returns it.
             self.turn.refused_write = Some(error);
             return;
