@@ -250,6 +250,9 @@ fn a_refused_command_leads_to_a_new_snapshot() {
         replica.send(stream);
         if stream == SET_A {
             replica.await_offset(SET_A.len());
+        } else {
+            // The server must close first, or it may never read the command.
+            let _ = replica.0.read_to_end(&mut Vec::new());
         }
     }
     assert_eq!(run(&mut client(&service), "GET a").unwrap(), "bulk-string('\"1\"')");
