@@ -43,7 +43,7 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
         return Err(error);
     }
     if let Some(password) = &values.password {
-        // For `CONFIG GET` and `CONFIG REWRITE`. The user `default` has it already.
+        // The new password is in force. Only `CONFIG GET` and `CONFIG REWRITE` need this copy.
         server.config.set(&[(b"requirepass", password.as_bytes())], |_| Ok(()))?;
     }
     Ok(())
