@@ -168,6 +168,8 @@ simulation() {
     # The tests and the long tests have run seeds 0 to 4. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
     "$PROGRAMS/aryavarth-sim" --seeds 5..64
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
+    # Raft alone. 10,000 is BOUND in crates/raft/src/seeds/mod.rs.
+    SEEDS=10000 must_test run_built raft aryavarth_raft no_seed_breaks_a_guarantee
 }
 
 # Coverage-guided. Without a sanitizer, a stable compiler is enough.

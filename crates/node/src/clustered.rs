@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_replication::{Group, Role};
+use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::ShardId;
 
 use crate::shards::follower_reads;
@@ -15,6 +15,7 @@ pub struct Clustered {
     pub node: OnceLock<Arc<ClusterNode>>,
     pub shards: Arc<LocalShards>,
     pub views: Arc<Views>,
+    pub timing: Timing,
     /// Runs whatever waits for other nodes.
     pub runtime: tokio::runtime::Handle,
 }
@@ -55,6 +56,17 @@ impl Clustered {
             Role::Leader => group.lease().is_some(),
             _ => leader && self.views.newest().may_be_led(group.shard()),
         }
+    }
+
+    /// Whether this node votes in a shard whose leader it does not reach, though other nodes may.
+    pub fn is_cut_off_from_leader(&self, group: &Group) -> bool {
+        let view = self.views.newest();
+        let replicas = view.topology.as_ref().and_then(|it| it.replicas(group.shard()));
+        // A removed replica gets no heartbeats either.
+        let stays = replicas.is_some_and(|it| {
+            it.voters.contains(&group.node()) && it.outcome().contains(&group.node())
+        });
+        stays && group.misses_leader()
     }
 
     pub fn standings(&self) -> Standings {

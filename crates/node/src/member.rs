@@ -25,7 +25,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth_replication::{EngineStore, Group, Identity, Node, NodeConfig, PeerHandler, Roster};
+use aryavarth_replication::{
+    EngineStore, Group, Identity, Node, NodeConfig, PeerHandler, Roster, Timing,
+};
 use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId, Sharding, Topology};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -39,11 +41,13 @@ use crate::clock::shared_clock::SharedClock;
 use crate::clock::time_marks::TimeMarks;
 use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
+use crate::health::packet_loss::PacketLossWatcher;
 use crate::heartbeat::last_seen::LastSeen;
+use crate::heartbeat::relay::Relayed;
 use crate::heartbeat::sender::HeartbeatSender;
 use crate::leadership::failed_transfers::FailedTransfers;
 use crate::leadership::takeover::{LeaderWatcher, TimeMarkKeeper};
-use crate::leadership::transfer::{self, ClockWatcher};
+use crate::leadership::transfer::{self, FitnessWatcher};
 use crate::membership::accidental_cluster::AccidentalClusterDetector;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::membership::saved_topology;
@@ -96,6 +100,8 @@ pub struct Member {
     pub(crate) leaving: AtomicBool,
     /// Whether replicas here have stopped because the disk is full.
     pub(crate) is_disk_full: AtomicBool,
+    /// Whether the large packets of this node are lost.
+    pub(crate) loses_large_packets: AtomicBool,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: parking_lot::Mutex<Option<String>>,
     pub(crate) disk_speed: Arc<DiskSpeed>,
@@ -124,6 +130,7 @@ pub struct Member {
 /// What a node knows of its cluster.
 #[derive(Default)]
 pub(crate) struct Known {
+    pub timing: Timing,
     pub topology: Option<Arc<Topology>>,
     /// When this node learned of each node.
     pub noted: BTreeMap<NodeId, Instant>,
@@ -134,6 +141,8 @@ pub(crate) struct Known {
     /// reachable.
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
+    /// Heartbeats that reach only other voters of the meta group.
+    pub relayed: Relayed,
     /// When a voter of the meta group last answered.
     pub answered: Option<Instant>,
     /// Shards without a leader, and since when.
@@ -242,8 +251,9 @@ impl Member {
         let meta_group = node.group(META_GROUP).ok();
         let meta_term_at_start = meta_group.map_or(0, |it| it.status().leadership.term.0);
         let run = options.home.draw();
-        let shared_clock = Arc::new(SharedClock::new(context.store.clone()));
-        let clocks = TimeMarks::new(context.store.clone(), Arc::clone(&context.shards));
+        let shared_clock = Arc::new(SharedClock::new(context.store.clone(), options.timing));
+        let clocks =
+            TimeMarks::new(context.store.clone(), Arc::clone(&context.shards), options.timing);
         let member = Arc::new(Member {
             context,
             identity,
@@ -251,7 +261,7 @@ impl Member {
             data: store,
             identity_file: Mutex::new(identity_file),
             version_file,
-            known: Mutex::default(),
+            known: Mutex::new(Known { timing: options.timing, ..Known::default() }),
             replica_changes: tokio::sync::Mutex::default(),
             split: Notify::new(),
             behind: AtomicUsize::default(),
@@ -259,6 +269,7 @@ impl Member {
             changing: Arc::default(),
             leaving: AtomicBool::new(false),
             is_disk_full: AtomicBool::new(false),
+            loses_large_packets: AtomicBool::new(false),
             backup_problem: parking_lot::Mutex::default(),
             disk_speed,
             failed_transfers: FailedTransfers::default(),
@@ -299,7 +310,8 @@ impl Member {
         spawn(LogPurger::new(self).run());
         spawn(LogPositionSaver::new(self).run());
         spawn(TimeMarkKeeper::new(self).run());
-        spawn(ClockWatcher::new(self).run());
+        spawn(FitnessWatcher::new(self).run());
+        spawn(PacketLossWatcher::new(self).run());
         spawn(Scrubber::new(self).run());
         spawn(Repairer::new(self).run());
         spawn(Quarantiner::new(self).run());
@@ -331,6 +343,10 @@ impl Member {
 
     pub fn id(&self) -> NodeId {
         self.identity.node
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.context.options.timing
     }
 
     pub(crate) fn known(&self) -> MutexGuard<'_, Known> {

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_replication::send_join_request;
+use aryavarth_replication::{Timeout, send_join_request};
 use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
@@ -34,7 +34,7 @@ use crate::{ClusterOptions, Host, LocalShards, Start, Views};
 /// Most threads for replication and other work between nodes.
 const MAX_THREADS: usize = 2;
 /// Timeout when asking another process which node it is.
-const GREETING: Duration = Duration::from_millis(500);
+const GREETING: Timeout = Timeout::from_secs(3);
 
 /// What all parts of a node share.
 #[derive(Clone)]

@@ -32,7 +32,7 @@ pub struct ClusterOptions {
     pub secret: Secret,
     /// Certificates for connections between nodes; `None` without TLS.
     pub tls: Option<Tls>,
-    /// Raft timeouts.
+    /// The timeouts between nodes.
     pub timing: Timing,
     /// The cluster version of this release. Tests give other ones.
     pub newest_version: ClusterVersion,
@@ -106,7 +106,7 @@ impl ClusterOptions {
             zone: config.zone.clone(),
             secret: Secret::new(secret),
             tls,
-            timing: Timing::default(),
+            timing: Timing::scaled_to(config.cluster_timeout.0),
             newest_version: ClusterVersion::NEWEST,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,

@@ -4,8 +4,9 @@
 //!  time, proposals, requests, answers, finished syncs ─▶ Raft ─▶ writes, requests, answers
 //! ```
 //!
-//! The algorithm is that of Ongaro's thesis, *Consensus: Bridging Theory and Practice* (2014), with
-//! pre-votes (§9.6), leases (§6.4.1), joint consensus (§4.3) and leadership transfers (§3.10).
+//! [raft-rs](https://github.com/tikv/raft-rs) decides who is elected, which entries a log keeps, what
+//! is committed, and how members change. This crate adds all that depends on time: timeouts, and the
+//! leases of Ongaro's thesis, *Consensus: Bridging Theory and Practice* (2014), §6.4.1.
 //!
 //! A [`Raft`] knows only the terms and the configurations in its log. The caller keeps the entries:
 //! it stores them when it gets a [`Write`], and reads them for a [`Delivery`].
@@ -13,11 +14,14 @@
 //! | file | content |
 //! |---|---|
 //! | `raft.rs` | [`Raft`]: its state, and the inputs that all roles share |
-//! | `election.rs` | pre-votes, votes, and the promise on which leases rely |
-//! | `follower.rs` | stores the entries and snapshots of the leader |
-//! | `leader.rs` | proposals, heartbeats, commits, reads |
-//! | `transfer.rs` | another voter becomes the leader |
-//! | `progress.rs` | what the leader knows of one follower, and what it sends next |
+//! | `requests.rs` | checks the requests of other nodes, and passes them to raft-rs |
+//! | `advance.rs` | turns the decisions of raft-rs into writes and requests |
+//! | `leader.rs` | proposals, heartbeats, reads, transfers, stepping down |
+//! | `deliveries.rs` | entries and snapshots on their way to followers, and the answers |
+//! | `library/` | raft-rs in our types; no other file names it |
+//! | `election_timer.rs` | when a node campaigns, and the promise on which leases rely |
+//! | `followers.rs` | when each follower has answered, and what is in flight to it |
+//! | `outputs.rs` | what the caller must do next, and which writes are durable |
 //! | `log.rs` | the terms and configurations in the log |
 //! | `membership.rs` | voters and learners; majorities |
 //! | `protocol.rs` | requests, answers and writes |
@@ -27,6 +31,8 @@
 //! - It performs the writes in order. After a crash, the disk has a prefix of them.
 //! - Its clock never goes back, and the rates of two clocks differ by at most a tenth.
 //! - It passes an answer only together with the [`Ticket`] of its request.
+//! - It ends each request for a [`Delivery`] with an answer; after a timeout, with
+//!   [`Answer::Refused`].
 //!
 //! The network may lose, delay, reorder and duplicate requests and answers.
 
@@ -43,30 +49,33 @@ macro_rules! planted {
     }};
 }
 
-mod election;
-mod follower;
+mod advance;
+mod deliveries;
+mod election_timer;
+mod followers;
 mod leader;
+mod library;
 mod log;
 mod membership;
-mod progress;
+mod outputs;
 mod protocol;
 mod raft;
+mod requests;
 #[cfg(test)]
 mod seeds;
 #[cfg(test)]
 mod tests;
-mod transfer;
 
-pub use leader::Read;
+pub use deliveries::Delivery;
+pub use election_timer::Timeouts;
+pub use leader::{OnTimeout, Read};
 pub use log::Log;
 pub use membership::{Change, Membership};
-pub use progress::{Delivery, Progress};
 pub use protocol::{
     Answer, Ballot, Body, Choice, Entry, Outgoing, Output, Payload, Reply, Request, Ticket, Time,
     Vote, Write, WriteCount,
 };
-pub use raft::{Raft, Role, Stored, Timeouts};
-pub use transfer::OnTimeout;
+pub use raft::{Raft, Role, Stored};
 
 /// Why a call was refused. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,6 +4,12 @@
 //!            purged                                    last
 //!  … gone ─────┤├── term 3 ──┤├── term 5 ──┤├── term 6 ──┤      the first index is 0
 //! ```
+//!
+//! # Invariants
+//! Each change asserts them, before it reaches the disk.
+//! - Indexes rise without gaps, and terms never fall.
+//! - Only an entry of the log is committed, and the commit position never goes back.
+//! - No committed entry is truncated, and only committed entries are purged.
 
 use std::sync::Arc;
 
@@ -24,6 +30,7 @@ pub(crate) fn before(index: EntryIndex) -> Option<EntryIndex> {
 #[derive(Clone, Debug)]
 pub struct Log {
     purged: Option<EntryId>,
+    committed: Option<EntryId>,
     last: Option<EntryId>,
     /// The first entry of each term. The first of them may be purged.
     terms: Vec<EntryId>,
@@ -39,6 +46,7 @@ impl Log {
         let (id, members) = config.unzip();
         Log {
             purged,
+            committed: purged,
             last: purged,
             terms: purged.into_iter().collect(),
             committed_config: (id, members.unwrap_or_default()),
@@ -48,6 +56,8 @@ impl Log {
 
     /// Adds the entries up to `last`, which all have its term.
     pub fn extend_to(&mut self, last: EntryId) {
+        let follows = last.index >= self.end() && Some(last) > self.last;
+        assert!(follows, "entry {last} cannot follow {:?}", self.last);
         if self.last.is_none_or(|before| before.term != last.term) {
             self.terms.push(EntryId { term: last.term, index: self.end() });
         }
@@ -56,7 +66,12 @@ impl Log {
 
     /// Adds the configuration of an entry after all entries with known configurations.
     pub fn add_config(&mut self, id: EntryId, members: Arc<Membership>) {
-        self.configs.push((id, members));
+        if id == EntryId::new(0, 0) {
+            // All members begin with the same entry.
+            self.committed_config = (Some(id), members);
+        } else {
+            self.configs.push((id, members));
+        }
     }
 
     pub fn purged(&self) -> Option<EntryId> {
@@ -81,23 +96,31 @@ impl Log {
     /// The id of an entry in the log, or of the newest purged one.
     pub(crate) fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
         let is_known = index < self.end() && self.purged.is_none_or(|it| it.index <= index);
-        let term = self.first_of_term(index).filter(|_| is_known)?.term;
+        let term = self.terms.iter().rfind(|first| first.index <= index).filter(|_| is_known)?.term;
         Some(EntryId { term, index })
     }
 
-    /// The oldest known entry with the same term as the entry at `index`.
-    pub(crate) fn first_of_term(&self, index: EntryIndex) -> Option<EntryId> {
-        self.terms.iter().rev().find(|first| first.index <= index).copied()
+    /// Whether the log has this entry of a leader, or has purged it.
+    pub(crate) fn has(&self, id: EntryId) -> bool {
+        id.index < self.start() || self.id_at(id.index) == Some(id)
     }
 
-    /// The newest configuration, committed or not.
+    /// The committed entry that differs from this entry of a leader.
+    pub(crate) fn contradicted_by(&self, theirs: EntryId) -> Option<EntryId> {
+        self.committed.filter(|committed| theirs.index <= committed.index)?;
+        match self.id_at(theirs.index) {
+            Some(own) => (own != theirs).then_some(own),
+            None => self.purged.filter(|purged| purged.term < theirs.term),
+        }
+    }
+
+    pub(crate) fn committed(&self) -> Option<EntryId> {
+        self.committed
+    }
+
+    /// The newest configuration that is known to be committed.
     pub fn members(&self) -> &Arc<Membership> {
-        self.configs.last().map_or(&self.committed_config.1, |(_, members)| members)
-    }
-
-    /// The newest committed configuration and all later ones.
-    pub(crate) fn recent_members(&self) -> impl Iterator<Item = &Arc<Membership>> {
-        [&self.committed_config.1].into_iter().chain(self.configs.iter().map(|config| &config.1))
+        &self.committed_config.1
     }
 
     /// The entry of the newest configuration that is known to be committed.
@@ -105,25 +128,37 @@ impl Log {
         self.committed_config.0
     }
 
-    pub fn has_uncommitted_config(&self) -> bool {
-        !self.configs.is_empty()
+    /// The entry of the configuration that counts next.
+    pub(crate) fn next_config(&self) -> Option<EntryId> {
+        self.configs.first().map(|(id, _)| *id)
     }
 
-    pub(crate) fn commit(&mut self, up_to: EntryIndex) {
-        let count = self.configs.partition_point(|(id, _)| id.index <= up_to);
+    /// The entry of the second newest configuration. It is committed, or no leader would have
+    /// appended the newest one.
+    pub(crate) fn proven_committed(&self) -> Option<EntryId> {
+        self.configs.iter().nth_back(1).map(|(id, _)| *id)
+    }
+
+    pub(crate) fn commit(&mut self, up_to: EntryId) {
+        assert_eq!(self.id_at(up_to.index), Some(up_to), "the log lacks a committed entry");
+        assert!(Some(up_to) >= self.committed, "the commit position goes back to {up_to}");
+        self.committed = Some(up_to);
+        let count = self.configs.partition_point(|(id, _)| *id <= up_to);
         if let Some((id, members)) = self.configs.drain(..count).next_back() {
             self.committed_config = (Some(id), members);
         }
     }
 
-    /// Removes the entries from `index` on. None of them may be committed.
+    /// Removes the entries from `index` on.
     pub(crate) fn truncate(&mut self, index: EntryIndex) {
+        assert!(index >= after(self.committed), "the committed entry {} is truncated", index.0);
         self.last = before(index).and_then(|last| self.id_at(last));
         self.terms.retain(|first| first.index < index);
         self.configs.retain(|(id, _)| id.index < index);
     }
 
     pub(crate) fn purge(&mut self, up_to: EntryId) {
+        assert!(Some(up_to) <= self.committed, "the uncommitted entry {up_to} is purged");
         self.purged = Some(up_to);
         self.terms.retain(|first| first.term >= up_to.term);
     }
@@ -148,9 +183,28 @@ mod tests {
         log.truncate(EntryIndex(5));
         log.extend_to(EntryId::new(5, 7));
         assert_eq!(terms(&log), [0, 1, 1, 3, 3, 5, 5, 5]);
+        log.commit(EntryId::new(3, 4));
         log.purge(EntryId::new(3, 4));
         assert_eq!(terms(&log), [0, 0, 0, 0, 3, 5, 5, 5]);
         log.truncate(EntryIndex(5));
         assert_eq!(log.last(), log.purged());
+    }
+
+    #[test]
+    fn a_change_that_breaks_an_invariant_panics() {
+        let changes: [fn(&mut Log); 6] = [
+            |log| log.extend_to(EntryId::new(1, 6)),
+            |log| log.extend_to(EntryId::new(3, 5)),
+            |log| log.commit(EntryId::new(3, 4)),
+            |log| log.commit(EntryId::new(2, 2)),
+            |log| log.truncate(EntryIndex(3)),
+            |log| log.purge(EntryId::new(2, 4)),
+        ];
+        for change in changes {
+            let mut log = Log::new(None, None);
+            log.extend_to(EntryId::new(2, 5));
+            log.commit(EntryId::new(2, 3));
+            assert!(std::panic::catch_unwind(move || change(&mut log)).is_err());
+        }
     }
 }

@@ -15,7 +15,7 @@ pub struct Membership {
     voters: Vec<BTreeSet<NodeId>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A node that is a member already keeps its address and its vote.
     AddLearner(NodeId, String),
@@ -34,6 +34,9 @@ impl Membership {
     ) -> Result<Membership, Error> {
         if voters.is_empty() || voters.iter().any(BTreeSet::is_empty) {
             return Err(Error::Change("a group needs at least one voter"));
+        }
+        if voters.len() > 2 || addresses.contains_key(&NodeId(0)) {
+            return Err(Error::Change("a group has at most two sets of voters, and no node 0"));
         }
         if !voters.iter().flatten().all(|voter| addresses.contains_key(voter)) {
             return Err(Error::Change("a new voter must be a learner first"));
@@ -84,6 +87,9 @@ impl Membership {
     pub fn changed(&self, change: &Change) -> Result<Membership, Error> {
         let Membership { mut addresses, mut voters } = self.clone();
         match change {
+            _ if self.goal().is_some_and(|goal| *change != Change::Voters(goal.clone())) => {
+                return Err(Error::Change("the running change of voters must be finished first"));
+            }
             Change::AddLearner(node, address) => {
                 addresses.entry(*node).or_insert_with(|| address.clone());
             }
@@ -113,10 +119,6 @@ impl Membership {
             values().filter(has_majority).max()
         };
         self.voters.iter().map(of_set).min().flatten()
-    }
-
-    pub(crate) fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        self.reached(|node| nodes.contains(&node).then_some(())).is_some()
     }
 }
 
@@ -150,6 +152,8 @@ mod tests {
         let joint = group(&[&[1, 2]], &[1, 2, 3, 4]).changed(&change).unwrap();
         assert_eq!(joint, group(&[&[1, 2], &[2, 3]], &[1, 2, 3, 4]));
         assert_eq!(joint.changed(&change).unwrap(), group(&[&[2, 3]], &[2, 3, 4]));
+        assert!(joint.changed(&Change::Voters(set(&[1, 2]))).is_err());
+        assert!(joint.changed(&Change::RemoveLearner(NodeId(4))).is_err());
     }
 
     #[test]

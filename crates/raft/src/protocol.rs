@@ -4,7 +4,7 @@ use std::ops::Add;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{EntryId, EntryIndex, Term};
+use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
 use crate::membership::Membership;
@@ -70,7 +70,7 @@ pub enum Payload<D> {
     /// The first entry of a leader.
     Blank,
     Data(D),
-    /// A configuration. It counts as soon as it is in the log.
+    /// A configuration. It counts once it is committed; the first one of a group counts at once.
     Members(Arc<Membership>),
 }
 
@@ -79,13 +79,16 @@ pub struct Request<D> {
     pub from: NodeId,
     /// The term of the sender; in a pre-vote, the term that the sender would begin.
     pub term: Term,
+    /// The length of the sender's lease. Nodes differ in it while an operator changes it.
+    pub lease: Duration,
     pub body: Body<D>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<D> {
-    /// Asks for a vote. `last` is the candidate's last entry.
-    Vote { ballot: Ballot, last: Option<EntryId> },
+    /// Asks for a vote. `last` is the candidate's last entry. `committed` spreads the commit of a
+    /// configuration whose leader has failed.
+    Vote { ballot: Ballot, last: Option<EntryId>, committed: Option<EntryId> },
     /// The entries after `previous`, without gaps. Answered once they are durable.
     Append { previous: Option<EntryId>, entries: Vec<Entry<D>>, committed: Option<EntryId> },
     /// Renews the lease. `matched` is the last entry that the follower has acknowledged.
@@ -106,12 +109,16 @@ pub enum Ballot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Accepted,
-    /// The receiver does not vote for the sender, or cannot take the request now. The caller also
-    /// passes this answer for a request that has failed.
+    /// The receiver cannot take the request now. The caller also passes this answer for a request
+    /// that has failed.
     Refused,
+    /// The receiver has voted for another node, or has a newer log.
+    VoteDenied {
+        committed: Option<EntryId>,
+    },
     /// The receiver lacks the entry that the request names. Its log may match up to `retry_after`.
     Mismatch {
-        retry_after: Option<EntryIndex>,
+        retry_after: Option<EntryId>,
     },
     /// The receiver has all entries up to the base of a snapshot.
     Installed(EntryId),
@@ -147,8 +154,11 @@ pub(crate) enum Subject {
         previous: Option<EntryId>,
         last: Option<EntryId>,
         matched: Option<EntryId>,
+        committed: Option<EntryId>,
     },
-    Heartbeat,
+    Heartbeat {
+        committed: Option<EntryId>,
+    },
     Snapshot,
     TakeOver,
 }
@@ -170,11 +180,16 @@ pub enum Output<D> {
         follower: NodeId,
         entry: EntryId,
     },
+    /// Warn the operator: this node has stepped down, because its heartbeats reached a majority and
+    /// its entries did not.
+    CannotCommit,
 }
 
 #[derive(Clone, Debug)]
 pub enum Write<D> {
-    Vote(Vote),
+    /// Saves the vote and the length of the leader's lease, and with them the position of the last
+    /// [`Write::Commit`].
+    Vote(Vote, Duration),
     Append(Vec<Entry<D>>),
     /// Removes all entries after this one.
     TruncateAfter(Option<EntryId>),

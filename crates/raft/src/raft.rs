@@ -6,49 +6,30 @@
 //!      └──────────── a later term, or the leader of this one ┴── also: no majority answers ──┘
 //! ```
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex, Term};
 use aryavarth_topology::NodeId;
 
-use crate::election::{Election, Tally};
+use crate::Error;
+use crate::election_timer::{ElectionTimer, Timeouts};
 use crate::leader::Leader;
-use crate::log::{Log, after};
+use crate::library::{Library, MAX_NUMBER};
+use crate::log::Log;
 use crate::membership::Membership;
+use crate::outputs::Outputs;
 use crate::protocol::{
-    Answer, Body, Choice, Entry, Outgoing, Output, Payload, Reply, Request, RequestNumber, Subject,
-    Ticket, Time, Vote, Write, WriteCount,
+    Answer, Ballot, Choice, Entry, Output, Payload, Subject, Ticket, Time, Vote, Write, WriteCount,
 };
-
-#[derive(Clone, Debug)]
-pub struct Timeouts {
-    /// How long a follower votes for no other node after a request of its leader.
-    pub lease: Duration,
-    /// After the lease, a voter waits for a random time in this range before it campaigns.
-    pub election: Range<Duration>,
-    /// If set, voters campaign in the order of their ids instead, this far apart.
-    pub turn: Option<Duration>,
-}
-
-impl Timeouts {
-    /// The lease as the leader counts it: shorter, because the rates of clocks may differ by a
-    /// tenth.
-    pub fn trusted_lease(&self) -> Duration {
-        self.lease * 9 / 10
-    }
-
-    /// How long a node may take to become the leader in a transfer.
-    pub fn transfer(&self) -> Duration {
-        self.election.start
-    }
-}
+use crate::requests::is_plausible;
 
 /// What a member finds on its disk.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub vote: Vote,
+    /// The lease that was saved with the vote.
+    pub leader_lease: Duration,
     pub log: Log,
     pub committed: Option<EntryId>,
     pub applied: Option<EntryId>,
@@ -63,71 +44,73 @@ pub enum Role {
     Leader,
 }
 
-pub(crate) enum RoleState {
-    Follower,
-    /// Counts the votes of the current term.
-    Candidate(Tally),
-    Leader(Box<Leader>),
-}
-
-/// Counts of issued, syncing and durable writes.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Writes {
-    pub issued: WriteCount,
-    /// Up to here, the caller was asked for a sync.
-    syncing: WriteCount,
-    pub synced: WriteCount,
-    /// The write of the current vote.
-    pub vote: WriteCount,
-}
-
 pub struct Raft<D> {
-    pub(crate) node: NodeId,
+    pub(crate) library: Library,
     pub(crate) timeouts: Timeouts,
     pub(crate) now: Time,
     last_tick: Time,
+    /// The vote that was written last.
     pub(crate) vote: Vote,
-    pub(crate) role: RoleState,
-    pub(crate) election: Election,
-    pub(crate) log: Log,
-    pub(crate) committed: Option<EntryId>,
-    /// The newest entry that any leader has reported as committed. The log may lack it.
-    pub(crate) reported: Option<EntryId>,
+    pub(crate) timer: ElectionTimer,
+    /// Present while this node leads.
+    pub(crate) leading: Option<Box<Leader>>,
     pub(crate) applied: Option<EntryId>,
     /// While a snapshot replaces the log, the log must not change.
     pub(crate) is_installing: bool,
-    pub(crate) writes: Writes,
-    pub(crate) next_request: RequestNumber,
-    pub(crate) outputs: Vec<Output<D>>,
+    pub(crate) outputs: Outputs<D>,
 }
 
 impl<D: Clone> Raft<D> {
     /// Starts as a follower, also after it has led: it may have lost entries that it had sent, and
     /// must not use their ids again. `seed` is for the election timeouts.
     pub fn new(node: NodeId, timeouts: Timeouts, stored: Stored, now: Time, seed: u64) -> Raft<D> {
-        let Stored { vote, log, committed, applied } = stored;
-        // What was read from the disk may not be synced yet.
-        let recovered = WriteCount(1);
+        let Stored { mut vote, leader_lease, mut log, committed, applied } = stored;
+        if let Some(last) = log.last().filter(|last| last.term > vote.term) {
+            vote = Vote { term: last.term, choice: Choice::Open };
+        }
+        if let Some(applied) = applied.and_then(|applied| log.id_at(applied.index)) {
+            log.commit(applied);
+        }
         let mut raft = Raft {
-            node,
+            library: Library::new(node, vote, log),
+            timer: ElectionTimer::new(node, timeouts.clone(), leader_lease, seed),
             timeouts,
             now,
             last_tick: now,
             vote,
-            role: RoleState::Follower,
-            election: Election::new(seed),
-            log,
-            committed: None,
-            reported: None,
+            leading: None,
             applied,
             is_installing: false,
-            writes: Writes { issued: recovered, vote: recovered, ..Writes::default() },
-            next_request: RequestNumber::default(),
-            outputs: Vec::new(),
+            outputs: Outputs::new(),
         };
-        raft.commit(committed.max(applied));
-        raft.start_elections();
+        raft.library.learn_commit(committed);
+        raft.advance();
+        match raft.leader().filter(|_| !planted!(PromiseForgotten)) {
+            // The last promise is not on the disk, so a full one is assumed.
+            Some(leader) => raft.promise(leader),
+            None if raft.members().is_only_voter(node) => raft.begin_election(Ballot::PreVote),
+            None => raft.timer.postpone(now),
+        }
         raft
+    }
+
+    /// Creates a new group, and campaigns. Call this on any one member, or on several with the same
+    /// members.
+    ///
+    /// # Errors
+    /// [`Error::Change`].
+    pub fn initialize(&mut self, members: Membership) -> Result<(), Error> {
+        if self.log().last().is_some() || self.vote != Vote::default() {
+            return Err(Error::Change("the group exists already"));
+        }
+        if !members.is_voter(self.node()) {
+            return Err(Error::Change("this node is not a voter"));
+        }
+        let payload = Payload::Members(Arc::new(members));
+        self.append(vec![Entry { id: EntryId::new(0, 0), payload }]);
+        self.library = Library::new(self.node(), self.vote, self.log().clone());
+        self.begin_election(Ballot::PreVote);
+        Ok(())
     }
 
     /// Sets the time of the following calls.
@@ -137,11 +120,7 @@ impl<D: Clone> Raft<D> {
 
     /// Takes what the caller must do after the calls so far.
     pub fn outputs(&mut self) -> impl Iterator<Item = Output<D>> {
-        if self.writes.syncing < self.writes.issued {
-            self.writes.syncing = self.writes.issued;
-            self.outputs.push(Output::Write(Write::Sync(self.writes.issued)));
-        }
-        self.outputs.drain(..)
+        self.outputs.take()
     }
 
     /// Acts on timeouts, and sends commit updates. Call it at each [`deadline`](Raft::deadline), and
@@ -150,87 +129,103 @@ impl<D: Clone> Raft<D> {
         // If this process was stalled, silence says nothing about the other nodes.
         let was_stalled = self.now > self.last_tick + self.timeouts.lease;
         self.last_tick = self.now;
-        match &mut self.role {
-            RoleState::Leader(leader) => {
+        match &mut self.leading {
+            Some(leader) => {
                 if was_stalled {
                     leader.listening_since = self.now;
                 }
                 self.tick_as_leader();
             }
-            _ if was_stalled => self.postpone_campaign(),
-            _ if self.now >= self.election.campaign_at => self.campaign(),
-            _ => {}
+            None if was_stalled => self.timer.postpone(self.now),
+            None if self.now >= self.timer.campaign_at => self.campaign(),
+            None => {}
         }
     }
 
     /// When a timeout ends.
     pub fn deadline(&self) -> Time {
-        match &self.role {
-            RoleState::Leader(leader) => {
-                leader.transfer.as_ref().map_or(Time::NEVER, |it| it.deadline)
-            }
-            _ => self.election.campaign_at,
+        self.leading.as_ref().map_or(self.timer.campaign_at, |leader| leader.deadline())
+    }
+
+    /// Starts an election, unless this node leads or has a leader.
+    pub fn campaign(&mut self) {
+        let is_led = self.leading.is_some() || self.timer.promised_to(self.now).is_some();
+        // While its vote waits for a slow disk, an election is running already.
+        if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
+            self.timer.postpone(self.now);
+        } else {
+            self.begin_election(Ballot::PreVote);
         }
     }
 
-    /// Processes the request of another node.
-    pub fn receive(&mut self, Request { from, term, body }: Request<D>) -> Reply {
-        let is_append = matches!(body, Body::Append { .. });
-        let answer = match body {
-            Body::Vote { ballot, last } => self.answer_vote_request(from, term, ballot, last),
-            Body::Append { previous, entries, committed } => self
-                .follow(from, term)
-                .map_or_else(|refusal| refusal, |()| self.store(previous, entries, committed)),
-            Body::Heartbeat { matched, committed } => self
-                .follow(from, term)
-                .map_or_else(|refusal| refusal, |()| self.store(matched, Vec::new(), committed)),
-            Body::TakeOver => self.take_over(from, term),
-        };
-        // A heartbeat does not wait for entries: a slow disk must not end the leader's lease.
-        let after = match answer {
-            Answer::Accepted if is_append && !planted!(AckBeforeSync) => self.writes.issued,
-            _ if planted!(VoteBeforeSync) => self.writes.synced,
-            _ => self.writes.vote,
-        };
-        Reply { answer, after }
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.is_installing
+            && self.members().is_voter(self.node())
+            && self.library.durable() == self.log().last()
     }
 
-    /// Processes the answer to a request of this node. Any request except a snapshot may stay
-    /// without an answer.
+    pub(crate) fn begin_election(&mut self, ballot: Ballot) {
+        self.timer.postpone(self.now);
+        self.library.campaign(ballot);
+        self.advance();
+    }
+
+    /// Processes the answer to a request of this node.
     pub fn answered(&mut self, ticket: Ticket, answer: Answer) {
-        match ticket.subject {
-            Subject::Vote(ballot) => self.count_vote(ticket, ballot, answer),
+        let answer = match answer {
+            Answer::Outdated(term) if term.0 > MAX_NUMBER => Answer::Refused,
+            Answer::VoteDenied { committed: Some(id) }
+            | Answer::Mismatch { retry_after: Some(id) }
+                if !is_plausible(id) =>
+            {
+                Answer::Refused
+            }
+            _ => answer,
+        };
+        match (ticket.subject, answer) {
+            _ if !self.members().addresses().contains_key(&ticket.to) => {}
+            (_, Answer::Outdated(term)) if term > self.vote.term => self.library.step_down(term),
+            // raft-rs would count it for the next pre-vote.
+            (Subject::Vote(Ballot::PreVote), _) if ticket.term <= self.vote.term => {}
+            (Subject::Vote(_), _) => self.library.answered(ticket, answer),
             _ => self.note_answer(ticket, answer),
         }
+        self.advance();
+        self.continue_leading();
     }
 
     /// The writes before this [`Write::Sync`] are durable.
     pub fn synced(&mut self, count: WriteCount) {
-        let before = self.writes.synced;
-        self.writes.synced = before.max(count);
-        if before < self.writes.vote && self.writes.vote <= count {
-            self.vote_synced();
+        let was_vote_durable = self.outputs.is_vote_durable();
+        self.outputs.synced = self.outputs.synced.max(count);
+        self.library.synced(count);
+        let has_voted = matches!(self.vote.choice, Choice::Candidate(_));
+        if has_voted && !was_vote_durable && self.outputs.is_vote_durable() {
+            // The election begins only now.
+            self.timer.postpone(self.now);
+            self.library.count_own_vote();
         }
-        self.entries_synced();
+        self.advance();
+        self.continue_leading();
     }
 
     /// The entries up to `index` are applied.
     pub fn applied(&mut self, index: EntryIndex) {
-        self.applied = self.applied.max(self.log.id_at(index));
-        self.update_readers();
+        self.applied = self.applied.max(self.log().id_at(index));
+        self.continue_leading();
     }
 
     /// Removes the applied entries up to `index`. Followers that need them are sent a snapshot.
     pub fn purge(&mut self, index: EntryIndex) {
-        let up_to = self.applied.and_then(|applied| self.log.id_at(applied.index.min(index)));
-        if let Some(up_to) = up_to.filter(|up_to| Some(*up_to) > self.log.purged()) {
-            self.log.purge(up_to);
-            self.write(Write::Purge(up_to));
+        let up_to = self.applied.and_then(|applied| self.log().id_at(applied.index.min(index)));
+        if let Some(up_to) = up_to.filter(|up_to| Some(*up_to) > self.log().purged()) {
+            self.library.log_mut().purge(up_to);
+            self.outputs.write(Write::Purge(up_to));
         }
     }
 
     pub fn node(&self) -> NodeId {
-        self.node
+        self.library.node()
     }
 
     pub fn term(&self) -> Term {
@@ -238,39 +233,42 @@ impl<D: Clone> Raft<D> {
     }
 
     pub fn role(&self) -> Role {
-        match self.role {
-            RoleState::Leader(_) => Role::Leader,
-            RoleState::Candidate(_) => Role::Candidate,
-            RoleState::Follower if self.members().is_voter(self.node) => Role::Follower,
-            RoleState::Follower => Role::Learner,
-        }
+        self.library.role()
     }
 
     /// The leader of the current term. If that is another node, it may have resigned since.
     pub fn leader(&self) -> Option<NodeId> {
-        match (self.vote.choice, &self.role) {
-            (_, RoleState::Leader(_)) => Some(self.node),
-            (Choice::Leader(leader), _) if leader != self.node => Some(leader),
-            _ => None,
-        }
+        let Choice::Leader(leader) = self.vote.choice else { return None };
+        (leader != self.node() || self.leading.is_some()).then_some(leader)
+    }
+
+    /// Whether the [leader](Raft::leader) has sent nothing for three leases.
+    pub fn misses_leader(&self) -> bool {
+        self.timer.misses_leader(self.now)
     }
 
     /// Whether this voter has led the current term, and knows no later one. Others may still take it
     /// for the leader.
     pub fn has_resigned(&self) -> bool {
-        self.vote.choice == Choice::Leader(self.node) && self.role() == Role::Follower
+        self.vote.choice == Choice::Leader(self.node()) && self.role() == Role::Follower
     }
 
     pub fn log(&self) -> &Log {
-        &self.log
+        self.library.log()
     }
 
+    /// The configuration that counts: the newest one that is known to be committed.
     pub fn members(&self) -> &Arc<Membership> {
-        self.log.members()
+        self.log().members()
     }
 
     pub fn last_committed(&self) -> Option<EntryId> {
-        self.committed
+        self.log().committed()
+    }
+
+    /// Whether the log has this entry, and it is known to be committed.
+    pub fn is_committed(&self, id: EntryId) -> bool {
+        Some(id) <= self.last_committed() && self.log().id_at(id.index) == Some(id)
     }
 
     pub fn last_applied(&self) -> Option<EntryId> {
@@ -279,54 +277,10 @@ impl<D: Clone> Raft<D> {
 
     /// All writes so far.
     pub fn written(&self) -> WriteCount {
-        self.writes.issued
+        self.outputs.written
     }
 
     pub fn is_synced(&self, count: WriteCount) -> bool {
-        count <= self.writes.synced
-    }
-
-    pub(crate) fn write(&mut self, write: Write<D>) {
-        self.writes.issued.0 += 1;
-        self.outputs.push(Output::Write(write));
-    }
-
-    pub(crate) fn save_vote(&mut self, vote: Vote) {
-        if vote != self.vote {
-            self.vote = vote;
-            self.write(Write::Vote(vote));
-            self.writes.vote = self.writes.issued;
-        }
-    }
-
-    /// Appends entries that follow the last one.
-    pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
-        for entry in &entries {
-            self.log.extend_to(entry.id);
-            if let Payload::Members(members) = &entry.payload {
-                self.log.add_config(entry.id, Arc::clone(members));
-            }
-        }
-        self.write(Write::Append(entries));
-    }
-
-    pub(crate) fn commit(&mut self, up_to: Option<EntryId>) {
-        if let Some(up_to) = up_to.filter(|up_to| up_to.index >= after(self.committed)) {
-            self.committed = Some(up_to);
-            self.log.commit(up_to.index);
-            self.outputs.push(Output::Write(Write::Commit(up_to)));
-        }
-    }
-
-    pub(crate) fn ticket(&mut self, to: NodeId, term: Term, subject: Subject) -> Ticket {
-        let number = self.next_request;
-        self.next_request.0 += 1;
-        Ticket { to, term, sent: self.now, number, subject }
-    }
-
-    pub(crate) fn send(&mut self, to: NodeId, term: Term, subject: Subject, body: Body<D>) {
-        let ticket = self.ticket(to, term, subject);
-        let request = Request { from: self.node, term, body };
-        self.outputs.push(Output::Send(Outgoing { ticket, request }));
+        count <= self.outputs.synced
     }
 }

@@ -27,7 +27,8 @@ fn restarted(choice: Choice) -> Raft<()> {
     log.extend_to(first);
     log.extend_to(last);
     let vote = Vote { term: Term(1), choice };
-    let stored = Stored { vote, log, committed: Some(last), applied: Some(last) };
+    let stored =
+        Stored { vote, leader_lease: LEASE, log, committed: Some(last), applied: Some(last) };
     let timeouts = Timeouts { lease: LEASE, election: LEASE / 2..LEASE, turn: None };
     let mut raft = Raft::new(NodeId(1), timeouts, stored, Time::default(), 0);
     raft.synced(raft.written());
@@ -63,13 +64,17 @@ fn wait(raft: &mut Raft<()>, leases: u32) {
     }
 }
 
-/// Makes node 2 acknowledge the leader's first entry, which commits it.
-fn commit_blank(raft: &mut Raft<()>) {
+/// Makes node 2 acknowledge the leader's next entry, and applies it.
+fn commit(raft: &mut Raft<()>, id: EntryId) {
     raft.synced(raft.written());
     let delivery = raft.deliveries().next().unwrap();
-    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::Blank };
-    let sent = raft.send_entries(&delivery, vec![blank]).unwrap();
+    let sent = raft.send_entries(&delivery, vec![Entry { id, payload: Payload::Blank }]).unwrap();
     raft.answered(sent.ticket, Answer::Accepted);
+    raft.applied(id.index);
+}
+
+fn commit_blank(raft: &mut Raft<()>) {
+    commit(raft, EntryId::new(2, 6));
 }
 
 #[test]
@@ -77,8 +82,9 @@ fn a_restarted_follower_keeps_its_promise() {
     let mut raft = restarted(Choice::Leader(NodeId(2)));
     let mut ask = |candidate, now| {
         raft.set_time(Time(now));
-        let body = Body::Vote { ballot: Ballot::PreVote, last: Some(EntryId::new(1, 5)) };
-        raft.receive(Request { from: NodeId(candidate), term: Term(2), body }).answer
+        let body =
+            Body::Vote { ballot: Ballot::PreVote, last: Some(EntryId::new(1, 5)), committed: None };
+        raft.receive(Request { from: NodeId(candidate), term: Term(2), lease: LEASE, body }).answer
     };
     assert_eq!(ask(3, LEASE / 2), Answer::Refused);
     assert_eq!(ask(2, LEASE / 2), Answer::Accepted, "the leader itself may campaign again");
@@ -93,10 +99,11 @@ fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {
     let learner = NodeId(4);
     let add = Change::AddLearner(learner, String::new());
     let added = raft.change_members(&add).unwrap();
+    commit(&mut raft, added);
     let probe = raft.deliveries().last().unwrap();
-    let early = raft.send_entries(&probe, Vec::new()).unwrap().ticket;
+    let entries = vec![Entry { id: added, payload: Payload::Blank }];
+    let early = raft.send_entries(&probe, entries).unwrap().ticket;
     assert_eq!(early.to, learner);
-    raft.commit(Some(added));
     raft.change_members(&add).unwrap();
     raft.answered(early, Answer::Accepted);
     assert_eq!(raft.matched(learner), None);
@@ -142,7 +149,7 @@ fn a_committed_entry_is_never_replaced() {
     let mut raft = member();
     let entries = vec![Entry { id: EntryId::new(3, 4), payload: Payload::Blank }];
     let body = Body::Append { previous: Some(EntryId::new(1, 3)), entries, committed: None };
-    let reply = raft.receive(Request { from: NodeId(2), term: Term(3), body });
+    let reply = raft.receive(Request { from: NodeId(2), term: Term(3), lease: LEASE, body });
     assert_eq!(reply.answer, Answer::Contradiction(EntryId::new(1, 4)));
     assert_eq!(raft.log().last(), Some(EntryId::new(1, 5)));
 }
@@ -150,7 +157,7 @@ fn a_committed_entry_is_never_replaced() {
 #[test]
 fn a_heartbeat_does_not_wait_for_the_sync_of_entries() {
     let mut raft = member();
-    let request = |body| Request { from: NodeId(2), term: Term(1), body };
+    let request = |body| Request { from: NodeId(2), term: Term(1), lease: LEASE, body };
     let heartbeat = || request(Body::Heartbeat { matched: None, committed: None });
     let first = raft.receive(heartbeat());
     assert!(!raft.is_synced(first.after), "the promise to a new leader must be durable");
@@ -160,4 +167,73 @@ fn a_heartbeat_does_not_wait_for_the_sync_of_entries() {
     let stored = raft.receive(request(Body::Append { previous, entries, committed: None }));
     let second = raft.receive(heartbeat());
     assert!(!raft.is_synced(stored.after) && raft.is_synced(second.after));
+}
+
+#[test]
+fn a_follower_that_has_lost_entries_says_so() {
+    let lost = Some(EntryId::new(1, 9));
+    let body = Body::Heartbeat { matched: lost, committed: lost };
+    let reply = member().receive(Request { from: NodeId(2), term: Term(1), lease: LEASE, body });
+    assert_eq!(reply.answer, Answer::Mismatch { retry_after: None });
+}
+
+#[test]
+fn entries_are_sent_again_only_after_their_request_has_failed() {
+    let mut raft = leader();
+    let delivery = raft.deliveries().next().unwrap();
+    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::Blank };
+    let sent = raft.send_entries(&delivery, vec![blank]).unwrap();
+    let is_due_after_heartbeat = |raft: &mut Raft<()>| {
+        raft.heartbeat();
+        accept_all(raft);
+        raft.is_due(&delivery)
+    };
+    assert!(!is_due_after_heartbeat(&mut raft));
+    raft.answered(sent.ticket, Answer::Refused);
+    assert!(is_due_after_heartbeat(&mut raft));
+}
+
+/// raft-rs panics on many messages that no correct peer sends.
+#[test]
+fn no_request_or_answer_causes_a_panic() {
+    for seed in 0..20_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut raft = if random.bool() { leader() } else { member() };
+        for _ in 0..8 {
+            let mut number = || [0, 1, 2, 3, 5, 6, 7, u64::MAX][random.usize(..8)];
+            let (from, term) = (NodeId(number()), Term(number()));
+            let [id, committed] =
+                [(); 2].map(|()| Some(EntryId::new(number(), number())).filter(|_| number() > 0));
+            raft.campaign();
+            raft.heartbeat();
+            let mut tickets = requests(&mut raft);
+            let delivery = raft.deliveries().next();
+            tickets
+                .extend(delivery.and_then(|it| Some(raft.send_entries(&it, Vec::new())?.ticket)));
+            let answers = [
+                Answer::Accepted,
+                Answer::Outdated(term),
+                Answer::VoteDenied { committed },
+                Answer::Mismatch { retry_after: id },
+                id.map_or(Answer::Refused, Answer::Installed),
+            ];
+            tickets.into_iter().for_each(|it| raft.answered(it, answers[random.usize(..5)]));
+            // The caller checks that the entries of a request are in order.
+            let next = id.filter(|id| id.term <= term).and_then(|id| id.index.0.checked_add(1));
+            let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::Blank };
+            let ballot = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer][random.usize(..3)];
+            let bodies = [
+                Body::Vote { ballot, last: id, committed },
+                Body::Append { previous: id, entries: Vec::from_iter(next.map(entry)), committed },
+                Body::Heartbeat { matched: id, committed },
+                Body::TakeOver,
+            ];
+            raft.receive(Request {
+                from,
+                term,
+                lease: LEASE,
+                body: random.choice(bodies).unwrap(),
+            });
+        }
+    }
 }

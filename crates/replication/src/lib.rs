@@ -65,7 +65,7 @@ pub use raft::apply_gate::RecordsLock;
 pub use raft::group::{Basis, Chain, Group, ReadPolicy};
 pub use raft::lease::Lease;
 pub use raft::status::{GroupStatus, Leadership, MemberRole, MemberStatus, Role};
-pub use raft::timing::Timing;
+pub use raft::timing::{Timeout, Timing};
 pub use runtime::{Moment, blocking, in_place};
 pub use security::handshake::Secret;
 pub use security::identity::{ClusterId, Identity, Incarnation, NodeId, Refusal, Roster};

@@ -92,7 +92,7 @@ impl Node {
             };
             let tls = Tls::or_drawn_key(config.tls.clone()).map_err(|error| unusable(&error))?;
             let from = config.listen.ip();
-            let connector = Connector::new(from, tls.clone(), config.secret.clone());
+            let connector = Connector::new(from, tls.clone(), config.secret.clone(), config.timing);
             let peers = Peers::new(Arc::clone(&identity_headers), config.timing, from, connector);
             let socket =
                 TcpListener::bind(config.listen).await.map_err(|error| unusable(&error))?;
@@ -101,7 +101,7 @@ impl Node {
             let (me, timing) = (config.identity.node, config.timing);
             let context = NodeContext::new(me, store, syncer, peers, timing, peer_handler);
             let node = Node::new(identity_headers, context, address);
-            let incoming = Incoming::new(socket, tls, config.secret);
+            let incoming = Incoming::new(socket, tls, config.secret, config.timing);
             let server = serve(incoming, node.listener(), node.stop.subscribe());
             *node.server.lock() = Some(server);
             node.open_all()?;
@@ -277,9 +277,22 @@ impl Node {
     /// # Errors
     /// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`].
     pub fn hello<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Identity>> {
+        self.padded_hello(address, 0)
+    }
+
+    /// As [`hello`](Node::hello), with so many additional bytes. It uses a connection of its own, so a
+    /// lost packet delays no other request.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn padded_hello<'a>(
+        &'a self,
+        address: &'a str,
+        padding: usize,
+    ) -> BoxFuture<'a, Result<Identity>> {
         Box::pin(async move {
-            let asked = self.context.peers.hello(address);
-            let patience = Duration::from_millis(2 * self.context.timing.connect);
+            let asked = self.context.peers.hello(address, padding);
+            let patience = self.context.timing.handshake();
             let reply = tokio::time::timeout(patience, asked).await;
             reply.map_err(|_| timed_out(address))?
         })
@@ -292,7 +305,7 @@ impl Node {
     pub fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(connector) = self.context.peers.connector() else { return Ok(()) };
-            let patience = Duration::from_millis(2 * self.context.timing.connect);
+            let patience = self.context.timing.handshake();
             let probed = tokio::time::timeout(patience, probe(connector, address)).await;
             probed.map_err(|_| timed_out(address))?
         })
@@ -315,7 +328,7 @@ impl Node {
             let signer = self.context.peers.signer(node);
             let asked = peer.bulk.forward(body, &signer);
             let reply = tokio::time::timeout(within, asked).await.map_err(|_| {
-                peer.bulk.reconnect();
+                peer.bulk.reconnect(self.context.timing);
                 timed_out(address)
             })?;
             Ok(reply.map_err(|status| failure(address, &status))??)

@@ -56,6 +56,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::{Durability, KvStore};
+use aryavarth_replication::{Timeout, Timing};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::checkpoints::Checkpoints;
@@ -100,7 +101,7 @@ use crate::write_path::{
 };
 
 /// Maximum wait for writes to complete in a shard without a majority.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// A running server.
 pub struct Server {
@@ -495,6 +496,11 @@ impl Server {
         }
     }
 
+    /// The timeouts between nodes.
+    pub(crate) fn timing(&self) -> Timing {
+        self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
+    }
+
     /// Blocks until a batch is committed. In a cluster, gives up once the shard has had no majority
     /// for a while.
     ///
@@ -510,7 +516,7 @@ impl Server {
             if shard.as_ref().is_none_or(|shard| shard.lease().is_some()) {
                 last_lease = now;
             }
-            is_lost = now.saturating_sub(last_lease) >= COMMIT_TIMEOUT;
+            is_lost = now.saturating_sub(last_lease) >= self.timing().of(COMMIT_TIMEOUT);
             is_lost || outcomes.completed() >= batch.number
         }));
         if outcomes.completed() < batch.number {

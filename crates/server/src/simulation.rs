@@ -22,7 +22,7 @@ pub use crate::net::ClientEnd;
 use crate::clients::Origin;
 use crate::cluster::{
     AdminRequest, ClusterNode, ClusterOptions, Clustered, Home, LocalShards, NodeContext,
-    NodeError, Start, Views, open_or_replace,
+    NodeError, Start, Summary, Views, open_or_replace,
 };
 use crate::command::registry;
 use crate::config::{Config, Sources};
@@ -100,6 +100,7 @@ impl SimServer {
         let (write_queues, completion_task) =
             create_write_queues(options.mode, &shards, &log_metrics);
         let clustered = Clustered {
+            timing,
             node: OnceLock::new(),
             shards: Arc::clone(&shards),
             views: Arc::clone(&views),
@@ -141,6 +142,16 @@ impl SimServer {
     /// The newest topology that it knows.
     pub fn topology(&self) -> Option<Arc<Topology>> {
         self.node()?.member()?.topology()
+    }
+
+    /// The state of the cluster, as it shows it.
+    pub fn summary(&self) -> Option<Summary> {
+        Some(self.server.cluster.as_ref()?.views.newest().summary.clone())
+    }
+
+    /// Why its `/readyz` would answer 503, if so.
+    pub fn readiness_problem(&self) -> Option<String> {
+        crate::admin::cluster_problem(self.server.cluster.as_ref()?)
     }
 
     /// The shard of a key, as far as the node knows.

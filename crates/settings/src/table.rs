@@ -210,6 +210,10 @@ settings! {
         /// another limit
         "replica-max-staleness" replica_max_staleness: Span =
             Span(std::time::Duration::from_secs(1)), [0, 86_400_000] "", Live;
+        /// Scales all timeouts between nodes; use at least twice the longest round trip. A failed leader
+        /// is replaced after one to two times this
+        "cluster-timeout" cluster_timeout: Span =
+            Span(std::time::Duration::from_secs(1)), [500, 10_000] "", Restart;
         /// Time without a heartbeat after which a node counts as lost and its replicas are rebuilt
         /// on other nodes; 0s for never
         "node-lost-after" node_lost_after: Span =

@@ -17,14 +17,17 @@
 //! A node with a wrong wall clock is not fit to lead: its monitoring and certificates fail too, and
 //! its clock could be needed after a restart of all nodes.
 //!
-//! Nodes compare their clocks with each heartbeat. The response is precise to half of its round
-//! trip; the heartbeat itself may be late.
+//! Nodes compare their clocks by the responses to their heartbeats. The other clock was read at some
+//! moment of the round trip, so a response gives a range for its offset. Only the smallest offset in
+//! that range is proven, and only that is corrected. A heartbeat itself may be late by any time, so
+//! it is no evidence of the shared clock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::{ExpiryClock, KvStore};
+use aryavarth_replication::{Timeout, Timing};
 use aryavarth_topology::{CLOCK_TOLERANCE, NodeId, majority_time};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -33,13 +36,14 @@ use tokio::time::Instant;
 use crate::planted;
 
 /// Readings of another clock are ignored after this time.
-const STALE: Duration = Duration::from_secs(4);
-/// Responses that took longer, in milliseconds, are too imprecise.
-const SLOWEST_ANSWER: u64 = 400;
+const STALE: Timeout = Timeout::from_secs(4);
+/// Responses that took longer set a clock only if there are no better ones for [`PRECISE_WITHIN`].
+const PRECISE: Duration = Duration::from_millis(400);
+const PRECISE_WITHIN: Timeout = Timeout::from_secs(1);
 /// Drift in milliseconds that is not corrected.
 const DRIFT: u64 = 50;
 /// How long a leader waits for the clocks of a majority before it uses those that it has.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PATIENCE: Timeout = Timeout::from_secs(3);
 
 /// The clocks of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,11 +74,25 @@ impl ClockReading {
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     reading: ClockReading,
-    /// Milliseconds by which the other shared clock is ahead of this one.
-    ahead: i64,
-    /// Maximum error of `ahead`, in milliseconds; `None` if the reading came with a heartbeat.
-    error: Option<u64>,
     at: Instant,
+    measured: Option<Measured>,
+}
+
+/// How another shared clock differs from this one, by a response.
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    /// The other clock is ahead by at least so many milliseconds, and by at most `round_trip` more.
+    least_ahead: i64,
+    round_trip: Duration,
+    is_set: bool,
+    at: Instant,
+}
+
+impl Measured {
+    /// Milliseconds by which the other clock is proven to be ahead; negative if it is behind.
+    fn ahead(&self) -> i64 {
+        0.clamp(self.least_ahead, self.least_ahead + self.round_trip.as_millis() as i64)
+    }
 }
 
 /// Whether a shard waits for the clock.
@@ -96,8 +114,10 @@ pub struct SharedClock {
     is_wrong: AtomicBool,
     /// Since when a shard has waited for the clock.
     waiting: Mutex<Option<Instant>>,
-    /// Since when only heartbeats say that the clock must be set back.
-    doubting: Mutex<Option<Instant>>,
+    /// Held during a comparison, so that no correction is made twice.
+    comparing: Mutex<()>,
+    timing: Timing,
+    started: Instant,
 }
 
 /// The result of [`SharedClock::compare`].
@@ -109,14 +129,16 @@ pub enum Compared {
 }
 
 impl SharedClock {
-    pub fn new(store: KvStore) -> SharedClock {
+    pub fn new(store: KvStore, timing: Timing) -> SharedClock {
         SharedClock {
             store,
             others: Mutex::default(),
             majority_deviation: Mutex::default(),
             is_wrong: AtomicBool::new(false),
             waiting: Mutex::default(),
-            doubting: Mutex::default(),
+            comparing: Mutex::default(),
+            timing,
+            started: Instant::now(),
         }
     }
 
@@ -133,6 +155,17 @@ impl SharedClock {
         self.clock().is_set()
     }
 
+    /// Whether the time is still unknown, a while after the start.
+    pub fn is_overdue(&self) -> bool {
+        !self.is_set() && self.started.elapsed() >= self.timing.of(PRECISE_WITHIN)
+    }
+
+    /// Milliseconds by which the clock is ahead of the wall clock. Measured twice, as a thread that is
+    /// descheduled between the two clocks measures too little.
+    fn deviation(&self) -> i64 {
+        self.clock().deviation().max(self.clock().deviation())
+    }
+
     /// The time in milliseconds.
     fn running(&self) -> u64 {
         self.clock().running().0
@@ -141,7 +174,7 @@ impl SharedClock {
     pub fn reading(&self) -> ClockReading {
         ClockReading {
             time: self.running(),
-            deviation: self.clock().deviation(),
+            deviation: self.deviation(),
             is_set: self.is_set(),
             majority_deviation: self.majority_deviation(),
         }
@@ -156,41 +189,31 @@ impl SharedClock {
         self.reading().wall_error()
     }
 
-    /// Records a reading from a heartbeat.
+    /// Records a reading from a heartbeat, for the comparison of wall clocks.
     pub fn note_heartbeat(&self, node: NodeId, reading: ClockReading) {
         let mut others = self.others();
-        let ahead = reading.time as i64 - self.running() as i64;
-        let (at, error) = (Instant::now(), None);
-        match others.get_mut(&node) {
-            // A reading from a response is more precise. A heartbeat that was delayed makes a clock
-            // look behind.
-            Some(seen) if seen.at.elapsed() < STALE && seen.reading.is_set == reading.is_set => {
-                seen.reading = reading;
-                if seen.error.is_none() {
-                    (seen.ahead, seen.at) = (seen.ahead.max(ahead), at);
-                }
-            }
-            _ => _ = others.insert(node, Seen { reading, ahead, error, at }),
-        }
+        let measured = others.get(&node).and_then(|seen| seen.measured);
+        others.insert(node, Seen { reading, at: Instant::now(), measured });
     }
 
-    /// Records a reading from a response that arrived after `took`.
-    pub fn note_answer(&self, node: NodeId, reading: ClockReading, took: Duration) {
-        let took = took.as_millis() as u64;
-        if took > SLOWEST_ANSWER {
-            return;
-        }
+    /// Records a reading from the response to a request that was sent at `asked`.
+    pub fn note_answer(&self, node: NodeId, reading: ClockReading, asked: Instant) {
         let mut others = self.others();
-        let ahead = (reading.time + took / 2) as i64 - self.running() as i64;
-        let seen = Seen { reading, ahead, error: Some(took / 2), at: Instant::now() };
-        others.insert(node, seen);
+        let least_ahead = reading.time as i64 - self.running() as i64;
+        // After the clock was read, so that a delay of this thread only widens the range.
+        let at = Instant::now();
+        let measured = Measured { least_ahead, round_trip: at - asked, is_set: reading.is_set, at };
+        others.insert(node, Seen { reading, at, measured: Some(measured) });
     }
 
     /// Compares the clock with the other nodes of `members`, and corrects it.
     pub fn compare(&self, members: &[NodeId], demand: Demand) -> Compared {
+        let _comparing = self.comparing.lock();
         let seen: Vec<Seen> = {
             let mut others = self.others();
-            others.retain(|node, seen| members.contains(node) && seen.at.elapsed() < STALE);
+            others.retain(|node, seen| {
+                members.contains(node) && seen.at.elapsed() < self.timing.of(STALE)
+            });
             others.values().copied().collect()
         };
         if planted::clock_is_not_compared() {
@@ -199,10 +222,16 @@ impl SharedClock {
             }
             return Compared::Steady;
         }
+        let accepts_slow = self.is_set() || self.is_overdue();
+        let counts = |it: &Measured| {
+            it.at.elapsed() < self.timing.of(STALE) && (accepts_slow || it.round_trip <= PRECISE)
+        };
+        let measured: Vec<Measured> =
+            seen.iter().filter_map(|it| it.measured).filter(counts).collect();
         let compared = match self.is_set() {
-            true => self.follow(&seen),
+            true => self.follow(&measured),
             false => {
-                self.start(&seen, members.len(), demand);
+                self.start(&measured, members.len(), demand);
                 Compared::Steady
             }
         };
@@ -213,10 +242,10 @@ impl SharedClock {
     }
 
     /// Sets the clock, if the time can be determined.
-    fn start(&self, seen: &[Seen], members: usize, demand: Demand) {
+    fn start(&self, measured: &[Measured], members: usize, demand: Demand) {
         let reported: Vec<i64> =
-            seen.iter().filter(|s| s.reading.is_set).map(|s| s.ahead).collect();
-        let guessed: Vec<i64> = seen.iter().map(|s| s.ahead).chain([0]).collect();
+            measured.iter().filter(|it| it.is_set).map(Measured::ahead).collect();
+        let guessed: Vec<i64> = measured.iter().map(Measured::ahead).chain([0]).collect();
         let waited = {
             let mut waiting = self.waiting.lock();
             match demand {
@@ -231,10 +260,10 @@ impl SharedClock {
             None if !reported.is_empty() => reported.iter().min().copied(),
             None => majority_time(&guessed, members).or_else(|| {
                 // Enough nodes answer to lead a shard, but not enough to agree on the time.
-                (waited > PATIENCE).then(|| guessed.iter().min().copied()).flatten()
+                (waited > self.timing.of(PATIENCE)).then(|| guessed.iter().min().copied()).flatten()
             }),
         };
-        let Some(correction) = correction.filter(|it| !self.doubts(*it, seen)) else { return };
+        let Some(correction) = correction else { return };
         self.correct(correction);
         if correction.unsigned_abs() > CLOCK_TOLERANCE {
             tracing::warn!(
@@ -244,22 +273,10 @@ impl SharedClock {
         }
     }
 
-    /// Whether to wait for responses. A late heartbeat makes a clock look behind. Such errors would
-    /// add up with each start of the cluster, and postpone all deadlines.
-    fn doubts(&self, correction: i64, seen: &[Seen]) -> bool {
-        let is_late = |seen: &Seen| seen.error.is_none() && seen.ahead == correction;
-        correction < -(DRIFT as i64)
-            && seen.iter().any(is_late)
-            && self.doubting.lock().get_or_insert_with(Instant::now).elapsed() < PATIENCE
-    }
-
     /// Corrects the clock, if a majority of the set clocks agrees.
-    fn follow(&self, seen: &[Seen]) -> Compared {
-        let reported = seen.iter().filter(|seen| seen.reading.is_set);
-        let measured: Vec<_> =
-            reported.filter_map(|seen| Some((seen.ahead, seen.error?))).collect();
-        let error = measured.iter().map(|(_, error)| *error).max().unwrap_or(0);
-        let readings: Vec<i64> = measured.iter().map(|(ahead, _)| *ahead).chain([0]).collect();
+    fn follow(&self, measured: &[Measured]) -> Compared {
+        let set = measured.iter().filter(|it| it.is_set);
+        let readings: Vec<i64> = set.map(Measured::ahead).chain([0]).collect();
         let Some(correction) = majority_time(&readings, readings.len()) else {
             return Compared::Steady;
         };
@@ -269,7 +286,7 @@ impl SharedClock {
             self.correct(correction);
             return Compared::Reset;
         }
-        if correction.unsigned_abs() > DRIFT + error {
+        if correction.unsigned_abs() > DRIFT {
             self.correct(correction);
         }
         Compared::Steady
@@ -278,12 +295,13 @@ impl SharedClock {
     fn correct(&self, correction: i64) {
         let mut others = self.others();
         self.clock().set(correction);
-        others.values_mut().for_each(|seen| seen.ahead -= correction);
+        let measured = others.values_mut().filter_map(|seen| seen.measured.as_mut());
+        measured.for_each(|it| it.least_ahead -= correction);
     }
 
     /// Determines the time of day by the wall clocks of the majority, and the error of this host's.
     fn compare_wall_clocks(&self, seen: &[Seen], members: usize) {
-        let own = self.clock().deviation();
+        let own = self.deviation();
         let set = seen.iter().filter(|seen| seen.reading.is_set);
         let deviations: Vec<i64> = set.map(|seen| seen.reading.deviation).chain([own]).collect();
         // Only the voters of the meta group have readings of all nodes. The others use theirs.
@@ -329,17 +347,46 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_late_heartbeat_does_not_set_a_starting_clock_back() {
+    const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+    /// A clock that has waited for long, and is not set yet.
+    fn overdue_clock() -> SharedClock {
         let options = Options::tiny().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/node", options.timekeeper(Timekeeper::Cluster)).unwrap();
-        let (clock, members) = (SharedClock::new(store), [1, 2, 3].map(NodeId));
-        let reading = clock.reading();
-        clock.note_heartbeat(members[1], ClockReading { time: reading.time - 700, ..reading });
-        clock.compare(&members, Demand::Waiting);
-        clock.note_answer(members[1], reading, Duration::ZERO);
-        clock.compare(&members, Demand::Waiting);
-        assert!(clock.is_set());
-        assert_eq!(clock.reading().deviation, 0);
+        SharedClock { started: ago(10_000), ..SharedClock::new(store, Timing::default()) }
+    }
+
+    fn ago(millis: u64) -> Instant {
+        Instant::now() - Duration::from_millis(millis)
+    }
+
+    fn behind(clock: &SharedClock, millis: u64) -> ClockReading {
+        ClockReading { time: clock.running() - millis, is_set: true, ..clock.reading() }
+    }
+
+    #[test]
+    fn late_heartbeats_and_responses_move_no_clock() {
+        for late in [40, 700, 1_500, 9_000] {
+            let clock = overdue_clock();
+            // Before and after it is set.
+            for _ in 0..2 {
+                MEMBERS[1..].iter().for_each(|it| clock.note_heartbeat(*it, behind(&clock, late)));
+                clock.compare(&MEMBERS, Demand::Waiting);
+                for node in &MEMBERS[1..] {
+                    clock.note_answer(*node, behind(&clock, late), ago(late));
+                }
+                assert_eq!(clock.compare(&MEMBERS, Demand::Waiting), Compared::Steady);
+                let reading = clock.reading();
+                assert!(reading.is_set && reading.deviation == 0 && !reading.is_wrong(), "{late}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_slow_response_corrects_what_it_proves() {
+        let clock = overdue_clock();
+        clock.note_answer(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
+        clock.compare(&MEMBERS, Demand::Waiting);
+        assert!((-3_599_400..-3_590_000).contains(&clock.reading().deviation));
     }
 }

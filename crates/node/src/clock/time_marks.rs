@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
-use aryavarth_replication::{Basis, Group, split};
+use aryavarth_replication::{Basis, Group, Timeout, Timing, split};
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap};
 use parking_lot::{Mutex, MutexGuard};
@@ -49,11 +49,12 @@ use crate::{LocalShards, reserved};
 pub const INTERVAL: Duration = Duration::from_millis(200);
 /// How far ahead of the clock a mark is set: no longer than a shard is without a leader after a
 /// failure.
-const LEAD: Duration = Duration::from_millis(1200);
+const LEAD: Timeout = Timeout::from_millis(1200);
 /// A mark is set again when less than this is left.
-const LEAST: Duration = Duration::from_millis(700);
-/// A mark that is further ahead was set by a wrong clock.
-const FARTHEST: Duration = Duration::from_secs(10);
+const LEAST: Timeout = Timeout::from_millis(700);
+/// A mark that is further ahead was set by a wrong clock. Longer than [`LEAD`] with any
+/// `cluster-timeout`, as nodes may differ in that.
+const FARTHEST: Duration = Duration::from_secs(15);
 /// Number of keys removed at once after a wrong clock.
 const REMOVED_AT_ONCE: usize = 1000;
 /// Delay before a new leader tries again to set a mark.
@@ -64,6 +65,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub struct TimeMarks {
     store: KvStore,
     shards: Arc<LocalShards>,
+    timing: Timing,
     /// Held while the led shards are read and the clock is set accordingly.
     setting: Mutex<()>,
     /// By shard, the latest mark proposed here. A mark never goes back, even if proposals overlap.
@@ -107,10 +109,11 @@ pub struct Refused {
 }
 
 impl TimeMarks {
-    pub fn new(store: KvStore, shards: Arc<LocalShards>) -> TimeMarks {
+    pub fn new(store: KvStore, shards: Arc<LocalShards>, timing: Timing) -> TimeMarks {
         TimeMarks {
             store,
             shards,
+            timing,
             setting: Mutex::default(),
             proposed: Mutex::default(),
             leaving: Mutex::default(),
@@ -137,7 +140,7 @@ impl TimeMarks {
     pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
         self.leaving().insert(shard);
         let leaving = Leaving { marks: self, shard };
-        let deadline = Instant::now() + LEAD;
+        let deadline = Instant::now() + self.timing.of(LEAD);
         let is_due = || self.ahead(Duration::ZERO) >= self.mark_or_none(shard);
         while self.shards.of(shard).is_ready() && !is_due() && Instant::now() < deadline {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -217,7 +220,7 @@ impl TimeMarks {
             local.note_ready(term);
             return Ok(TakeOver::Done);
         }
-        let next = least.max(self.ahead(LEAD));
+        let next = least.max(self.ahead(self.timing.of(LEAD)));
         Ok(TakeOver::After(behind.into_iter().map(|(shard, _)| (shard, next)).collect()))
     }
 
@@ -251,7 +254,7 @@ impl TimeMarks {
                 position = scanned.next;
             }
         }
-        let next = self.ahead(LEAD);
+        let next = self.ahead(self.timing.of(LEAD));
         self.proposed.lock().insert(shard, next);
         self.found.lock().remove(&shard);
         let mut batch = WriteBatch::new();
@@ -294,7 +297,8 @@ impl TimeMarks {
             return self.take_over_again().await;
         }
         let now = self.store.now();
-        let (least, next) = (now.max(self.ahead(LEAST)), now.max(self.ahead(LEAD)));
+        let (least, next) =
+            (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
         let leaving = self.leaving().clone();
         let led = self.shards.led().filter(|shard| !leaving.contains(shard));
         let led = led.filter(|shard| self.mark_or_none(*shard) < least);
@@ -387,6 +391,6 @@ impl TimeMarks {
                 let _ = one.await;
             }
         };
-        let _ = tokio::time::timeout(PROMPT_TIMEOUT, all).await;
+        let _ = tokio::time::timeout(self.timing.of(PROMPT_TIMEOUT), all).await;
     }
 }

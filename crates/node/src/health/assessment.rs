@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aryavarth_replication::{Timeout, Timing};
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, Reachability, Replicas, ShardId, Topology, wanted,
 };
@@ -24,13 +25,14 @@ use crate::status::{
 };
 
 /// A shard without a leader is reported after this time: an election takes less.
-const ELECTION: Duration = Duration::from_secs(2);
-/// Up to this many shards are listed by number.
+const ELECTION: Timeout = Timeout::from_secs(2);
+/// Up to this many shards or links are listed.
 const MAX_NAMED: usize = 8;
 
 /// The input of the assessment.
 pub(crate) struct Evidence<'n> {
     pub topology: &'n Topology,
+    pub timing: Timing,
     /// The last heartbeat of each node.
     pub heartbeats: BTreeMap<NodeId, &'n Heartbeat>,
     pub node_reachability: BTreeMap<NodeId, Reachability>,
@@ -115,7 +117,8 @@ impl Evidence<'_> {
         }
         let (leader, led) = self.led.get(&shard)?;
         let silence = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
-        match silence.filter(|silent| *silent >= FAILURE_TIMEOUT && *leader != node) {
+        match silence.filter(|silent| *silent >= self.timing.of(FAILURE_TIMEOUT) && *leader != node)
+        {
             Some(silent) => because(Missing::Silent, Some(silent)),
             None if led.snapshots.contains_key(&node.0) => because(Missing::CatchingUp, None),
             None => None,
@@ -130,6 +133,7 @@ impl Evidence<'_> {
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
         let mut problems = self.outage_problems(&outages);
         problems.extend(self.node_problems(&copies, &outages));
+        problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
         problems.extend(self.clock_problems());
@@ -150,7 +154,8 @@ impl Evidence<'_> {
         // A copy that is catching up votes.
         let votes = |missing: &&MissingCopy| missing.reason == Missing::CatchingUp;
         let voting = copies.live.len() + copies.missing.iter().filter(votes).count();
-        let is_leaderless = self.leaderless.get(&shard).is_some_and(|since| *since >= ELECTION);
+        let is_leaderless =
+            self.leaderless.get(&shard).is_some_and(|since| *since >= self.timing.of(ELECTION));
         let reason = match (voting * 2 > all, is_leaderless) {
             (false, _) => OutageReason::NoMajority,
             (true, true) => OutageReason::NoLeader,
@@ -294,6 +299,30 @@ impl Evidence<'_> {
             let action = "check that the other nodes can connect to its peer address, and its log";
             Problem { what, action: Some(action.to_owned()) }
         })
+    }
+
+    /// Links that are cut, and nodes whose large packets are lost.
+    fn network_problems(&self) -> Vec<Problem> {
+        let (mut problems, mut cut_links) = (Vec::new(), BTreeSet::new());
+        for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
+            if heartbeat.loses_large_packets {
+                let what = format!("{}: large packets lost, leads no shard", self.name(node));
+                problems
+                    .push(Problem { what, action: Some("check the MTU of its network".into()) });
+            }
+            let others = heartbeat.cut_off_from.iter().copied().map(NodeId);
+            let others = others.filter(|other| self.is_reachable(*other));
+            cut_links.extend(others.map(|other| (node.min(other), node.max(other))));
+        }
+        problems.extend(cut_links.into_iter().take(MAX_NAMED).map(|(one, other)| Problem {
+            what: format!(
+                "{} and {}: unreachable for each other",
+                self.name(one),
+                self.name(other)
+            ),
+            action: Some("check the network between the two".to_owned()),
+        }));
+        problems
     }
 
     /// Nodes with a wrong clock.

@@ -4,19 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::shared::ProfileGroup;
 use aryavarth_topology::{
     META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology,
 };
+use tokio::time::timeout;
 
 use crate::error::NodeError;
 use crate::health::assessment::{Evidence, leaders};
 use crate::health::profiles;
 use crate::heartbeat::receiver;
+use crate::member::Member;
 use crate::node::ClusterNode;
 use crate::peers::messages::{News, PeerRequest, PeerResponse};
+use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
 use crate::upgrade;
+
+/// How long the status waits for the leader of the meta group.
+const OVERVIEW_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 impl ClusterNode {
     /// The state of the cluster, from the leader of the meta group; if there is none, as this node
@@ -25,15 +32,12 @@ impl ClusterNode {
         let member = Arc::clone(self.member_or_advice()?);
         self.handle().block_on(async move {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
-            let news = match member.ask_meta(PeerRequest::Overview).await {
-                PeerResponse::News(news) => *news,
-                _ => receiver::overview(&member),
-            };
+            let news = overview(&member, &topology).await;
             let topology = match news.topology.as_deref().map(Topology::decode) {
                 Some(Ok(newer)) => Arc::new(newer),
                 _ => topology,
             };
-            Ok(Report::of(&news, &topology, member.id()).status())
+            Ok(Report::of(&news, &topology, &member).status())
         })
     }
 
@@ -57,13 +61,34 @@ impl ClusterNode {
     }
 }
 
+/// What the leader of the meta group knows. If it does not answer: what another voter knows, or this
+/// node.
+async fn overview(member: &Arc<Member>, topology: &Topology) -> News {
+    let asked =
+        timeout(member.timing().of(OVERVIEW_TIMEOUT), member.ask_meta(PeerRequest::Overview));
+    if let Ok(PeerResponse::News(news)) = asked.await {
+        return *news;
+    }
+    let voters = topology.replicas(META_GROUP).filter(|group| !group.voters.contains(&member.id()));
+    let other = voters.into_iter().flat_map(|group| &group.voters).find(|voter| {
+        member.leader_of(META_GROUP) != Some(**voter) && member.known().is_reachable(**voter)
+    });
+    if let Some(voter) = other
+        && let Ok(PeerResponse::News(news)) =
+            member.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+    {
+        return *news;
+    }
+    receiver::overview(member)
+}
+
 struct Report<'n> {
     myself: NodeId,
     evidence: Evidence<'n>,
 }
 
 impl<'n> Report<'n> {
-    fn of(news: &'n News, topology: &'n Topology, myself: NodeId) -> Report<'n> {
+    fn of(news: &'n News, topology: &'n Topology, member: &Member) -> Report<'n> {
         let node_reachability = news
             .node_reachability
             .iter()
@@ -81,6 +106,7 @@ impl<'n> Report<'n> {
         let leaderless = news.leaderless_ms.iter().map(|(it, ms)| (ShardId(*it), millis(*ms)));
         let evidence = Evidence {
             topology,
+            timing: member.timing(),
             heartbeats: heartbeats.collect(),
             silent_for: silent_for.collect(),
             leaderless: leaderless.collect(),
@@ -92,7 +118,7 @@ impl<'n> Report<'n> {
                 .collect(),
             node_reachability,
         };
-        Report { myself, evidence }
+        Report { myself: member.id(), evidence }
     }
 
     fn status(&self) -> ClusterStatus {

@@ -9,18 +9,18 @@
 //! its leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{META_GROUP, Node, NodeId, NodeState, Reachability, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, leaders};
-use crate::heartbeat::{FAILURE_TIMEOUT, may_return, votes_in_meta};
+use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay, votes_in_meta};
 use crate::member::{Known, Member};
 use crate::status::{Condition, OutageReason, Problem, ShardOutage, Summary};
 
 /// After this long without a summary from the leader of the meta group, a node makes its own.
-const SUMMARY_TIMEOUT: Duration = Duration::from_secs(4);
+const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
 
 /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
 /// anything changed.
@@ -31,10 +31,14 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
     }
     let now = Instant::now();
     // After a start, other nodes may not have sent their first heartbeat yet.
-    let fresh = member.started.elapsed() < FAILURE_TIMEOUT;
+    let fresh = member.started.elapsed() < known.timing.of(FAILURE_TIMEOUT);
     let reachability = |node: &Node| match (
         node.state,
-        known.last_seen.reachability(node.id, now, FAILURE_TIMEOUT),
+        if relay::is_recent(known, node.id) {
+            Reachability::Reachable
+        } else {
+            Reachability::Unreachable
+        },
     ) {
         (NodeState::Gone, Reachability::Reachable) if may_return(&topology, node.id) => {
             Reachability::Reachable
@@ -47,7 +51,8 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
     };
     let node_reachability: BTreeMap<_, _> =
         topology.nodes().map(|node| (node.id, reachability(node))).collect();
-    let is_recent = |node: &NodeId| known.last_seen.is_recent(*node, now, FAILURE_TIMEOUT);
+    let is_recent =
+        |node: &NodeId| known.last_seen.is_recent(*node, now, known.timing.of(FAILURE_TIMEOUT));
     let others = topology.nodes().map(|node| node.id).filter(|node| *node != member.id());
     let silent_nodes = others.filter(|node| !is_recent(node)).collect();
     let changed = known.node_reachability != node_reachability;
@@ -63,8 +68,7 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
 pub(crate) fn summarize(member: &Member) {
     let leads = member.leads_meta();
     let mut known = member.known();
-    let is_reported = known.summarized.is_some_and(|at| at.elapsed() < SUMMARY_TIMEOUT);
-    if is_reported && !leads {
+    if known.has_summary_of_leader() && !leads {
         return;
     }
     let now = Instant::now();
@@ -74,7 +78,12 @@ pub(crate) fn summarize(member: &Member) {
             known.evidence(topology, now).summary()
         }
         // This node has just started.
-        Some(_) if known.answered.unwrap_or(member.started).elapsed() < SUMMARY_TIMEOUT => return,
+        Some(_)
+            if known.answered.unwrap_or(member.started).elapsed()
+                < known.timing.of(SUMMARY_TIMEOUT) =>
+        {
+            return;
+        }
         Some(topology) => cut_off(topology),
     };
     set_summary(member, &mut known, summary);
@@ -89,6 +98,10 @@ pub(crate) fn set_summary(member: &Member, known: &mut Known, summary: Summary) 
 }
 
 impl Known {
+    pub(crate) fn has_summary_of_leader(&self) -> bool {
+        self.summarized.is_some_and(|at| at.elapsed() < self.timing.of(SUMMARY_TIMEOUT))
+    }
+
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }
@@ -97,7 +110,7 @@ impl Known {
     fn note_leaderless(&mut self, topology: &Topology, now: Instant) {
         let answers = |node| self.is_reachable(node);
         let led: BTreeSet<ShardId> =
-            leaders(self.last_seen.heartbeats(), answers).into_keys().collect();
+            leaders(relay::heartbeats(self), answers).into_keys().collect();
         self.leaderless.retain(|shard, _| !led.contains(shard));
         for (shard, _) in topology.groups().filter(|(shard, _)| !led.contains(shard)) {
             self.leaderless.entry(shard).or_insert(now);
@@ -108,25 +121,22 @@ impl Known {
     pub(crate) fn find_stalled_copies(&mut self, topology: &Topology, now: Instant) {
         let mut copies = std::mem::take(&mut self.stalled_copies);
         let answers = |node| self.is_reachable(node);
-        copies.look(topology, &leaders(self.last_seen.heartbeats(), answers), now);
+        copies.look(topology, &leaders(relay::heartbeats(self), answers), self.timing, now);
         self.stalled_copies = copies;
     }
 
     fn evidence<'n>(&'n self, topology: &'n Topology, now: Instant) -> Evidence<'n> {
         let answers = |node| self.is_reachable(node);
-        let silent_for = |node| Some((node, now.duration_since(self.last_seen.times(node)?.0)));
+        let silent_for = |node| Some((node, now.duration_since(relay::last_seen_at(self, node)?)));
         let leaderless = self.leaderless.iter();
         Evidence {
             topology,
-            heartbeats: self.last_seen.heartbeats().collect(),
+            timing: self.timing,
+            heartbeats: relay::heartbeats(self),
             node_reachability: self.node_reachability.clone(),
-            silent_for: self
-                .last_seen
-                .heartbeats()
-                .filter_map(|(node, _)| silent_for(node))
-                .collect(),
+            silent_for: topology.nodes().filter_map(|node| silent_for(node.id)).collect(),
             leaderless: leaderless.map(|(shard, at)| (*shard, now.duration_since(*at))).collect(),
-            led: leaders(self.last_seen.heartbeats(), answers),
+            led: leaders(relay::heartbeats(self), answers),
             stalled: self.stalled_copies.nodes(),
         }
     }
@@ -161,8 +171,10 @@ fn log_changes(
             continue;
         };
         let address = topology.node(*node).map(|node| node.peer.to_string()).unwrap_or_default();
-        let silent =
-            known.last_seen.times(*node).map_or(FAILURE_TIMEOUT, |(last, _)| last.elapsed());
+        let silent = known
+            .last_seen
+            .times(*node)
+            .map_or(known.timing.of(FAILURE_TIMEOUT), |(last, _)| last.elapsed());
         let mut heartbeats = known.last_seen.heartbeats();
         let has_stopped = heartbeats.any(|(from, heartbeat)| from == *node && heartbeat.leaving);
         match (before, reachability) {

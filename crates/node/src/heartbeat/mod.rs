@@ -14,21 +14,22 @@
 //! | `sender.rs` | heartbeat interval; what a node reports |
 //! | `receiver.rs` | what a node learns from a heartbeat, and from the answer to its own |
 //! | `last_seen.rs` | the last heartbeat of each node; detects two processes that claim to be one node |
+//! | `relay.rs` | voters pass on the heartbeats that another voter misses |
 //! | `failure_detector.rs` | which nodes answer, which shards have a leader |
 
 pub(crate) mod failure_detector;
 pub(crate) mod last_seen;
 pub(crate) mod receiver;
+pub(crate) mod relay;
 pub(crate) mod sender;
 
-use std::time::Duration;
-
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{META_GROUP, NodeId, NodeState, Topology, keeps_place};
 
 use crate::member::Known;
 
 /// A node that sent no heartbeat for this long counts as unreachable.
-pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const FAILURE_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 pub(crate) fn votes_in_meta(known: &Known, node: NodeId) -> bool {
     let group = known.topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));

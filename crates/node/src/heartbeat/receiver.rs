@@ -1,26 +1,26 @@
 //! What this node learns from the heartbeats of other nodes, and from the answers to its own.
 
-use std::time::Duration;
-
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::heartbeat::failure_detector;
 use crate::heartbeat::last_seen::Recorded;
-use crate::heartbeat::{FAILURE_TIMEOUT, removal_notice, votes_in_meta};
+use crate::heartbeat::{FAILURE_TIMEOUT, relay, removal_notice, votes_in_meta};
 use crate::member::{Known, Member};
 use crate::peers::messages::{Heartbeat, News};
 use crate::repair::rollback;
 
 /// After its start, a node learns within this time whether leaders lack entries that it has.
-const CONTRADICTION_TIMEOUT: Duration = Duration::from_secs(5);
+const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 /// Records a heartbeat, and answers with what this node knows.
 pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartbeat) -> News {
     let (epoch, clock) = (heartbeat.epoch, heartbeat.clock);
     let (run, synced) = (heartbeat.run, heartbeat.synced);
     let may_be_outdated = may_be_outdated(member, heartbeat.meta_term);
+    let (overdue, lacks_summary) = (heartbeat.overdue.clone(), heartbeat.lacks_summary);
     let mut synced_before = 0;
     let leaders = heartbeat.led.iter().map(|led| (ShardId(led.shard), led.term, from));
     let leaders: Vec<_> = leaders.collect();
@@ -29,7 +29,12 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
     let mut end = removal_notice(&known, member.id(), from);
     let taken = match end {
-        None => known.last_seen.take(from, heartbeat, Instant::now(), FAILURE_TIMEOUT),
+        None => known.last_seen.take(
+            from,
+            heartbeat,
+            Instant::now(),
+            member.timing().of(FAILURE_TIMEOUT),
+        ),
         Some(_) => Recorded::Ignored,
     };
     let is_copied = known.last_seen.is_copied(from);
@@ -70,13 +75,18 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
             ));
         }
     }
-    News { synced_before, ..news(member, epoch, end) }
+    let mut news = News { synced_before, ..news(member, epoch, end) };
+    let known = member.known();
+    relay::offer(&known, &overdue, &mut news);
+    news.relayed_summary = (lacks_summary && news.summary.is_none()).then(|| known.summary.clone());
+    news
 }
 
 /// Whether the cluster has elected leaders without this node, which may still have to find out
 /// that it has writes they lack. Then it must not end a node on which the others rely.
 fn may_be_outdated(member: &Member, meta_term: u64) -> bool {
-    meta_term > member.meta_term_at_start && member.started.elapsed() < CONTRADICTION_TIMEOUT
+    meta_term > member.meta_term_at_start
+        && member.started.elapsed() < member.timing().of(CONTRADICTION_TIMEOUT)
 }
 
 fn news(member: &Member, epoch: u64, end: Option<String>) -> News {
@@ -107,7 +117,9 @@ fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
     let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
     let counts = |node: NodeId, heartbeat: &Heartbeat| {
         let has_moved = || noted(node).as_ref() != Some(&heartbeat.peer);
-        node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT) && has_moved()
+        node == member.id()
+            || known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT))
+                && has_moved()
     };
     let seen = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
     seen.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
@@ -117,7 +129,8 @@ fn places(member: &Member, known: &Known) -> Vec<(u64, String)> {
 fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
     let known = member.known();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
-        let is_seen = || known.last_seen.is_recent(node, Instant::now(), FAILURE_TIMEOUT);
+        let is_seen =
+            || known.last_seen.is_recent(node, Instant::now(), member.timing().of(FAILURE_TIMEOUT));
         if node == from || node != member.id() && !is_seen() {
             member.node.roster().set_address(node, address);
         }
@@ -128,12 +141,11 @@ fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
 pub(crate) fn overview(member: &Member) -> News {
     let mut news = news(member, 0, None);
     let known = member.known();
-    news.heartbeats =
-        known.last_seen.heartbeats().map(|(node, heartbeat)| (node.0, heartbeat.clone())).collect();
+    let heartbeats = relay::heartbeats(&known);
     let millis = |since: Instant| since.elapsed().as_millis() as u64;
-    let last_seen_at = |node: NodeId| Some((node.0, millis(known.last_seen.times(node)?.0)));
-    news.silent_ms =
-        known.last_seen.heartbeats().filter_map(|(node, _)| last_seen_at(node)).collect();
+    let silent_ms = |node: &NodeId| Some((node.0, millis(relay::last_seen_at(&known, *node)?)));
+    news.silent_ms = heartbeats.keys().filter_map(silent_ms).collect();
+    news.heartbeats = heartbeats.into_iter().map(|(node, it)| (node.0, it.clone())).collect();
     let stalled = known.stalled_copies.nodes().into_iter();
     news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
     let leaderless = known.leaderless.iter();
@@ -142,7 +154,8 @@ pub(crate) fn overview(member: &Member) -> News {
 }
 
 /// Applies the answer to a heartbeat.
-pub(crate) fn apply_news(member: &Member, from: NodeId, news: News) {
+pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
+    relay::accept(&mut member.known(), &mut news);
     if let Some(why) = news.end {
         return member.context.host.end(NodeError::Refused(why));
     }
@@ -165,6 +178,9 @@ pub(crate) fn apply_news(member: &Member, from: NodeId, news: News) {
         known.answered = Some(Instant::now());
         // A voter has its own failure detector.
         if !votes_in_meta(&known, member.id()) {
+            if let Some(summary) = news.relayed_summary {
+                failure_detector::set_summary(member, &mut known, summary);
+            }
             member.context.views.sentinels.adopt(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
             let node_reachability = node_reachability

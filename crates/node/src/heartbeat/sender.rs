@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, split};
+use aryavarth_replication::{Group, MemberRole, Role, SnapshotProgress, Timeout, Timing, split};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::clock::shared_clock::{Compared, Demand};
 use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::heartbeat::{failure_detector, receiver};
+use crate::heartbeat::{failure_detector, receiver, relay, votes_in_meta};
 use crate::leadership::fitness::MAX_LAG;
 use crate::member::Member;
 use crate::membership::moved_nodes::MovedNodeFinder;
@@ -27,14 +27,16 @@ use crate::tasks::{all, spawn};
 use crate::upgrade;
 
 /// Heartbeat interval: usually, and while replicas move.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-const HEARTBEAT_INTERVAL_MOVING: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Timeout = Timeout::from_millis(500);
+const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
+/// Nodes with a shorter `cluster-timeout` must not take this one for unreachable.
+const MAX_INTERVAL: Duration = Duration::from_millis(750);
 /// If no voter of the meta group answered for this long, heartbeats go to all nodes.
-const ALL_ASKED_AFTER: Duration = Duration::from_secs(4);
+const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 /// Delay of an immediate heartbeat, so that several reasons share one.
 const GATHERING: Duration = Duration::from_millis(10);
 /// Timeout of the last heartbeat of a node that stops.
-const GOODBYE: Duration = Duration::from_millis(300);
+const GOODBYE: Timeout = Timeout::from_millis(300);
 /// Interval between two reads of the store's statistics, which visit the whole index.
 const FIGURES: Duration = Duration::from_secs(5);
 
@@ -75,7 +77,7 @@ impl HeartbeatSender {
                 figures = Figures::of(&self.member.context.store);
             }
             let topology = self.member.topology();
-            if is_isolated(&self.member) && self.has_voters_elsewhere(topology.as_deref()) {
+            if misses_voters(&self.member) {
                 // Once per interval: the answer is quick.
                 spawn(MovedNodeFinder::new(&self.member, &self.contacts).run());
             }
@@ -96,21 +98,20 @@ impl HeartbeatSender {
             }
             tokio::select! {
                 biased;
-                () = self.member.rest(interval(topology.as_deref())) => {}
+                () = self.member.rest(self.member.timing().of(interval(topology.as_deref())).min(MAX_INTERVAL)) => {}
                 () = self.member.heartbeat_now.notified() => self.member.rest(GATHERING).await,
             }
         }
     }
 
-    /// Whether the meta group has voters on other nodes, as far as this node knows.
-    fn has_voters_elsewhere(&self, topology: Option<&Topology>) -> bool {
-        let meta = topology.and_then(|topology| topology.replicas(META_GROUP));
-        meta.is_none_or(|group| group.holders().any(|node| node != self.member.id()))
-    }
-
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats) -> Heartbeat {
         let options = &self.member.context.options;
-        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health();
+        let Health { leaving, disk_full, blocked, slow_sync_ms, loses_large_packets, .. } =
+            self.member.health();
+        let (known, id) = (self.member.known(), self.member.id());
+        let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
+        let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
+        drop(known);
         Heartbeat {
             run: self.member.run,
             number: self.member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1,
@@ -131,6 +132,10 @@ impl HeartbeatSender {
             blocked,
             disk_full,
             slow_sync_ms,
+            loses_large_packets,
+            overdue,
+            cut_off_from,
+            lacks_summary,
             stopped: self.stopped_replicas(),
             keys: self.keys_of_clients(),
             disk_bytes: stats.log_bytes,
@@ -226,7 +231,7 @@ async fn send_heartbeat(
     under_way.lock().remove(&node);
     match answer {
         Ok(PeerResponse::News(news)) => {
-            member.shared_clock.note_answer(node, news.clock, asked.elapsed());
+            member.shared_clock.note_answer(node, news.clock, asked);
             if !member.shared_clock.is_set() {
                 compare_clocks(&member, member.topology().as_deref());
             }
@@ -239,16 +244,25 @@ async fn send_heartbeat(
 
 /// Whether no voter of the meta group has answered for a while.
 fn is_isolated(member: &Member) -> bool {
-    member.known().answered.unwrap_or(member.started).elapsed() > ALL_ASKED_AFTER
+    member.known().answered.unwrap_or(member.started).elapsed()
+        > member.timing().of(ALL_ASKED_AFTER)
+}
+
+/// Whether this node is isolated, though the meta group has voters on other nodes.
+pub(crate) fn misses_voters(member: &Member) -> bool {
+    let topology = member.topology();
+    let meta = topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
+    is_isolated(member) && meta.is_none_or(|group| group.holders().any(|node| node != member.id()))
 }
 
 /// The other voters of the meta group; all nodes if none of them has answered for a while. The
-/// voters may have changed while this node was offline.
+/// voters may have changed while this node was offline. Also all nodes if the answers of the voters
+/// were too few to set the clock.
 fn heartbeat_targets(member: &Member, topology: Option<&Topology>) -> Vec<NodeId> {
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =
         topology.replicas(META_GROUP).into_iter().flat_map(|group| group.holders()).collect();
-    if is_isolated(member) {
+    if is_isolated(member) || member.shared_clock.is_overdue() {
         let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
         nodes.extend(there.map(|node| node.id));
     }
@@ -270,18 +284,18 @@ fn compare_clocks(member: &Member, topology: Option<&Topology>) {
 
 /// The state of a group that this node leads.
 pub(crate) fn report_of(member: &Member, group: &Group) -> Option<LeaderReport> {
-    let mut led = led(group, &member.context.store)?;
+    let mut led = led(group, &member.context.store, member.timing())?;
     led.avoided =
         member.failed_transfers.avoided(Instant::now()).into_iter().map(|node| node.0).collect();
     Some(led)
 }
 
-fn interval(topology: Option<&Topology>) -> Duration {
+fn interval(topology: Option<&Topology>) -> Timeout {
     let moving = |topology: &Topology| topology.groups().any(|(_, group)| group.running.is_some());
     if topology.is_some_and(moving) { HEARTBEAT_INTERVAL_MOVING } else { HEARTBEAT_INTERVAL }
 }
 
-fn led(group: &Group, store: &KvStore) -> Option<LeaderReport> {
+fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
     group.lease()?;
     let status = group.status();
     let mut led = LeaderReport {
@@ -315,7 +329,7 @@ fn led(group: &Group, store: &KvStore) -> Option<LeaderReport> {
             led.silence_ms.insert(node, silent.as_millis() as u64);
         }
         // A node with a full disk answers heartbeats, but its replicas do not answer.
-        let answers = member.silent_for.is_some_and(|silent| silent < FAILURE_TIMEOUT);
+        let answers = member.silent_for.is_some_and(|silent| silent < timing.of(FAILURE_TIMEOUT));
         if member.matched.is_some() && behind <= MAX_LAG && answers {
             led.caught_up.insert(node);
         }

@@ -10,21 +10,20 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::{Group, GroupStatus, MemberRole, Role};
+use aryavarth_replication::{Group, GroupStatus, MemberRole, Role, Timeout, Timing};
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::member::Member;
 use crate::peers::messages::{Health, LeaderReport, PeerRequest, PeerResponse};
+use crate::peers::requests::PROMPT_TIMEOUT;
 
 /// A follower that was silent for longer is not asked to lead. The leader sends several Raft
 /// heartbeats in that time.
-const MAX_SILENCE: Duration = Duration::from_millis(600);
+const MAX_SILENCE: Timeout = Timeout::from_millis(600);
 /// A follower may lack this many entries: it receives them during the transfer.
 pub(crate) const MAX_LAG: u64 = 256;
-/// Timeout when asking the target for its state.
-const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfit {
@@ -38,6 +37,8 @@ pub(crate) enum Unfit {
     DiskFull,
     #[error("its clock is wrong")]
     ClockWrong,
+    #[error("its large packets are lost")]
+    PacketsLost,
     #[error("it is about to stop")]
     Leaving,
     #[error("it cannot apply an entry of the shard")]
@@ -67,11 +68,12 @@ pub(crate) struct Candidate<'c> {
     pub health: &'c Health,
     /// Milliseconds that a sync takes on the leader, if its disk is slow, too.
     pub leader_sync_ms: u64,
+    pub timing: Timing,
 }
 
 /// Whether a replica may be given the leadership.
 pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
-    let Candidate { shard, silent_for, lag, health, leader_sync_ms } = candidate;
+    let Candidate { shard, silent_for, lag, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
         return Err(Unfit::Leaving);
     }
@@ -81,10 +83,13 @@ pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
     if health.clock_wrong {
         return Err(Unfit::ClockWrong);
     }
+    if health.loses_large_packets {
+        return Err(Unfit::PacketsLost);
+    }
     if health.blocked.contains(&shard.0) {
         return Err(Unfit::Blocked);
     }
-    if silent_for.is_none_or(|silent| silent > MAX_SILENCE) {
+    if silent_for.is_none_or(|silent| silent > timing.of(MAX_SILENCE)) {
         return Err(Unfit::Unreachable);
     }
     if lag > MAX_LAG {
@@ -102,19 +107,27 @@ pub(crate) fn fit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     node: NodeId,
     health: impl Fn(NodeId) -> Health,
+    timing: Timing,
 ) -> Result<(), Unfit> {
     let (shard, leader_sync_ms) = (ShardId(led.shard), health(leader).slow_sync_ms);
     let health = &health(node);
     if node == leader {
         let silent_for = Some(Duration::ZERO);
-        return fit_to_lead(Candidate { shard, silent_for, lag: 0, health, leader_sync_ms });
+        return fit_to_lead(Candidate {
+            shard,
+            silent_for,
+            lag: 0,
+            health,
+            leader_sync_ms,
+            timing,
+        });
     }
     if led.avoided.contains(&node.0) {
         return Err(Unfit::Avoided);
     }
     let silent_for = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
     let lag = led.lag.get(&node.0).copied().unwrap_or(u64::MAX);
-    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms })
+    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
 }
 
 /// Whether `node` may lead a group that this node leads. Asks the node.
@@ -126,16 +139,15 @@ pub(crate) async fn check_fitness(
     if member.failed_transfers.avoided(Instant::now()).contains(&node) {
         return Err(Unfit::Avoided);
     }
-    let leader_sync_ms = member.slow_sync_ms();
     // Do not wait for a node that is known to be silent.
-    fit_by_status(&group.status(), node, &Health::default(), leader_sync_ms)?;
-    let health = match member.ask(node, &PeerRequest::Health, HEALTH_TIMEOUT).await {
+    fit_by_status(member, &group.status(), node, &Health::default())?;
+    let health = match member.ask(node, &PeerRequest::Health, PROMPT_TIMEOUT).await {
         Ok(PeerResponse::Health(health)) => health,
         // An earlier release does not know the request.
         Ok(_) => Health::default(),
         Err(_) => return Err(Unfit::Unreachable),
     };
-    fit_by_status(&group.status(), node, &health, leader_sync_ms)
+    fit_by_status(member, &group.status(), node, &health)
 }
 
 /// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
@@ -173,17 +185,18 @@ enum Stores {
 
 /// As [`fit_to_lead`], by what this node knows as the leader of the group.
 fn fit_by_status(
+    leader: &Member,
     status: &GroupStatus,
     node: NodeId,
     health: &Health,
-    leader_sync_ms: u64,
 ) -> Result<(), Unfit> {
+    let (leader_sync_ms, timing) = (leader.slow_sync_ms(), leader.timing());
     let mut members = status.members.iter();
     let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
     let member = member.ok_or(Unfit::NoVote)?;
     let (shard, silent_for) = (status.shard, member.silent_for);
     let lag = status.lag_of(member);
-    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms })
+    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
 }
 
 /// The voters of a group that this node leads, those with the most entries first. Among equals the
@@ -210,7 +223,14 @@ mod tests {
 
     fn of(health: &Health) -> Candidate<'_> {
         let silent_for = Some(Duration::from_millis(150));
-        Candidate { shard: ShardId(3), silent_for, lag: 2, health, leader_sync_ms: 0 }
+        Candidate {
+            shard: ShardId(3),
+            silent_for,
+            lag: 2,
+            health,
+            leader_sync_ms: 0,
+            timing: Timing::default(),
+        }
     }
 
     #[test]

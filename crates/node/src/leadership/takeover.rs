@@ -94,8 +94,11 @@ impl TimeMarkKeeper {
                     self.note_refusal(shard, &why);
                 }
                 // Do not delay the time marks of other shards.
-                let _ =
-                    tokio::time::timeout(PROMPT_TIMEOUT, self.transfer_to_successor(shard)).await;
+                let _ = tokio::time::timeout(
+                    self.member.timing().of(PROMPT_TIMEOUT),
+                    self.transfer_to_successor(shard),
+                )
+                .await;
             }
         }
     }

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
@@ -22,12 +23,12 @@ use crate::member::Member;
 use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a node that stops may take to transfer all its leaderships.
-const TRANSFERS_TIMEOUT: Duration = Duration::from_secs(6);
-/// Interval between two checks of the clock.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
+/// Interval between two checks of this node's fitness.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the next voter is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -50,21 +51,22 @@ impl Drop for ClosedShard {
     }
 }
 
-/// The task that watches this node's clock.
-pub(crate) struct ClockWatcher {
+/// The task that watches whether this node is fit to lead.
+pub(crate) struct FitnessWatcher {
     member: Arc<Member>,
 }
 
-impl ClockWatcher {
-    pub(crate) fn new(member: &Arc<Member>) -> ClockWatcher {
-        ClockWatcher { member: Arc::clone(member) }
+impl FitnessWatcher {
+    pub(crate) fn new(member: &Arc<Member>) -> FitnessWatcher {
+        FitnessWatcher { member: Arc::clone(member) }
     }
 
-    /// Transfers all leaderships while the clock of this node is wrong.
+    /// Transfers all leaderships while the clock of this node is wrong, or its packets are lost.
     pub(crate) async fn run(self) {
         while !self.member.is_stopping() {
-            self.member.rest(CLOCK_INTERVAL).await;
-            if self.member.shared_clock.reading().is_wrong() {
+            self.member.rest(CHECK_INTERVAL).await;
+            let health = self.member.health();
+            if health.clock_wrong || health.loses_large_packets {
                 transfer_led_groups(&self.member).await;
             }
         }
@@ -90,7 +92,7 @@ pub(crate) async fn transfer_leadership(
     // Checked again: waiting may have taken a second.
     fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
     let _closed = ClosedShard::new(Arc::clone(&member.context.shards), shard);
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + member.timing().of(SETTLE_TIMEOUT);
     while !member.context.host.is_quiet(shard) && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -116,7 +118,7 @@ pub(crate) async fn transfer_all_leaderships(member: &Arc<Member>) {
         // An order sent before the announcement may still make this node a leader.
         while transfer_led_groups(member).await > 0 {}
     };
-    if tokio::time::timeout(TRANSFERS_TIMEOUT, handed).await.is_err() {
+    if tokio::time::timeout(member.timing().of(TRANSFERS_TIMEOUT), handed).await.is_err() {
         tracing::warn!("some leaderships not transferred in time");
     }
 }

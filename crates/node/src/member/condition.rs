@@ -26,6 +26,7 @@ impl Member {
         Health {
             leaving: self.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_wrong(),
+            loses_large_packets: self.loses_large_packets.load(Ordering::Relaxed),
             disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
             blocked: blocked.map(|group| group.shard().0).collect(),
             slow_sync_ms: self.slow_sync_ms(),

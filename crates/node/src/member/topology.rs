@@ -32,7 +32,8 @@ impl Member {
                 Ok(None) => {}
                 Err(error) => tracing::error!(%error, "the topology cannot be read"),
             }
-            match group.wait_applied(EntryIndex(applied), MAJORITY_TIMEOUT).await {
+            match group.wait_applied(EntryIndex(applied), self.timing().of(MAJORITY_TIMEOUT)).await
+            {
                 Ok(()) | Err(Error::Timeout) => {}
                 Err(_) => return,
             }

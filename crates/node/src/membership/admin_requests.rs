@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{
     Change, META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
 };
@@ -17,7 +18,7 @@ use crate::placement::reconciler;
 use crate::upgrade::finalization;
 
 /// How long to try one transfer of leadership.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -128,7 +129,7 @@ async fn transfer_and_wait(
     shard: ShardId,
     to: NodeId,
 ) -> Result<(), NodeError> {
-    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    let deadline = Instant::now() + member.timing().of(TRANSFER_TIMEOUT);
     loop {
         let leader = member.known().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;

@@ -119,11 +119,14 @@ async fn will_be_lost(member: &Member, node: NodeId) -> bool {
         return false;
     }
     let begun = Instant::now();
-    while node != member.id() && begun.elapsed() < 2 * FAILURE_TIMEOUT && !member.is_stopping() {
+    while node != member.id()
+        && begun.elapsed() < 2 * member.timing().of(FAILURE_TIMEOUT)
+        && !member.is_stopping()
+    {
         if !member.known().answers(node) {
             return true;
         }
-        member.rest(FAILURE_TIMEOUT / 8).await;
+        member.rest(member.timing().of(FAILURE_TIMEOUT) / 8).await;
     }
     false
 }

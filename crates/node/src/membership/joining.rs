@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aryavarth_replication::{Error, JoinRequest, ProbeListener, send_join_request};
+use aryavarth_replication::{Error, JoinRequest, ProbeListener, Timeout, send_join_request};
 use aryavarth_topology::{ClusterId, Incarnation, NodeId, Topology, Zone};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use crate::peers::messages::{
 };
 
 /// How long a member may take to admit a node.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Timeout = Timeout::from_secs(10);
 /// Delay before the next member is asked.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Most error texts that are remembered, so that each is logged once.
@@ -95,7 +95,9 @@ pub(crate) async fn listen(
         _ => retry_later("that node belongs to no cluster yet"),
     };
     let security = (options.tls.clone(), options.secret.clone());
-    let started = ProbeListener::start(options.peer, security, incarnation, Box::new(answer)).await;
+    let started =
+        ProbeListener::start(options.peer, security, options.timing, incarnation, Box::new(answer))
+            .await;
     started.inspect_err(|error| tracing::warn!(%error, "peer address not usable")).ok()
 }
 
@@ -176,13 +178,14 @@ pub(crate) async fn say(
 pub(crate) fn join_request(
     options: &ClusterOptions,
     incarnation: Incarnation,
-    within: Duration,
+    within: Timeout,
 ) -> JoinRequest {
     JoinRequest {
         incarnation,
         secret: options.secret.clone(),
         tls: options.tls.clone(),
         from: options.peer.ip(),
+        timing: options.timing,
         within,
     }
 }

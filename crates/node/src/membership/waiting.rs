@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::send_join_request;
+use aryavarth_replication::{Timeout, send_join_request};
 use aryavarth_topology::{Incarnation, ReplicationFactor, Sharding};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -29,7 +29,7 @@ use crate::peers::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, de
 use crate::tasks::spawn;
 
 /// How long a listed node may take to answer, and a rival to withdraw.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const TIMEOUT: Timeout = Timeout::from_secs(4);
 /// Delay before the nodes are asked again whether a rival has withdrawn.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -110,7 +110,7 @@ impl<'n> Waiter<'n> {
     /// higher incarnation withdraws, and the other one waits for that.
     async fn check_listed_nodes(&self) -> Result<(), NodeError> {
         let own = self.state.lock().clone();
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + self.options.timing.of(TIMEOUT);
         loop {
             let answers = self.ask_listed_nodes(&own).await;
             let Some((address, rival)) = first_rival(&own, &answers)? else { return Ok(()) };

@@ -176,6 +176,7 @@ pub struct Health {
     pub disk_full: bool,
     /// Whether its clock differs from the majority's.
     pub clock_wrong: bool,
+    pub loses_large_packets: bool,
     /// Shards with an entry that the node cannot apply.
     pub blocked: BTreeSet<u16>,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
@@ -213,6 +214,17 @@ pub struct Heartbeat {
     pub disk_full: bool,
     /// Milliseconds that a sync of its log takes; 0 unless its disk is slow.
     pub slow_sync_ms: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub loses_large_packets: bool,
+    /// From a voter of the meta group: nodes whose heartbeats it asks for.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub overdue: BTreeSet<u64>,
+    /// Those of them that it knows to be running, though their heartbeats do not reach it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub cut_off_from: BTreeSet<u64>,
+    /// Whether it asks for the summary, because the leader of the meta group does not answer it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_summary: bool,
     /// Its replicas that have stopped, and why.
     pub stopped: BTreeMap<u16, Missing>,
     /// The number of client keys it holds.
@@ -255,6 +267,7 @@ impl Heartbeat {
             leaving: self.leaving,
             disk_full: self.disk_full,
             clock_wrong: self.clock.is_wrong(),
+            loses_large_packets: self.loses_large_packets,
             blocked: self.blocked.clone(),
             slow_sync_ms: self.slow_sync_ms,
         }
@@ -332,12 +345,12 @@ pub struct News {
     /// The addresses of the Sentinel ports, for nodes that receive no heartbeats.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sentinels: Vec<(u64, String)>,
-    /// The last heartbeats, for `CLUSTER STATUS`.
+    /// The last heartbeats: of all nodes for `CLUSTER STATUS`, otherwise of the overdue ones.
     #[serde(rename = "heard")]
     pub heartbeats: Vec<(u64, Heartbeat)>,
     /// The clocks of the answering node.
     pub clock: ClockReading,
-    /// By node: milliseconds since its last heartbeat, for `CLUSTER STATUS`.
+    /// By node: milliseconds since that heartbeat.
     pub silent_ms: Vec<(u64, u64)>,
     /// By shard: milliseconds without a leader, for `CLUSTER STATUS`.
     pub leaderless_ms: Vec<(u16, u64)>,
@@ -345,6 +358,9 @@ pub struct News {
     pub stalled: Vec<(u64, u16)>,
     /// The state of the cluster, from the leader of the meta group.
     pub summary: Option<Summary>,
+    /// The same from another voter, for a node that the leader does not answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relayed_summary: Option<Summary>,
     /// Why the sender must end, if it must.
     pub end: Option<String>,
     /// How far the sender's log was synced before its process started.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use aryavarth_replication::{EntryId, Error, Group, Incarnation, Messages, PeerHandler};
+use aryavarth_replication::{EntryId, Error, Group, Incarnation, Messages, PeerHandler, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -23,12 +23,12 @@ use crate::repair::{replacement_request, rollback};
 use crate::upgrade::finalization;
 
 /// Timeout of a request that the other node can answer at once.
-pub(crate) const PROMPT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PROMPT_TIMEOUT: Timeout = Timeout::from_secs(1);
 /// Timeout of a request for which the other node waits for a majority.
-pub(crate) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const MAJORITY_TIMEOUT: Timeout = Timeout::from_secs(20);
 
 /// How long to look for the leader of the meta group.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -122,7 +122,7 @@ impl Member {
         &self,
         node: NodeId,
         question: &PeerRequest,
-        within: Duration,
+        within: Timeout,
     ) -> Result<PeerResponse, NodeError> {
         let body = self.pass_on(node, encode(question), within).await?;
         decode(&body).ok_or_else(|| {
@@ -135,9 +135,12 @@ impl Member {
         &self,
         node: NodeId,
         body: Bytes,
-        within: Duration,
+        within: Timeout,
     ) -> Result<Bytes, NodeError> {
-        Ok(self.node.forward(node, &self.peer_address(node)?, body, within).await?)
+        Ok(self
+            .node
+            .forward(node, &self.peer_address(node)?, body, self.timing().of(within))
+            .await?)
     }
 
     /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
@@ -145,12 +148,15 @@ impl Member {
         &self,
         node: NodeId,
         outgoing: Messages,
-        within: Duration,
+        within: Timeout,
     ) -> Result<Messages, NodeError> {
-        Ok(self.node.open_pipe(node, &self.peer_address(node)?, outgoing, within).await?)
+        Ok(self
+            .node
+            .open_pipe(node, &self.peer_address(node)?, outgoing, self.timing().of(within))
+            .await?)
     }
 
-    fn peer_address(&self, node: NodeId) -> Result<String, NodeError> {
+    pub(crate) fn peer_address(&self, node: NodeId) -> Result<String, NodeError> {
         let topology = self.topology().ok_or(NodeError::NoCluster)?;
         let unknown = aryavarth_topology::Error::UnknownNode { node };
         Ok(topology.node(node).ok_or(unknown)?.peer.to_string())
@@ -158,7 +164,7 @@ impl Member {
 
     /// Sends a request to the leader of the meta group, and follows leader changes.
     pub(crate) async fn ask_meta(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
-        let deadline = Instant::now() + LEADER_TIMEOUT;
+        let deadline = Instant::now() + self.timing().of(LEADER_TIMEOUT);
         loop {
             let answer = self.ask_meta_once(&question).await;
             if !matches!(answer, PeerResponse::Later(_)) || Instant::now() >= deadline {

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Group, Role, Term};
+use aryavarth_replication::{Group, Role, Term, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ use crate::shards::splitting;
 use crate::tasks::spawn;
 
 /// How long the target of a move may take to create its group.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
+const PREPARE_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// Delay before the target is asked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before an incomplete change is continued.
@@ -97,7 +97,7 @@ async fn have_prepared(
     shard: u16,
     epoch: u64,
 ) -> Result<(), NodeError> {
-    let deadline = Instant::now() + PREPARE_TIMEOUT;
+    let deadline = Instant::now() + member.timing().of(PREPARE_TIMEOUT);
     loop {
         let why =
             match member.ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT).await {
@@ -117,7 +117,8 @@ async fn have_prepared(
 pub(crate) async fn prepare(member: &Member, shard: ShardId, epoch: u64) -> PeerResponse {
     // No group is dropped until this has answered. From then on the topology protects it.
     let Ok(_keeping) =
-        tokio::time::timeout(PROMPT_TIMEOUT / 2, member.replica_changes.lock()).await
+        tokio::time::timeout(member.timing().of(PROMPT_TIMEOUT) / 2, member.replica_changes.lock())
+            .await
     else {
         return PeerResponse::Later("it is busy with other groups".into());
     };

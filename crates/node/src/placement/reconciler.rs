@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{
     Change, Limits, META_GROUP, NodeId, NodeState, Observed, Reachability, ShardId, Step, Topology,
     next_step,
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::heartbeat::failure_detector;
-use crate::heartbeat::{FAILURE_TIMEOUT, may_return};
+use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay};
 use crate::leadership::fitness::fit_by_report;
 use crate::member::Member;
 use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
@@ -47,7 +48,7 @@ const REST: Duration = Duration::from_secs(2);
 const CALM: Duration = Duration::from_secs(1);
 /// After an election, no leadership is moved for balance for this long. Longer than
 /// [`FAILURE_TIMEOUT`], so that a dead node is known to be unreachable by then.
-const CALM_AFTER_ELECTION: Duration = Duration::from_secs(3);
+const CALM_AFTER_ELECTION: Timeout = Timeout::from_secs(3);
 /// Most steps in a row.
 const STEPS: usize = 256;
 
@@ -180,8 +181,10 @@ async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(
 /// The change of the topology for a node with a new address or zone.
 fn moved(member: &Member, topology: &Topology) -> Option<Change> {
     let (known, now) = (member.known(), Instant::now());
-    let is_seen =
-        |node: NodeId| node == member.id() || known.last_seen.is_recent(node, now, FAILURE_TIMEOUT);
+    let is_seen = |node: NodeId| {
+        node == member.id()
+            || known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT))
+    };
     known.last_seen.heartbeats().filter(|(id, _)| is_seen(*id)).find_map(|(id, heartbeat)| {
         let node = topology.node(id)?;
         let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
@@ -265,7 +268,8 @@ impl MetaLeadership {
             member.known().last_seen.times(to).is_some_and(|(_, since)| since.elapsed() >= CALM)
                 || to == member.id();
         let idle = self.away().values().all(Option::is_some);
-        moving || (back && idle && self.elected.elapsed() >= CALM_AFTER_ELECTION)
+        moving
+            || (back && idle && self.elected.elapsed() >= member.timing().of(CALM_AFTER_ELECTION))
     }
 
     /// The state of all nodes and groups, without the shards to leave alone.
@@ -279,10 +283,14 @@ impl MetaLeadership {
         for node in topology.nodes() {
             // A new node has not sent a heartbeat yet.
             let noted = known.noted.get(&node.id).copied().unwrap_or(now);
-            let last = known.last_seen.times(node.id).map_or(noted, |(at, _)| at);
+            let last = relay::last_seen_at(&known, node.id).unwrap_or(noted);
             let silence = now.saturating_duration_since(last.max(self.since));
             let lost = lost_after.is_some_and(|lost_after| silence >= lost_after);
-            let reachability = match known.last_seen.reachability(node.id, now, FAILURE_TIMEOUT) {
+            let reachability = match known.last_seen.reachability(
+                node.id,
+                now,
+                member.timing().of(FAILURE_TIMEOUT),
+            ) {
                 _ if node.id == member.id() => Reachability::Reachable,
                 reachability => reachability,
             };
@@ -298,7 +306,7 @@ impl MetaLeadership {
             if heartbeat.leaving && observed.reachability(node) == Reachability::Reachable {
                 observed.nodes.insert(node, Reachability::Unreachable);
             }
-            if !known.last_seen.is_recent(node, now, FAILURE_TIMEOUT) {
+            if !known.last_seen.is_recent(node, now, member.timing().of(FAILURE_TIMEOUT)) {
                 continue;
             }
             for led in &heartbeat.led {
@@ -318,7 +326,9 @@ impl MetaLeadership {
         let health = |node| healths.get(&node).cloned().unwrap_or_default();
         for (shard, (leader, led)) in &seen {
             let mut observation = led.observation(*leader);
-            let unfit = |node: &&NodeId| fit_by_report((*leader, led), **node, health).is_err();
+            let unfit = |node: &&NodeId| {
+                fit_by_report((*leader, led), **node, health, known.timing).is_err()
+            };
             observation.unfit = observation.voters.iter().filter(unfit).copied().collect();
             observed.shards.insert(*shard, observation);
         }

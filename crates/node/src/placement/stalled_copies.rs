@@ -12,11 +12,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aryavarth_replication::Timing;
 use aryavarth_topology::{NodeId, NodeSet, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::peers::messages::LeaderReport;
+use crate::peers::requests::MAJORITY_TIMEOUT;
 
 /// How long a copy may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,6 +50,7 @@ impl StalledCopies {
         &mut self,
         topology: &Topology,
         led: &BTreeMap<ShardId, (NodeId, &LeaderReport)>,
+        timing: Timing,
         now: Instant,
     ) {
         let before = std::mem::take(&mut self.watched);
@@ -68,11 +71,11 @@ impl StalledCopies {
                 let known = before.get(&(shard, node)).filter(|(old, _)| *old == state);
                 let since = known.map_or(now, |(_, since)| *since);
                 self.watched.insert((shard, node), (state, since));
-                let is_answering = led
-                    .silence_ms
-                    .get(&node.0)
-                    .is_some_and(|silence| Duration::from_millis(*silence) < FAILURE_TIMEOUT);
+                let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
+                    Duration::from_millis(*silence) < timing.of(FAILURE_TIMEOUT)
+                });
                 let patience = if is_answering { BUSY_TIMEOUT } else { STALL_TIMEOUT };
+                let patience = patience.max(timing.of(MAJORITY_TIMEOUT));
                 if now.duration_since(since) >= patience && !self.is_excluded(node, now) {
                     tracing::warn!(
                         "node {node} made no progress with a new copy of shard {shard} for {patience:?}: \
@@ -143,7 +146,12 @@ mod tests {
         let mut copies = StalledCopies::default();
         let mut look = |seconds: u64, report: &LeaderReport| {
             let now = begun + Duration::from_secs(seconds);
-            copies.look(&topology, &BTreeMap::from([(SHARD, (NodeId(1), report))]), now);
+            copies.look(
+                &topology,
+                &BTreeMap::from([(SHARD, (NodeId(1), report))]),
+                Timing::default(),
+                now,
+            );
             (copies.excluded(now).contains(&NEW), copies.nodes().get(&NEW) == Some(&SHARD))
         };
         let silent = LeaderReport { last: Some(9), ..LeaderReport::default() };

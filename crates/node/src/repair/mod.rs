@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Condition, Repaired};
-use aryavarth_replication::FoundBy;
+use aryavarth_replication::{FoundBy, Timeout};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ use crate::reserved;
 /// Delay before a failed repair is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long a repair may take to reach this replica.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
+const ARRIVAL_TIMEOUT: Timeout = Timeout::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Most keys that wait for repair. The next scrub finds the others.
 const MAX_KEYS: usize = 4096;
@@ -196,7 +196,7 @@ impl Repairer {
         if !reply.starts_with(b":") {
             return Err(NodeError::Later(String::from_utf8_lossy(reply.trim_ascii()).into_owned()));
         }
-        let deadline = Instant::now() + ARRIVAL_TIMEOUT;
+        let deadline = Instant::now() + self.member.timing().of(ARRIVAL_TIMEOUT);
         while !matches!(self.member.context.store.condition(key)?, Condition::Intact) {
             if Instant::now() >= deadline {
                 return Err(NodeError::Later("the repair has not arrived".to_owned()));

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Sequence, WriteBatch};
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -46,10 +47,10 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between two checks whether the file must be written.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long other nodes may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PATIENCE: Timeout = Timeout::from_secs(3);
 /// How long the previous process of a node may seem to run: other nodes notice its end only by its
 /// silence.
-const GHOST: Duration = Duration::from_secs(5);
+const GHOST: Timeout = Timeout::from_secs(5);
 
 const GOES_ON: &str =
     "the node goes on, because it has the only replica of a shard: later writes are lost";
@@ -236,12 +237,12 @@ pub(crate) async fn check(
             return Ok(());
         }
         if furthest.is_running {
-            if begun.elapsed() >= GHOST {
+            if begun.elapsed() >= options.timing.of(GHOST) {
                 // This directory is a copy, and the original runs. The other nodes refuse this
                 // process.
                 return Ok(());
             }
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(INTERVAL / 2).await;
             continue;
         }
         let rolled_back = NodeError::RolledBack { node, end, synced: furthest.synced };
@@ -265,7 +266,9 @@ async fn ask_all(
         let (other, question) = (other.clone(), question.clone());
         spawn(async move {
             let asked = joining::say(&options, incarnation, &other, question);
-            match decode(&tokio::time::timeout(PATIENCE, asked).await.ok()?.ok()?) {
+            match decode(
+                &tokio::time::timeout(options.timing.of(PATIENCE), asked).await.ok()?.ok()?,
+            ) {
                 Some(PeerResponse::Progress(progress)) => Some(progress),
                 _ => None,
             }
@@ -316,7 +319,8 @@ impl LogPositionSaver {
 pub(crate) fn progress_of(member: &Member, node: NodeId) -> Progress {
     let synced = member.log_positions().before(node, 0);
     let known = member.known();
-    let is_running = known.last_seen.is_running(node, Instant::now(), FAILURE_TIMEOUT);
+    let is_running =
+        known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
     let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
     Progress { synced, is_running, is_alone }
 }

@@ -10,7 +10,7 @@
 //! A snapshot that arrives lacks keys that were written while it was made. After it, the leader is
 //! asked again.
 
-use aryavarth_replication::EntryIndex;
+use aryavarth_replication::{EntryIndex, Timeout};
 use aryavarth_topology::ShardId;
 
 use crate::error::NodeError;
@@ -18,6 +18,9 @@ use crate::member::Member;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::{clock, planted};
+
+/// The request takes one round trip to the leader, and up to two from there to a majority.
+const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// Brings the replica of a shard up to what its leader has acknowledged by now.
 ///
@@ -29,12 +32,13 @@ pub(crate) async fn catch_up(member: &Member, shard: ShardId) -> Result<(), Node
     let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
     let snapshots = group.snapshots().ok_or_else(coming_in)?;
     let asked = clock::monotonic();
-    let index = match member.ask(leader, &PeerRequest::ReadIndex(shard.0), PROMPT_TIMEOUT).await? {
-        PeerResponse::Index(index) => EntryIndex(index),
-        other => return Err(other.refusal()),
-    };
+    let index =
+        match member.ask(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT).await? {
+            PeerResponse::Index(index) => EntryIndex(index),
+            other => return Err(other.refusal()),
+        };
     if !planted::follower_does_not_wait() {
-        group.wait_applied(index, PROMPT_TIMEOUT).await?;
+        group.wait_applied(index, member.timing().of(PROMPT_TIMEOUT)).await?;
     }
     if group.snapshots() != Some(snapshots) {
         return Err(coming_in());

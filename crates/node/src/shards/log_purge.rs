@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, Stats};
-use aryavarth_replication::{EntryIndex, GroupStatus, MemberStatus, Role};
+use aryavarth_replication::{EntryIndex, GroupStatus, MemberStatus, Role, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 
 use crate::member::Member;
@@ -32,7 +32,7 @@ use crate::tasks::{all, spawn};
 /// Interval between two purges.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// After this silence, nothing is kept for a follower.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE: Timeout = Timeout::from_secs(5);
 /// Checks without progress, after which nothing is kept for a member that received a snapshot.
 const LOOKS_IN_VAIN: u32 = 10;
 /// Entries kept of the meta group's log.
@@ -139,7 +139,9 @@ impl LogPurger {
             let keep = if group.shard() == META_GROUP { keep.min(META_KEEP) } else { keep };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
             let status = group.status();
-            let Some(goal) = goal(&status, (keep, old), SILENCE, &mut self.receivers) else {
+            let Some(goal) =
+                goal(&status, (keep, old), self.member.timing().of(SILENCE), &mut self.receivers)
+            else {
                 continue;
             };
             purges.push(spawn(async move {

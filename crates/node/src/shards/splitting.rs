@@ -20,7 +20,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Basis, Group, MemberRole, NodeId, NodeStore, Role, Term, split};
+use aryavarth_replication::{
+    Basis, Group, MemberRole, NodeId, NodeStore, Role, Term, Timeout, split,
+};
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
 use tokio::time::Instant;
@@ -35,7 +37,7 @@ use crate::tasks::spawn;
 use crate::{LocalShard, reserved};
 
 /// How long to wait for writes in flight.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often this node tries to lead the new shard, before it leaves that to the others.
 const TRIES: usize = 10;
@@ -206,7 +208,7 @@ pub(crate) async fn split_group(
 
 /// Waits until a shard has no writes in flight.
 async fn settle(member: &Member, shard: ShardId) -> Result<(), NodeError> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + member.timing().of(SETTLE_TIMEOUT);
     while !member.context.host.is_quiet(shard) {
         if Instant::now() >= deadline {
             return Err(NodeError::Later("writes in flight take too long".to_owned()));

@@ -11,6 +11,7 @@ use aryavarth_topology::{NodeId, NodeSet, NodeState, Reachability, ShardId};
 
 use crate::member::Member;
 use crate::shards::follower_reads;
+use crate::tasks::spawn;
 
 /// Interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,13 +31,13 @@ impl StartupCatchUp {
         let groups = self.member.node.groups();
         let mut behind: Vec<ShardId> = groups.iter().map(|group| group.shard()).collect();
         while !self.member.is_stopping() {
-            let mut still = Vec::new();
-            for shard in behind {
-                if !self.is_back(shard).await {
-                    still.push(shard);
+            // All at once: each takes several round trips.
+            let check = |shard| (shard, spawn(is_back(Arc::clone(&self.member), shard)));
+            for (shard, checked) in behind.drain(..).map(check).collect::<Vec<_>>() {
+                if !checked.await.unwrap_or(false) {
+                    behind.push(shard);
                 }
             }
-            behind = still;
             let missing = behind.len() + self.replicas_to_come();
             self.member.behind.store(missing, Ordering::Relaxed);
             if missing == 0 {
@@ -70,14 +71,12 @@ impl StartupCatchUp {
         };
         wanted.iter().filter(is_missing).count()
     }
+}
 
-    async fn is_back(&self, shard: ShardId) -> bool {
-        match self.member.node.group(shard) {
-            Ok(group) => {
-                group.is_leader() || follower_reads::catch_up(&self.member, shard).await.is_ok()
-            }
-            // The replica was dropped.
-            Err(_) => true,
-        }
+async fn is_back(member: Arc<Member>, shard: ShardId) -> bool {
+    match member.node.group(shard) {
+        Ok(group) => group.is_leader() || follower_reads::catch_up(&member, shard).await.is_ok(),
+        // The replica was dropped.
+        Err(_) => true,
     }
 }

@@ -64,6 +64,7 @@ impl Heard {
         let heartbeats = || self.heartbeats.iter().map(|(node, heartbeat)| (*node, heartbeat));
         Evidence {
             topology: &self.topology,
+            timing: aryavarth_replication::Timing::default(),
             heartbeats: heartbeats().collect(),
             node_reachability: self
                 .topology

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{ClusterVersion, NodeId, Topology};
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an attempt has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a node may take to write its version file.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 /// The task that finalizes an upgrade after `finalize-after`. Ends once the cluster has the version of this release.
 pub(crate) struct Finalizer {
@@ -111,6 +112,6 @@ async fn ask_to_require(
 fn upgrade(member: &Member) -> Option<Upgrade> {
     let (known, now) = (member.known(), Instant::now());
     progress(known.topology.as_ref()?, |node| {
-        known.last_seen.recent_heartbeat(node, now, FAILURE_TIMEOUT)
+        known.last_seen.recent_heartbeat(node, now, known.timing.of(FAILURE_TIMEOUT))
     })
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
-use super::node::{Entry, Node};
+use super::node::{Entry, Node, id};
 use crate::log::after;
 use crate::{Membership, Payload};
 
@@ -23,6 +23,10 @@ pub struct History {
     pub committed: Vec<(Entry, Term)>,
     pub leaders: BTreeMap<Term, usize>,
     pub configs: Vec<Arc<Membership>>,
+    /// The configuration that the current node used before its step.
+    pub members_before_step: Arc<Membership>,
+    /// Whether the current step has committed a configuration.
+    pub has_new_config: bool,
 }
 
 impl History {
@@ -53,12 +57,11 @@ impl History {
 
     fn commit_first(&mut self, nodes: &[Node], leader: usize, entry: &Entry) -> Checked {
         let has_it = |node: &usize| nodes[*node].durable.has(entry.id);
-        let holders: BTreeSet<_> =
-            (0..nodes.len()).filter(has_it).map(|node| NodeId(node as u64)).collect();
+        let holders: BTreeSet<_> = (0..nodes.len()).filter(has_it).map(id).collect();
         let is_majority =
             |set: &BTreeSet<NodeId>| 2 * set.intersection(&holders).count() > set.len();
-        let voters = nodes[leader].raft.as_ref().expect("it commits").members().voter_sets();
-        if !voters.iter().all(is_majority) {
+        let mut used = std::iter::once(&self.members_before_step).chain(self.configs.last());
+        if !used.any(|members| members.voter_sets().iter().all(is_majority)) {
             return Err(format!("no majority has the committed entry {} on disk", entry.id));
         }
         if let Payload::Members(members) = &entry.payload {
@@ -68,6 +71,7 @@ impl History {
             if !self.configs.last().is_none_or(shares_a_set) {
                 return Err(format!("entry {} replaces all sets of voters at once", entry.id));
             }
+            self.has_new_config = true;
             self.configs.push(Arc::clone(members));
         }
         self.committed.push((entry.clone(), nodes[leader].cached.vote.term));
@@ -95,6 +99,14 @@ impl History {
                 Err(format!("a configuration follows the uncommitted one in {}", last.id))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that the newest configuration in a node's log is the only one that it does not use yet.
+    pub fn check_lag(&self, node: &Node) -> Checked {
+        match node.raft.as_ref().and_then(|raft| raft.log().proven_committed()) {
+            Some(entry) => Err(format!("a node is two configurations behind, from {entry}")),
+            None => Ok(()),
         }
     }
 

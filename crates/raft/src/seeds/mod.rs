@@ -5,9 +5,11 @@
 //! |---|---|
 //! | `world.rs` | the events: messages, syncs, clients, faults |
 //! | `node.rs` | one node: its disk, its clock, its values |
+//! | `lasting.rs` | faults that last |
 //! | `history.rs` | the guarantees of Raft |
 
 mod history;
+mod lasting;
 mod node;
 mod world;
 
@@ -20,62 +22,78 @@ use world::World;
 pub(crate) enum Bug {
     AckBeforeSync,
     VoteBeforeSync,
-    VotesTwice,
-    ShorterLogElected,
-    OldLeaderAccepted,
-    GapAccepted,
-    DuplicateTruncates,
-    UncheckedEntriesCommitted,
-    EarlierTermCommitted,
+    CampaignBeforeSync,
+    VoteForgotten,
+    OldAnswerCounted,
+    UnsyncedEntriesCounted,
+    UnstoredEntriesAccepted,
     ReadBeforeReady,
     ReadNotConfirmed,
     FollowerAppliesFirst,
     LeaseTooLong,
+    LeaseFromAnswer,
     LeaseKeptInTransfer,
     PromiseBroken,
+    PromiseForgotten,
+    PromiseTooShort,
     JointSkipped,
     ChangesOverlap,
+    ConfigurationsLag,
+    CommitForgotten,
+    VotersLeaveEarly,
     SnapshotDropsEntries,
+    StuckLeaderStays,
 }
 
 /// Each with a seed that has found it. After a change of the core, the test prints the new seeds.
-const BUGS: [(Bug, u64); 18] = [
+const BUGS: [(Bug, u64); 23] = [
     (Bug::AckBeforeSync, 0),
     (Bug::VoteBeforeSync, 0),
-    (Bug::VotesTwice, 5),
-    (Bug::ShorterLogElected, 0),
-    (Bug::OldLeaderAccepted, 0),
-    (Bug::GapAccepted, 0),
-    (Bug::DuplicateTruncates, 0),
-    (Bug::UncheckedEntriesCommitted, 4),
-    (Bug::EarlierTermCommitted, 274),
+    (Bug::CampaignBeforeSync, 0),
+    (Bug::VoteForgotten, 0),
+    (Bug::OldAnswerCounted, 0),
+    (Bug::UnsyncedEntriesCounted, 0),
+    (Bug::UnstoredEntriesAccepted, 0),
     (Bug::ReadBeforeReady, 0),
-    (Bug::ReadNotConfirmed, 705),
+    (Bug::ReadNotConfirmed, 0),
     (Bug::FollowerAppliesFirst, 0),
-    (Bug::LeaseTooLong, 13),
-    (Bug::LeaseKeptInTransfer, 21),
-    (Bug::PromiseBroken, 6),
+    (Bug::LeaseTooLong, 0),
+    (Bug::LeaseFromAnswer, 0),
+    (Bug::LeaseKeptInTransfer, 0),
+    (Bug::PromiseBroken, 0),
+    (Bug::PromiseForgotten, 0),
+    (Bug::PromiseTooShort, 0),
     (Bug::JointSkipped, 0),
     (Bug::ChangesOverlap, 0),
-    (Bug::SnapshotDropsEntries, 5),
+    (Bug::ConfigurationsLag, 0),
+    (Bug::CommitForgotten, 0),
+    (Bug::VotersLeaveEarly, 0),
+    (Bug::SnapshotDropsEntries, 0),
+    (Bug::StuckLeaderStays, 0),
 ];
 
-/// Seeds within which each bug must be found.
-const BOUND: u64 = 5_000;
+/// The number of seeds that `.ci/run` runs. They must find each bug.
+const BOUND: u64 = 10_000;
 
 thread_local! {
     pub(crate) static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
+fn run(seed: u64) -> Result<[usize; 4], String> {
+    catch_unwind(|| World::new(seed).run()).unwrap_or_else(|_| Err("panic".to_owned()))
+}
+
 #[test]
-#[ignore = "long; `.ci/run full` runs it"]
 fn no_seed_breaks_a_guarantee() {
     let seeds = std::env::var("SEEDS").map_or(300, |count| count.parse().expect("a number"));
-    let mut sums = [0; 4];
+    let (mut sums, mut failed) = ([0; 4], Vec::new());
     for seed in 0..seeds {
-        let counts = World::new(seed).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+        match run(seed) {
+            Ok(counts) => sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count),
+            Err(why) => failed.push(format!("seed {seed}: {why}")),
+        }
     }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
     let [calls, leaders, configs, snapshots] = sums;
     println!("{calls} calls, {leaders} leaders, {configs} configurations, {snapshots} snapshots");
     assert!(sums.iter().all(|sum| *sum as u64 > seeds), "the seeds do too little");
@@ -85,10 +103,7 @@ fn no_seed_breaks_a_guarantee() {
 fn a_seed_finds_each_planted_bug() {
     let is_missed = |(bug, known): &(Bug, u64)| {
         PLANTED.set(Some(*bug));
-        let failure = |seed| match catch_unwind(|| World::new(seed).run()) {
-            Ok(outcome) => Some((seed, outcome.err()?)),
-            Err(_) => Some((seed, "panic".to_owned())),
-        };
+        let failure = |seed| Some((seed, run(seed).err()?));
         let found = [*known].into_iter().chain(0..BOUND).find_map(failure);
         found.inspect(|(seed, why)| println!("{bug:?}: seed {seed}: {why:.80}")).is_none()
     };

@@ -13,6 +13,14 @@ use crate::{Log, Membership, Payload, Reply, Stored, Ticket, Time, Timeouts, Vot
 
 pub const KEYS: usize = 4;
 
+pub fn id(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+pub fn place(id: NodeId) -> usize {
+    id.0 as usize - 1
+}
+
 /// The data of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command {
@@ -54,6 +62,10 @@ impl Applied {
 #[derive(Clone, Default)]
 pub struct Disk {
     pub vote: Vote,
+    leader_lease: Duration,
+    /// The last `Write::Commit`, and the last one before a `Write::Vote`. A restart finds the second.
+    committed: Option<EntryId>,
+    saved_commit: Option<EntryId>,
     /// The purged entries.
     pub base: Applied,
     pub log: Vec<Entry>,
@@ -78,7 +90,9 @@ impl Disk {
 
     fn write(&mut self, write: &Write) {
         match write {
-            Write::Vote(vote) => self.vote = *vote,
+            Write::Vote(vote, lease) => {
+                (self.vote, self.leader_lease, self.saved_commit) = (*vote, *lease, self.committed)
+            }
             Write::Append(entries) => {
                 assert_eq!(self.place(entries[0].id.index), self.log.len(), "a gap in the log");
                 self.log.extend_from_slice(entries);
@@ -88,7 +102,8 @@ impl Disk {
                 let count = self.place(up_to.index.next());
                 self.log.drain(..count).for_each(|entry| _ = self.base.apply(&entry));
             }
-            Write::Commit(_) | Write::Sync(_) => {}
+            Write::Commit(up_to) => self.committed = self.committed.max(Some(*up_to)),
+            Write::Sync(_) => {}
         }
     }
 }
@@ -134,7 +149,8 @@ impl Node {
     }
 
     pub fn start(&mut self, now: u64, seed: u64) {
-        let Disk { vote, base, log: entries } = &self.durable;
+        self.durable.committed = self.durable.saved_commit;
+        let Disk { vote, leader_lease, base, log: entries, committed, .. } = &self.durable;
         let mut log = Log::new(base.last, base.config.clone());
         for entry in entries {
             log.extend_to(entry.id);
@@ -142,7 +158,13 @@ impl Node {
                 log.add_config(entry.id, Arc::clone(members));
             }
         }
-        let stored = Stored { vote: *vote, log, committed: None, applied: base.last };
+        let stored = Stored {
+            vote: *vote,
+            leader_lease: *leader_lease,
+            log,
+            committed: *committed,
+            applied: base.last,
+        };
         self.applied = base.clone();
         self.raft = Some(Raft::new(self.id, self.timeouts.clone(), stored, self.clock(now), seed));
     }
@@ -171,7 +193,7 @@ impl Node {
     /// Replaces the log by a snapshot, durably.
     pub fn install(&mut self, snapshot: Applied) {
         self.unsynced.drain(..).for_each(|write| self.durable.write(&write));
-        self.durable = Disk { vote: self.durable.vote, base: snapshot.clone(), log: Vec::new() };
+        self.durable = Disk { base: snapshot.clone(), log: Vec::new(), ..self.durable };
         self.cached = self.durable.clone();
         self.applied = snapshot;
     }

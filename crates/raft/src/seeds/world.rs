@@ -1,9 +1,11 @@
 //! Five nodes, their clients and operators, a bad network, and crashes. Times are in milliseconds.
 //!
 //! Besides the guarantees in `history.rs`, the replies to clients must be linearizable. After the
-//! faults have ended, all members must apply new writes.
+//! short faults have ended, a lasting one begins, under which writes must commit. After that, all
+//! members must apply new writes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
@@ -11,7 +13,8 @@ use aryavarth_check::{self as check, Call};
 use aryavarth_topology::NodeId;
 
 use super::history::{Checked, History};
-use super::node::{Applied, Command, KEYS, Node, Raft, Write};
+use super::lasting::Lasting;
+use super::node::{Applied, Command, KEYS, Node, Raft, Write, id, place};
 use crate::log::after;
 use crate::protocol::Subject;
 use crate::{
@@ -21,8 +24,10 @@ use crate::{
 
 const NODES: usize = 5;
 const FAULTS_END: u64 = 6_000;
-const CLIENTS_END: u64 = 8_000;
-const END: u64 = 8_300;
+/// How long the group may take to commit writes again. Twice that with delays, which split votes.
+const RECOVERY: u64 = 2_000;
+/// After so long, a request with entries counts as failed.
+const REQUEST_TIMEOUT: u64 = 150;
 /// The time of the checker grows exponentially with the number of concurrent writes.
 const MAX_UNCOMMITTED: u64 = 10;
 
@@ -73,6 +78,9 @@ pub struct World {
     nodes: Vec<Node>,
     /// The directions in which no message arrives.
     cut: BTreeSet<(usize, usize)>,
+    lasting: Option<Lasting>,
+    /// Former members that an operator has switched off.
+    retired: BTreeSet<usize>,
     /// Percent of the messages that are lost; as many are duplicated, and as many delayed.
     loss: u8,
     slowest_disk: u64,
@@ -86,17 +94,17 @@ pub struct World {
     snapshots: usize,
 }
 
-fn id(node: usize) -> NodeId {
-    NodeId(node as u64)
-}
-
 impl World {
     pub fn new(seed: u64) -> World {
         let mut random = fastrand::Rng::with_seed(seed);
         let span = Duration::from_millis;
         let turn = random.bool().then(|| span(random.u64(8..30)));
-        let timeouts = Timeouts { lease: span(100), election: span(40)..span(100), turn };
-        let node = |node| Node::new(id(node), timeouts.clone(), random.u32(96..=105));
+        let shortest_lease = [100, 100, 60][random.usize(..3)];
+        let node = |node| {
+            let lease = span(random.u64(shortest_lease..=100));
+            let timeouts = Timeouts { lease, election: span(40)..span(100), turn };
+            Node::new(id(node), timeouts, random.u32(96..=105))
+        };
         World {
             nodes: (0..NODES).map(node).collect(),
             loss: [0, 3, 20][random.usize(..3)],
@@ -108,6 +116,8 @@ impl World {
             events: BTreeMap::new(),
             scheduled: 0,
             cut: BTreeSet::new(),
+            lasting: None,
+            retired: BTreeSet::new(),
             calls: Vec::new(),
             reads: Vec::new(),
             history: History::default(),
@@ -128,11 +138,14 @@ impl World {
         let written = self.nodes[0].raft.as_ref().unwrap().written();
         self.nodes[0].sync(written);
         [Event::Call, Event::Operation, Event::Fault].into_iter().for_each(|it| self.after(1, it));
-        while let Some(((now, _), event)) = self.events.pop_first().filter(|(at, _)| at.0 < END) {
-            self.now = now;
-            self.handle(event)?;
-            self.answer_reads();
-        }
+        self.run_for(FAULTS_END + 300)?;
+        self.await_progress()?;
+        self.lasting = Some(self.lasting_fault());
+        self.await_progress()?;
+        self.lasting = None;
+        self.await_progress()?;
+        self.events.retain(|_, event| !matches!(event, Event::Call));
+        self.run_for(300)?;
         self.check_recovery()?;
         // The other calls were never committed, so they must have no effect.
         self.calls.retain(|call| call.end.is_some());
@@ -141,28 +154,52 @@ impl World {
         Ok([self.calls.len(), leaders.len(), configs.len(), self.snapshots])
     }
 
-    fn check_recovery(&self) -> Checked {
-        let is_late_write = |call: &Call<usize>| {
-            let is_write = call.request != check::Request::Read;
-            call.begun > CLIENTS_END - 500 && is_write && call.end.is_some()
-        };
-        let last = self.history.committed.last().map(|(entry, _)| entry.id);
-        let is_behind = |node: &NodeId| self.nodes[node.0 as usize].applied.last != last;
-        let mut members =
-            self.history.configs.last().into_iter().flat_map(|it| it.addresses().keys());
-        match self.calls.iter().any(is_late_write) && !members.any(is_behind) {
-            true => Ok(()),
-            false => {
-                let nodes: Vec<_> = self.nodes.iter().map(Node::describe).collect();
-                Err(format!("the group has not recovered:\n{}", nodes.join("\n")))
+    fn run_for(&mut self, span: u64) -> Checked {
+        let end = self.now + span;
+        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 < end) {
+            self.now = next.key().0;
+            let event = next.remove();
+            self.handle(event)?;
+            self.answer_reads();
+        }
+        Ok(())
+    }
+
+    /// Runs until ten new writes are committed.
+    fn await_progress(&mut self) -> Checked {
+        let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
+        let (earlier, end) = (self.calls.len(), self.now + (RECOVERY << u8::from(is_delayed)));
+        let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
+        while self.calls[earlier..].iter().filter(is_written).count() < 10 {
+            if self.now > end {
+                return Err(format!("no progress with {:?}:\n{}", self.lasting, self.describe()));
             }
+            self.run_for(100)?;
+        }
+        Ok(())
+    }
+
+    fn check_recovery(&self) -> Checked {
+        let last = self.history.committed.last().map(|(entry, _)| entry.id);
+        let is_behind = |node: &NodeId| self.nodes[place(*node)].applied.last != last;
+        match self.history.configs.last().is_some_and(|it| it.addresses().keys().any(is_behind)) {
+            true => Err(format!("a member is behind:\n{}", self.describe())),
+            false => Ok(()),
         }
     }
 
-    fn after(&mut self, longest: u64, event: Event) {
+    fn describe(&self) -> String {
+        self.nodes.iter().map(Node::describe).collect::<Vec<_>>().join("\n")
+    }
+
+    fn at(&mut self, time: u64, event: Event) {
         self.scheduled += 1;
+        self.events.insert((time, self.scheduled), event);
+    }
+
+    fn after(&mut self, longest: u64, event: Event) {
         let delay = self.random.u64(1..=longest);
-        self.events.insert((self.now + delay, self.scheduled), event);
+        self.at(self.now + delay, event);
     }
 
     fn process(&self, node: usize) -> Process {
@@ -179,9 +216,10 @@ impl World {
             Event::Tick(node) => {
                 self.after(30, Event::Tick(node));
                 self.step(node, |raft| (raft.tick(), raft.heartbeat()))?;
+                self.retire_former_members(node);
             }
             Event::Request { from, ticket, request } => {
-                let node = ticket.to.0 as usize;
+                let node = place(ticket.to);
                 if let Some(reply) = self.step(node, |raft| raft.receive(request))? {
                     self.reply(node, reply, from, ticket)?;
                 }
@@ -190,7 +228,7 @@ impl World {
             Event::Local(at, event) if at == self.process(at.0) => {
                 self.handle_local(at.0, event)?
             }
-            Event::Call if self.now < CLIENTS_END => {
+            Event::Call => {
                 self.after(20, Event::Call);
                 self.call()?;
             }
@@ -203,7 +241,7 @@ impl World {
                 self.fault();
             }
             Event::Fault => (self.cut, self.loss, self.slowest_disk) = (BTreeSet::new(), 0, 2),
-            Event::Start(_) | Event::Local(..) | Event::Call | Event::Operation => {}
+            Event::Start(_) | Event::Local(..) | Event::Operation => {}
         }
         Ok(())
     }
@@ -243,7 +281,7 @@ impl World {
     }
 
     fn receive(&mut self, from: Process, ticket: Ticket, snapshot: Applied) -> Checked {
-        let (node, base) = (ticket.to.0 as usize, snapshot.last.unwrap());
+        let (node, base) = (place(ticket.to), snapshot.last.unwrap());
         if self.nodes[node].is_receiving_snapshot {
             return Ok(());
         }
@@ -285,6 +323,29 @@ impl World {
         }
     }
 
+    /// A fault that leaves a majority able to talk to each other.
+    fn lasting_fault(&mut self) -> Lasting {
+        let (leader, other) = (self.any_leader().unwrap_or(0), self.random.usize(..NODES));
+        let sets = self.history.configs.last().map_or(&[][..], |members| members.voter_sets());
+        if sets.iter().all(|voters| voters.len() > 2) && self.random.u8(..6) > 0 {
+            let (node, other) =
+                if self.random.u8(..4) > 0 { (leader, other) } else { (other, leader) };
+            return Lasting::of_node(&mut self.random, node, other);
+        }
+        // The election, too, must work with round trips of up to three quarters of a lease.
+        self.crash(leader);
+        Lasting::Delay(self.random.u64(15..=35))
+    }
+
+    /// Switches off the former members, once the newest leader says that they are not needed.
+    fn retire_former_members(&mut self, node: usize) {
+        let Some(raft) = self.nodes[node].raft.as_ref().filter(|it| it.is_ready()) else { return };
+        if !raft.has_pending_config() && self.history.configs.last() == Some(raft.members()) {
+            let is_former = |node: &usize| !raft.members().addresses().contains_key(&id(*node));
+            self.retired.extend((0..NODES).filter(is_former));
+        }
+    }
+
     fn crash(&mut self, node: usize) {
         self.nodes[node].crash(&mut self.random);
         let longest = [3, 200][self.random.usize(..2)];
@@ -314,9 +375,9 @@ impl World {
             (0 | 1, _) => {
                 return self.step(leader, |it| it.transfer(id(other), on_timeout)).map(drop);
             }
+            (4.., Some(goal)) => Change::Voters(goal.clone()),
             (2..6, _) => Change::AddLearner(id(other), String::new()),
             (6, _) => Change::RemoveLearner(id(other)),
-            (7, Some(goal)) => Change::Voters(goal.clone()),
             _ => {
                 let members = members.addresses().keys().copied();
                 Change::Voters(members.filter(|_| self.random.u8(..4) > 0).collect())
@@ -386,6 +447,7 @@ impl World {
         let now = self.nodes[node].clock(self.now);
         let Some(raft) = &mut self.nodes[node].raft else { return Ok(None) };
         raft.set_time(now);
+        self.history.members_before_step = Arc::clone(raft.members());
         let result = input(raft);
         // In percent. Crashes at random times seldom hit the moments that matter.
         let mut crash_risk = 0;
@@ -394,8 +456,15 @@ impl World {
                 Output::Write(write) => crash_risk = crash_risk.max(self.write(node, write)?),
                 Output::Send(outgoing) => self.send(node, outgoing),
                 Output::Lost { entry, .. } => return Err(format!("a follower lost entry {entry}")),
+                Output::CannotCommit => {}
             }
         }
+        if std::mem::take(&mut self.history.has_new_config) {
+            let members = self.history.configs.last().unwrap().addresses();
+            self.retired.retain(|node| !members.contains_key(&id(*node)));
+            crash_risk = crash_risk.max(5);
+        }
+        self.history.check_lag(&self.nodes[node])?;
         self.deliver(node);
         self.release_answers(node)?;
         if self.now < FAULTS_END && self.now > 0 && self.random.u8(..100) < crash_risk {
@@ -410,11 +479,12 @@ impl World {
         let leads = own.cached.vote.choice == Choice::Leader(id(node));
         let mut crash_risk = 0;
         match &write {
-            Write::Vote(vote) if vote.choice == Choice::Leader(id(node)) => {
+            Write::Vote(vote, _) if *vote == own.cached.vote => {}
+            Write::Vote(vote, _) if vote.choice == Choice::Leader(id(node)) => {
                 self.history.note_leader(&self.nodes, node, vote.term)?;
                 crash_risk = 10;
             }
-            Write::Vote(_) => crash_risk = 3,
+            Write::Vote(..) => crash_risk = 3,
             Write::Append(entries)
                 if leads && matches!(entries[0].payload, Payload::Members(_)) =>
             {
@@ -449,11 +519,13 @@ impl World {
                         ((indexes.end.0 - indexes.start.0) as usize).min(self.entries_per_request);
                     let entries = cached.from(indexes.start)[..count].to_vec();
                     let outgoing = raft.send_entries(&delivery, entries).unwrap();
+                    let timeout = Local::Answer(outgoing.ticket, Answer::Refused);
+                    self.at(self.now + REQUEST_TIMEOUT, Event::Local(from, timeout));
                     self.send(node, outgoing);
                 }
                 Delivery::Snapshot { to } => {
                     let (ticket, snapshot) = (raft.send_snapshot(*to).unwrap(), applied.clone());
-                    self.transmit(node, to.0 as usize, || Event::Snapshot {
+                    self.transmit(node, place(*to), || Event::Snapshot {
                         from,
                         ticket,
                         snapshot: snapshot.clone(),
@@ -490,7 +562,10 @@ impl World {
     }
 
     fn send(&mut self, node: usize, Outgoing { ticket, request }: Outgoing<Command>) {
-        let (from, to) = (self.process(node), ticket.to.0 as usize);
+        let (from, to) = (self.process(node), place(ticket.to));
+        if self.lasting.is_some_and(|fault| fault.loses(node, &request)) {
+            return;
+        }
         self.transmit(node, to, || Event::Request { from, ticket, request: request.clone() });
         if self.random.u8(..200) < self.loss {
             self.after(10, Event::Local(from, Local::Answer(ticket, Answer::Refused)));
@@ -500,12 +575,18 @@ impl World {
     fn transmit(&mut self, from: usize, to: usize, arrival: impl Fn() -> Event) {
         let loss = self.loss;
         let [is_lost, is_doubled, is_late] = [(); 3].map(|()| self.random.u8(..100) < loss);
-        if is_lost || self.cut.contains(&(from, to)) {
+        let is_cut =
+            self.cut.contains(&(from, to)) || self.lasting.is_some_and(|it| it.cuts(from, to));
+        if is_lost || is_cut || self.retired.contains(&to) {
             return;
         }
         if is_doubled {
             self.after(300, arrival());
         }
-        self.after(if is_late { 150 } else { 4 }, arrival());
+        // Under a lasting fault, messages stay in order, as on one connection.
+        match self.lasting {
+            Some(fault) => self.at(self.now + 2 + fault.delay(), arrival()),
+            None => self.after(if is_late { 150 } else { 4 }, arrival()),
+        }
     }
 }

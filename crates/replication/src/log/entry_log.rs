@@ -27,7 +27,8 @@ pub trait EntryLog: Send + Sync + 'static {
     /// If they do not follow the last entry, or the store is fenced or full.
     fn append(&self, entries: &[NewEntry<'_>]) -> Result<()>;
 
-    /// Saves a vote of at most 64 bytes. Durable after [`sync`](EntryLog::sync).
+    /// Saves a vote of at most 64 bytes, and with it the commit position. Durable after
+    /// [`sync`](EntryLog::sync).
     ///
     /// # Errors
     /// If the store is fenced or full.

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth_raft::{Log, Stored, Vote};
 
@@ -16,9 +17,9 @@ const READ_AT_ONCE: u64 = 4 << 20;
 /// [`Error::Fenced`] if the log cannot be read or understood.
 pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<Stored> {
     let state = entries.state();
-    let vote = match state.vote {
-        None => Vote::default(),
-        Some(bytes) => vote::decode(&bytes)
+    let (vote, leader_lease) = match state.vote {
+        None => (Vote::default(), Duration::ZERO),
+        Some(bytes) => vote::decode_with_lease(&bytes)
             .ok_or_else(|| unusable("the vote in the log has an unknown format"))?,
     };
     let decode = |bytes: &[u8]| membership::decode(bytes).map(Arc::new).map_err(unusable);
@@ -42,7 +43,7 @@ pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<Stored> {
             }
         }
     }
-    Ok(Stored { vote, log, committed: state.committed, applied: state.applied })
+    Ok(Stored { vote, leader_lease, log, committed: state.committed, applied: state.applied })
 }
 
 fn after(id: Option<EntryId>) -> u64 {

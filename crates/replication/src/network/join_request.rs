@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,7 +9,7 @@ use futures_util::future::BoxFuture;
 use crate::error::{Error, Result};
 use crate::network::peers::{Load, Peers, failure};
 use crate::proto;
-use crate::raft::timing::Timing;
+use crate::raft::timing::{Timeout, Timing};
 use crate::security::connection::Connector;
 use crate::security::handshake::Secret;
 use crate::security::identity::{
@@ -28,8 +27,8 @@ pub struct JoinRequest {
     pub tls: Option<Tls>,
     /// The local address of the connection.
     pub from: IpAddr,
-    /// The timeout.
-    pub within: Duration,
+    pub timing: Timing,
+    pub within: Timeout,
 }
 
 /// Sends `body` to the member at `address`. Returns its identity and its answer.
@@ -43,7 +42,7 @@ pub fn send_join_request<'a>(
     body: Bytes,
 ) -> BoxFuture<'a, Result<(Identity, Bytes)>> {
     Box::pin(async move {
-        let JoinRequest { incarnation, secret, tls, from, within } = join_request;
+        let JoinRequest { incarnation, secret, tls, from, timing, within } = join_request;
         let identity = Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation };
         let identity_headers =
             Arc::new(IdentityHeaders { identity, roster: Roster::default(), protocol: PROTOCOL });
@@ -51,13 +50,12 @@ pub fn send_join_request<'a>(
             address: address.to_owned(),
             cause: error.to_string(),
         })?;
-        let connector = Connector::new(from, tls, secret);
-        let peers = Peers::new(Arc::clone(&identity_headers), Timing::default(), from, connector);
+        let connector = Connector::new(from, tls, secret, timing);
+        let peers = Peers::new(Arc::clone(&identity_headers), timing, from, connector);
         let mut client = peers.client(NO_NODE, address, Load::Light)?;
         let asked = client.introduce(proto::ForwardRequest { body });
-        let reply = tokio::time::timeout(within, asked).await.map_err(|_| Error::Unanswered {
-            address: address.to_owned(),
-            cause: "timeout".into(),
+        let reply = tokio::time::timeout(timing.of(within), asked).await.map_err(|_| {
+            Error::Unanswered { address: address.to_owned(), cause: "timeout".into() }
         })?;
         let reply = reply.map_err(|status| failure(address, &status))?;
         let host = identity_headers.check_host(reply.metadata())?;

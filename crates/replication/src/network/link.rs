@@ -136,9 +136,14 @@ impl Link {
 
     /// A stream over a simulated network.
     #[cfg(feature = "simulation")]
-    pub fn simulated(sim_endpoint: SimEndpoint, to: NodeId, connection: Connection) -> Link {
+    pub fn simulated(
+        sim_endpoint: SimEndpoint,
+        to: NodeId,
+        connection: Connection,
+        timeout: Duration,
+    ) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
-        runtime::spawn(sim_endpoint.serve(to, connection, asked));
+        runtime::spawn(sim_endpoint.serve(to, connection, timeout, asked));
         Link { queue, load: BytesInFlight::default(), cut: Arc::default() }
     }
 

@@ -22,6 +22,7 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -86,7 +87,7 @@ impl Load {
     /// Timeout for a keep-alive answer.
     fn keep_alive(self, timing: Timing) -> Duration {
         match self {
-            Load::Light => Duration::from_millis(timing.election_max),
+            Load::Light => 2 * timing.lease(),
             Load::Heavy => Duration::from_millis(timing.snapshot_idle),
         }
     }
@@ -128,6 +129,8 @@ pub(crate) enum Bulk {
 pub(crate) struct Reconnecting {
     client: Mutex<Client>,
     dial: Dial,
+    /// When the connection was created; `None` once the peer has answered on it.
+    opening_since: Mutex<Option<Instant>>,
 }
 
 impl Reconnecting {
@@ -138,11 +141,16 @@ impl Reconnecting {
 
 impl Bulk {
     /// Uses a new connection for later calls, because an answer timed out: after a corrupt frame a
-    /// connection can hang. Running calls continue on the old one.
-    pub fn reconnect(&self) {
+    /// connection can hang. Running calls continue on the old one. A new connection is kept until
+    /// its handshake is overdue.
+    pub fn reconnect(&self, timing: Timing) {
         match self {
             Bulk::Real(renewed) => {
-                if let Some(client) = (renewed.dial)() {
+                let mut opening_since = renewed.opening_since.lock();
+                if opening_since.is_none_or(|since| since.elapsed() >= timing.handshake())
+                    && let Some(client) = (renewed.dial)()
+                {
+                    *opening_since = Some(Instant::now());
                     *renewed.client.lock() = client;
                 }
             }
@@ -177,6 +185,7 @@ impl Bulk {
             Bulk::Real(renewed) => {
                 let reply = renewed.client().forward(proto::ForwardRequest { body }).await;
                 let reply = reply.map_err(Box::new)?;
+                *renewed.opening_since.lock() = None;
                 Ok(signer.verify(reply.metadata()).map(|_| reply.into_inner().body))
             }
             #[cfg(feature = "simulation")]
@@ -295,10 +304,13 @@ impl Peers {
         let _entered = self.0.runtime.enter();
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
+            let timeout = self.0.timing.append_timeout();
+            let link =
+                |connection| Link::simulated(sim_endpoint.clone(), node, connection, timeout);
             return Ok(Peer {
                 address: address.to_owned(),
-                urgent: Link::simulated(sim_endpoint.clone(), node, Connection::Urgent),
-                entries: Link::simulated(sim_endpoint.clone(), node, Connection::Entries),
+                urgent: link(Connection::Urgent),
+                entries: link(Connection::Entries),
                 bulk: Bulk::Simulated(SimBulk { sim_endpoint: sim_endpoint.clone(), to: node }),
             });
         }
@@ -307,7 +319,11 @@ impl Peers {
             silence: self.0.timing.append_timeout(),
         };
         let client = Mutex::new(self.client(node, address, Load::Heavy)?);
-        let bulk = Bulk::Real(Reconnecting { client, dial: self.dial(node, address, Load::Heavy) });
+        let bulk = Bulk::Real(Reconnecting {
+            client,
+            dial: self.dial(node, address, Load::Heavy),
+            opening_since: Mutex::new(Some(Instant::now())),
+        });
         let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
         let (urgent, entries) = (link(Load::Light), link(Load::Heavy));
         Ok(Peer { address: address.to_owned(), urgent, entries, bulk })
@@ -341,21 +357,22 @@ impl Peers {
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Unreachable`], [`Error::Unanswered`].
-    pub async fn hello(&self, address: &str) -> Result<Identity> {
-        let reply = self.hello_reply(address).await?;
+    pub async fn hello(&self, address: &str, padding: usize) -> Result<Identity> {
+        let hello = proto::HelloRequest { padding: vec![0; padding].into() };
+        let reply = self.hello_reply(address, hello).await?;
         let reply = reply.map_err(|status| failure(address, &status))?;
         Ok(self.signer(NO_NODE).verify(reply.metadata())?)
     }
 
-    async fn hello_reply(&self, address: &str) -> Result<HelloResult> {
+    async fn hello_reply(&self, address: &str, hello: proto::HelloRequest) -> Result<HelloResult> {
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
-            let mut asked = Request::new(proto::HelloRequest {});
+            let mut asked = Request::new(hello);
             self.0.identity_headers.sign(asked.metadata_mut(), NO_NODE);
             return Ok(sim_endpoint.hello(address, asked).await.map_err(Box::new));
         }
         let mut client = self.client(NO_NODE, address, Load::Light)?;
-        Ok(client.hello(proto::HelloRequest {}).await.map_err(Box::new))
+        Ok(client.hello(hello).await.map_err(Box::new))
     }
 
     /// Opens connections to peers. `None` on a simulated network.
@@ -377,7 +394,7 @@ impl Peers {
         // The connector adds TLS and the local address.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(unusable)?
-            .connect_timeout(Duration::from_millis(timing.connect))
+            .connect_timeout(timing.handshake())
             // Detects a peer that disappeared without closing the connection.
             .http2_keep_alive_interval(Duration::from_millis(timing.election_max))
             .keep_alive_timeout(load.keep_alive(timing))

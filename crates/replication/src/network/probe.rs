@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::error::Error;
 use crate::node::{SHUTDOWN_TIMEOUT, serve};
 use crate::proto::{self, peer_server};
+use crate::raft::timing::Timing;
 use crate::security::acceptor::Incoming;
 use crate::security::connection::Connector;
 use crate::security::handshake::Secret;
@@ -46,6 +47,7 @@ impl ProbeListener {
     pub fn start(
         listen: SocketAddr,
         (tls, secret): (Option<Tls>, Secret),
+        timing: Timing,
         incarnation: Incarnation,
         answer: Box<dyn Fn(Bytes) -> Bytes + Send + Sync>,
     ) -> BoxFuture<'static, Result<ProbeListener, Error>> {
@@ -59,7 +61,7 @@ impl ProbeListener {
                 IdentityHeaders { identity, roster: Roster::default(), protocol: PROTOCOL };
             let (stop, stopping) = watch::channel(false);
             let service = NoNodeYet { identity_headers, answer };
-            let server = serve(Incoming::new(socket, tls, secret), service, stopping);
+            let server = serve(Incoming::new(socket, tls, secret, timing), service, stopping);
             Ok(ProbeListener { stop, server })
         })
     }

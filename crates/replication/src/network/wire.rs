@@ -4,6 +4,7 @@
 //! entry is wrong, the message is refused.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth::{Fullness, WriteBatch};
 use aryavarth_raft::{Answer, Ballot, Body, Payload};
@@ -11,7 +12,7 @@ use aryavarth_topology::ClusterVersion;
 use bytes::Bytes;
 
 use crate::effects;
-use crate::entry_log::{EntryId, EntryIndex, ShardId, Term};
+use crate::entry_log::{EntryId, ShardId, Term};
 use crate::proto::{self, answer, request};
 use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
@@ -50,8 +51,8 @@ pub(crate) fn request(
     request: &Request,
 ) -> Result<proto::Request, membership::TooLarge> {
     let body = match &request.body {
-        Body::Vote { ballot, last } => {
-            let vote = proto::VoteRequest { last: last.map(id) };
+        Body::Vote { ballot, last, committed } => {
+            let vote = proto::VoteRequest { last: last.map(id), committed: committed.map(id) };
             match ballot {
                 Ballot::PreVote => request::Body::PreVote(vote),
                 Ballot::Vote => request::Body::Vote(vote),
@@ -72,12 +73,18 @@ pub(crate) fn request(
         Body::TakeOver => request::Body::TakeOver(proto::Empty {}),
     };
     let (shard, from, term) = (u32::from(shard.0), request.from.0, request.term.0);
-    Ok(proto::Request { id: 0, shard, from, term, body: Some(body) })
+    let lease_ms = request.lease.as_millis() as u32;
+    Ok(proto::Request { id: 0, shard, from, term, lease_ms, body: Some(body) })
 }
 
 pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> {
     let (from, term) = (NodeId(request.from), Term(request.term));
-    let vote = |ballot, vote: proto::VoteRequest| Body::Vote { ballot, last: vote.last.map(to_id) };
+    let lease = Duration::from_millis(request.lease_ms.into());
+    let vote = |ballot, vote: proto::VoteRequest| Body::Vote {
+        ballot,
+        last: vote.last.map(to_id),
+        committed: vote.committed.map(to_id),
+    };
     let body = match request.body.ok_or(Malformed::Missing("body"))? {
         request::Body::PreVote(request) => vote(Ballot::PreVote, request),
         request::Body::Vote(request) => vote(Ballot::Vote, request),
@@ -101,7 +108,7 @@ pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> 
         {
             Err(Malformed::Order)
         }
-        _ => Ok(Request { from, term, body }),
+        _ => Ok(Request { from, term, lease, body }),
     }
 }
 
@@ -164,8 +171,11 @@ pub(crate) fn answer(answer: Answer, fullness: Fullness) -> proto::Answer {
     let body = match answer {
         Answer::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
         Answer::Mismatch { retry_after } => {
-            let retry_after = retry_after.map(|index| index.0);
+            let retry_after = retry_after.map(id);
             Some(answer::Body::Mismatch(proto::Mismatch { retry_after }))
+        }
+        Answer::VoteDenied { committed } => {
+            Some(answer::Body::VoteDenied(proto::VoteDenied { committed: committed.map(id) }))
         }
         Answer::Installed(base) => Some(answer::Body::Installed(id(base))),
         Answer::Outdated(term) => Some(answer::Body::Outdated(term.0)),
@@ -178,7 +188,10 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
     match answer.body {
         Some(answer::Body::Accepted(_)) => Answer::Accepted,
         Some(answer::Body::Mismatch(mismatch)) => {
-            Answer::Mismatch { retry_after: mismatch.retry_after.map(EntryIndex) }
+            Answer::Mismatch { retry_after: mismatch.retry_after.map(to_id) }
+        }
+        Some(answer::Body::VoteDenied(denied)) => {
+            Answer::VoteDenied { committed: denied.committed.map(to_id) }
         }
         Some(answer::Body::Installed(base)) => Answer::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Answer::Outdated(Term(term)),
@@ -255,7 +268,7 @@ mod tests {
         let entry = |((term, index), payload)| Entry { id: EntryId::new(term, index), payload };
         let entries = ids.into_iter().zip(payloads).map(entry).collect();
         let body = Body::Append { previous: Some(EntryId::new(2, 3)), entries, committed: None };
-        Request { from: NodeId(1), term: Term(3), body }
+        Request { from: NodeId(1), term: Term(3), lease: Duration::from_secs(2), body }
     }
 
     const IN_ORDER: [(u64, u64); 3] = [(2, 4), (3, 5), (3, 6)];
@@ -264,10 +277,11 @@ mod tests {
     fn requests_survive_their_encoding() {
         let (early, late) = (Some(EntryId::new(1, 2)), Some(EntryId::new(3, 4)));
         let ballots = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer];
-        let votes = ballots.map(|ballot| Body::Vote { ballot, last: early });
+        let votes = ballots.map(|ballot| Body::Vote { ballot, last: late, committed: early });
         let heartbeat = Body::Heartbeat { matched: late, committed: early };
         for body in votes.into_iter().chain([heartbeat, Body::TakeOver, append(IN_ORDER).body]) {
-            let before = Request { from: NodeId(1), term: Term(3), body };
+            let before =
+                Request { from: NodeId(1), term: Term(3), lease: Duration::from_secs(2), body };
             let after = to_request(request(SHARD, &before).unwrap()).unwrap();
             assert_eq!(format!("{before:?}"), format!("{after:?}"));
         }
@@ -280,7 +294,8 @@ mod tests {
             Answer::Accepted,
             Answer::Refused,
             mismatch(None),
-            mismatch(Some(EntryIndex(0))),
+            mismatch(Some(EntryId::new(0, 0))),
+            Answer::VoteDenied { committed: Some(EntryId::new(1, 2)) },
             Answer::Installed(EntryId::new(1, 2)),
             Answer::Outdated(Term(7)),
         ] {

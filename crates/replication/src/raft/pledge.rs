@@ -59,8 +59,8 @@ mod tests {
 
     fn request(term: u64, node: u64, last: Option<(u64, u64)>) -> Request {
         let last = last.map(|(term, index)| EntryId::new(term, index));
-        let body = Body::Vote { ballot: Ballot::Vote, last };
-        Request { from: NodeId(node), term: Term(term), body }
+        let body = Body::Vote { ballot: Ballot::Vote, last, committed: None };
+        Request { from: NodeId(node), term: Term(term), lease: std::time::Duration::ZERO, body }
     }
 
     #[test]

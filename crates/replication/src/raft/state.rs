@@ -35,6 +35,8 @@ pub(crate) struct State {
     pub disk_space: DiskSpace,
     /// When the writes that the writer is performing count as stalled.
     pub write_deadline: Option<Moment>,
+    /// Set when this node steps down because its entries did not reach a majority.
+    pub could_not_commit: bool,
     watchers: Option<watch::Sender<Leadership>>,
     /// Answers that wait for a sync.
     held: Vec<(Reply, Respond)>,
@@ -62,6 +64,7 @@ impl State {
             broken_chain: None,
             disk_space: DiskSpace::default(),
             write_deadline: None,
+            could_not_commit: false,
             watchers: None,
             held: Vec::new(),
             pending: VecDeque::new(),
@@ -173,14 +176,15 @@ impl State {
 
     /// Takes the outputs of the core. Writes are left for the writer.
     pub fn take_actions(&mut self, shard: ShardId) -> Actions {
-        let (mut requests, mut truncated) = (Vec::new(), None);
+        let mut requests = Vec::new();
         for output in self.raft.outputs() {
             match output {
-                Output::Write(write) => {
-                    if let Write::TruncateAfter(last) = write {
-                        truncated = truncated.or(Some(last));
-                    }
-                    self.writes.push(write);
+                Output::Write(write) => self.writes.push(write),
+                Output::CannotCommit => {
+                    tracing::warn!(
+                        "shard {shard}: followers answer heartbeats, but acknowledge no entries; this node steps down"
+                    );
+                    self.could_not_commit = true;
                 }
                 Output::Send(request) => requests.push(request),
                 // The follower may have voted, or acknowledged entries that no other node has.
@@ -192,8 +196,10 @@ impl State {
                 ),
             }
         }
-        if let Some(last) = truncated {
-            self.fail_pending_after(last, &DEPOSED);
+        // The next leader may commit the other entries, but this node may never learn of it.
+        if self.role() != Role::Leader {
+            let kept = self.pending.iter().rfind(|(id, _)| self.raft.is_committed(*id));
+            self.fail_pending_after(kept.map(|(id, _)| *id), &DEPOSED);
         }
         let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
         let answers = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
@@ -224,7 +230,13 @@ mod tests {
     /// Node 1, elected by all of `voters` nodes.
     fn leader(voters: u64, now: Moment) -> State {
         let log = Log::new(None, None);
-        let stored = Stored { vote: Vote::default(), log, committed: None, applied: None };
+        let stored = Stored {
+            vote: Vote::default(),
+            leader_lease: Duration::ZERO,
+            log,
+            committed: None,
+            applied: None,
+        };
         let raft = Raft::new(NodeId(1), Timing::quick().timeouts(), stored, now.into(), 0);
         let mut state = State::new(raft);
         let voters: Vec<_> = (1..=voters).map(|node| (NodeId(node), String::new())).collect();

@@ -44,7 +44,7 @@ pub struct MemberStatus {
     pub role: MemberRole,
     /// On the leader: the last entry that is known to be equal in the member's log.
     pub matched: Option<EntryIndex>,
-    /// On the leader: time since the newest request that the member has answered.
+    /// On the leader: for how long the member has not answered, or has answered only heartbeats.
     pub silent_for: Option<Duration>,
     /// On the leader: the snapshot that is being sent to the member.
     pub snapshot: Option<SnapshotProgress>,
@@ -100,7 +100,7 @@ pub(crate) fn members(raft: &Raft, snapshots: &[(NodeId, SnapshotProgress)]) -> 
         address: address.clone(),
         role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
         matched: raft.matched(node).map(|matched| matched.index),
-        silent_for: raft.progress(node).and_then(|it| Some(now - Moment::from(it.answered_at?))),
+        silent_for: raft.silent_since(node).map(|since| now - Moment::from(since)),
         snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
     };
     raft.members().addresses().iter().map(member).collect()

@@ -1,10 +1,12 @@
 //! A vote, as bytes on the disk.
 //!
 //! ```text
-//!  byte   0        1 … 8    9 … 16          17
-//!         version  term     node; 0: none   0: given, 1: won by that node
-//!         (1)      little-endian
+//!  byte   0        1 … 8    9 … 16          17                              18 … 21
+//!         version  term     node; 0: none   0: given, 1: won by that node   the leader's lease in ms;
+//!         (1)      little-endian                                            absent if it is 800
 //! ```
+
+use std::time::Duration;
 
 use aryavarth_raft::{Choice, Vote};
 
@@ -13,6 +15,7 @@ use crate::security::identity::{NO_NODE, NodeId};
 
 const VERSION: u8 = 1;
 const LENGTH: usize = 18;
+const USUAL_LEASE: Duration = Duration::from_millis(800);
 
 pub(crate) fn encode(vote: Vote) -> [u8; LENGTH] {
     let (node, won) = match vote.choice {
@@ -28,8 +31,21 @@ pub(crate) fn encode(vote: Vote) -> [u8; LENGTH] {
     bytes
 }
 
+pub(crate) fn encode_with_lease(vote: Vote, lease: Duration) -> Vec<u8> {
+    let lease = (lease != USUAL_LEASE).then(|| (lease.as_millis() as u32).to_le_bytes());
+    encode(vote).into_iter().chain(lease.into_iter().flatten()).collect()
+}
+
 pub(crate) fn decode(bytes: &[u8]) -> Option<Vote> {
-    let bytes: &[u8; LENGTH] = bytes.try_into().ok()?;
+    decode_with_lease(bytes).map(|(vote, _)| vote)
+}
+
+pub(crate) fn decode_with_lease(bytes: &[u8]) -> Option<(Vote, Duration)> {
+    let (bytes, rest) = bytes.split_first_chunk::<LENGTH>()?;
+    let lease = match rest {
+        [] => USUAL_LEASE,
+        millis => Duration::from_millis(u32::from_le_bytes(millis.try_into().ok()?).into()),
+    };
     if bytes[0] != VERSION {
         return None;
     }
@@ -40,7 +56,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vote> {
         (node, 1) => Choice::Leader(node),
         _ => return None,
     };
-    Some(Vote { term, choice })
+    Some((Vote { term, choice }, lease))
 }
 
 #[cfg(test)]
@@ -57,6 +73,11 @@ mod tests {
             let vote = Vote { term: Term(7), choice };
             let bytes = [1, 7, 0, 0, 0, 0, 0, 0, 0, node, 0, 0, 0, 0, 0, 0, 0, won];
             assert_eq!((encode(vote), decode(&bytes)), (bytes, Some(vote)));
+            assert_eq!(encode_with_lease(vote, USUAL_LEASE), bytes);
+            let (lease, longer) =
+                (Duration::from_millis(258), [&bytes[..], &[2, 1, 0, 0]].concat());
+            assert_eq!(encode_with_lease(vote, lease), longer);
+            assert_eq!(decode_with_lease(&longer), Some((vote, lease)));
         }
     }
 

@@ -95,7 +95,7 @@ impl Writer {
     async fn write(&self, write: Write) -> Result<()> {
         let Replica { log, cache, .. } = &*self.replica;
         match write {
-            Write::Vote(vote) => log.save_vote(&vote::encode(vote))?,
+            Write::Vote(vote, lease) => log.save_vote(&vote::encode_with_lease(vote, lease))?,
             Write::Append(entries) => self.append(entries).await?,
             Write::TruncateAfter(last) => {
                 cache.truncate_after(last.map(|last| last.index));

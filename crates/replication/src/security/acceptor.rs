@@ -28,6 +28,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
+use crate::raft::timing::Timing;
 use crate::security::connection::{Secured, explained};
 use crate::security::handshake::{self, Secret};
 use crate::security::tls::Tls;
@@ -36,8 +37,6 @@ use crate::security::tls::Tls;
 const MAX_PENDING: usize = 128;
 /// Maximum number of connections accepted before running handshakes may continue.
 const MAX_ACCEPTED_AT_ONCE: usize = 32;
-/// How long a handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed `accept`, for example with too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the remaining bytes of a refused peer are discarded.
@@ -51,6 +50,7 @@ pub(crate) struct Incoming {
     listener: TcpListener,
     credentials: Arc<Credentials>,
     handshakes: JoinSet<Option<Secured>>,
+    handshake_timeout: Duration,
     /// Oldest first.
     pending: VecDeque<Pending>,
     /// Set while accepting fails.
@@ -72,12 +72,13 @@ struct Credentials {
 }
 
 impl Incoming {
-    pub fn new(listener: TcpListener, tls: Tls, secret: Secret) -> Incoming {
+    pub fn new(listener: TcpListener, tls: Tls, secret: Secret, timing: Timing) -> Incoming {
         let credentials = Credentials { tls, secret, refusals: Refusals::default() };
         Incoming {
             listener,
             credentials: Arc::new(credentials),
             handshakes: JoinSet::new(),
+            handshake_timeout: timing.handshake(),
             pending: VecDeque::new(),
             retry: None,
         }
@@ -114,14 +115,14 @@ impl Incoming {
         }
         let credentials = Arc::clone(&self.credentials);
         let has_sent = Arc::new(AtomicBool::new(false));
-        let sent = Arc::clone(&has_sent);
+        let (sent, timeout) = (Arc::clone(&has_sent), self.handshake_timeout);
         let handshake = self.handshakes.spawn(async move {
             let secured = async {
                 tcp.readable().await?;
                 sent.store(true, Ordering::Relaxed);
                 secure(tcp, &credentials).await
             };
-            let secured = tokio::time::timeout(HANDSHAKE_TIMEOUT, secured).await;
+            let secured = tokio::time::timeout(timeout, secured).await;
             let secured = secured.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             secured.map_err(|error| credentials.refusals.log(peer, &error)).ok()
         });

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -15,6 +16,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::codegen::{Service, StdError, http::Uri};
 use tonic::transport::server::Connected;
 
+use crate::raft::timing::Timing;
 use crate::security::handshake::{self, Secret};
 use crate::security::tls::{Tls, explain};
 
@@ -96,8 +98,9 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// `from`: the local address.
-    pub fn new(from: IpAddr, tls: Tls, secret: Secret) -> Connector {
+    pub fn new(from: IpAddr, tls: Tls, secret: Secret, timing: Timing) -> Connector {
         let mut tcp = HttpConnector::new();
+        tcp.set_connect_timeout(Some(Duration::from_millis(timing.connect)));
         tcp.set_nodelay(true);
         tcp.set_local_address(Some(from));
         Connector { tcp, tls, secret }

@@ -27,9 +27,9 @@ pub use aryavarth_topology::{ClusterId, Incarnation, NodeId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
-/// The protocol version of this build. Peers with a newer one are refused, so raising it prevents
+/// The protocol version of this build. Peers with another one are refused, so raising it prevents
 /// rolling upgrades. New features use a [`ClusterVersion`] instead.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 
 /// The cluster of a process that is not a node yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
@@ -51,8 +51,10 @@ pub struct Identity {
 pub enum Refusal {
     #[error("identity missing: only nodes of the cluster may connect to this address")]
     NoIdentity,
-    #[error("the peer has a newer protocol version: upgrade this node")]
-    ProtocolTooNew,
+    #[error(
+        "the nodes have different protocol versions: stop all nodes, and start all with the newer release"
+    )]
+    AnotherProtocol,
     #[error("the peer belongs to another cluster: check addresses and directories")]
     AnotherCluster,
     #[error(
@@ -70,7 +72,8 @@ pub enum Refusal {
 impl Refusal {
     const ALL: [(Refusal, &'static str); 6] = [
         (Refusal::NoIdentity, "no-identity"),
-        (Refusal::ProtocolTooNew, "protocol-too-new"),
+        // Older releases understand this word as "upgrade this node".
+        (Refusal::AnotherProtocol, "protocol-too-new"),
         (Refusal::AnotherCluster, "another-cluster"),
         (Refusal::WrongSecret, "wrong-secret"),
         (Refusal::AnotherIncarnation, "another-incarnation"),
@@ -240,8 +243,8 @@ impl IdentityHeaders {
             })
         };
         let claim = read().ok_or(Refusal::NoIdentity)?;
-        if claim.protocol > self.protocol {
-            return Err(Refusal::ProtocolTooNew);
+        if claim.protocol != self.protocol {
+            return Err(Refusal::AnotherProtocol);
         }
         if expected == ExpectedCluster::Own && claim.identity.cluster != self.identity.cluster {
             return Err(Refusal::AnotherCluster);
@@ -300,7 +303,9 @@ mod tests {
         assert_eq!(call(&identity_headers(2), 2, &at), Err(Refusal::AnotherIncarnation));
         let mut newer = identity_headers(1);
         newer.protocol = PROTOCOL + 1;
-        assert_eq!(call(&newer, 2, &at), Err(Refusal::ProtocolTooNew));
+        assert_eq!(call(&newer, 2, &at), Err(Refusal::AnotherProtocol));
+        let older = IdentityHeaders { protocol: PROTOCOL - 1, ..newer };
+        assert_eq!(call(&older, 2, &at), Err(Refusal::AnotherProtocol));
         let mut foreign = identity_headers(1);
         foreign.identity.cluster = ClusterId(8);
         assert_eq!(call(&foreign, 0, &at), Err(Refusal::AnotherCluster));

@@ -6,8 +6,9 @@
 //!    └────────────────── the answer, also a message ◀──────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A lost message gets no answer, and neither does a message to a suspended machine. A message to
-//! an address without a node is refused after its delay. When a connection breaks, the sender is
+//! A lost message gets no answer, and neither does a message to a suspended machine. If it has
+//! entries, it fails after a timeout. A message to an
+//! address without a node is refused after its delay. When a connection breaks, the sender is
 //! notified, but the message may still arrive as a *stale copy*: late, perhaps several times, after
 //! messages of the next connection. Its answer is dropped.
 
@@ -76,6 +77,8 @@ pub struct SimMessage {
     pub shard: Option<ShardId>,
     /// A checksum of the content.
     pub checksum: u32,
+    /// The length of the content.
+    pub bytes: usize,
 }
 
 /// What happens to a message.
@@ -191,7 +194,8 @@ impl SimNetwork {
         let (network, (arriving, mut arrived)) = (self.clone(), mpsc::channel(PARTS));
         runtime::spawn(async move {
             while let Some(body) = sent.next().await {
-                if !network.travel(SimMessage { checksum: crc32c::crc32c(&body), ..route }).await {
+                let (checksum, bytes) = (crc32c::crc32c(&body), body.len());
+                if !network.travel(SimMessage { checksum, bytes, ..route }).await {
                     return arriving.closed().await;
                 }
                 if arriving.send(body).await.is_err() {
@@ -241,10 +245,11 @@ impl SimEndpoint {
         self,
         to: NodeId,
         connection: Connection,
+        timeout: Duration,
         mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
     ) {
         while let Some(asked) = asked.recv().await {
-            self.ask(to, connection, asked);
+            self.ask(to, connection, timeout, asked);
         }
     }
 
@@ -255,11 +260,12 @@ impl SimEndpoint {
     ) -> Result<Response<proto::HelloReply>, Status> {
         let to = self.network.node_at(address).ok_or_else(nobody)?;
         let bulk = SimBulk { sim_endpoint: self.clone(), to };
+        let padding = asked.get_ref().padding.clone();
         let answer = |listener: Listener| async move { listener.hello(asked).await };
-        bulk.converse(&[], answer, |_| &[]).await
+        bulk.converse(&padding, answer, |_| &[]).await
     }
 
-    fn ask(&self, to: NodeId, connection: Connection, asked: QueuedRequest) {
+    fn ask(&self, to: NodeId, connection: Connection, timeout: Duration, asked: QueuedRequest) {
         let QueuedRequest { request, on_answer, .. } = asked;
         let kind = match &request.body {
             Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
@@ -269,8 +275,8 @@ impl SimEndpoint {
             Some(request::Body::TakeOver(_)) | None => Kind::Transfer,
         };
         let shard = Listener::shard(request.shard);
-        let checksum = crc32c::crc32c(&request.encode_to_vec());
-        let message = SimMessage { from: self.node, to, connection, kind, shard, checksum };
+        let (checksum, bytes) = (crc32c::crc32c(&request.encode_to_vec()), request.encoded_len());
+        let message = SimMessage { from: self.node, to, connection, kind, shard, checksum, bytes };
         let waiting = Waiting(Arc::new(Mutex::new(Host::current().zip(Some(on_answer)))));
         let delivery = self.network.0.model.delivery(&message);
         for journey in delivery.stale_copies {
@@ -289,7 +295,7 @@ impl SimEndpoint {
                 None => waiting.notify(None),
             });
         }
-        if let Some(breaks) = delivery.breaks {
+        if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
             tokio::spawn(async move {
                 tokio::time::sleep(breaks).await;
                 waiting.notify(None);
@@ -316,6 +322,7 @@ impl Inbox {
                 to: asked.from,
                 kind: Kind::Answer,
                 checksum: crc32c::crc32c(&answer.encode_to_vec()),
+                bytes: answer.encoded_len(),
                 ..asked
             };
             if let Some(journey) = network.0.model.delivery(&message).arrives {
@@ -336,7 +343,15 @@ pub(crate) struct SimBulk {
 impl SimBulk {
     fn message(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
         let (from, checksum) = (self.sim_endpoint.node, crc32c::crc32c(bytes));
-        SimMessage { from, to: self.to, connection: Connection::Bulk, kind, shard, checksum }
+        SimMessage {
+            from,
+            to: self.to,
+            connection: Connection::Bulk,
+            kind,
+            shard,
+            checksum,
+            bytes: bytes.len(),
+        }
     }
 
     fn back(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
 use aryavarth_replication::{Group, Role};
+use aryavarth_topology::META_GROUP;
 
 use super::ServerSlot;
 use crate::cluster::{Clustered, NodeError};
@@ -101,7 +102,7 @@ impl Health {
 
 /// Why clients should not use this node: it has no cluster, some of its replicas have stopped or
 /// have no leader, or it has yet to catch up after a restart.
-fn cluster_problem(cluster: &Clustered) -> Option<String> {
+pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let view = cluster.views.newest();
     if cluster.awaits_init() {
         return Some(NodeError::AwaitsInit.to_string());
@@ -127,7 +128,13 @@ fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let behind = cluster.member().map_or(0, |member| member.replicas_behind());
     let are_few = leaderless.len() <= MAX_NAMED;
     match leaderless.len() {
-        0 => (behind > 0).then(|| format!("{behind} replicas have yet to catch up")),
+        0 if behind > 0 => Some(format!("{behind} replicas have yet to catch up")),
+        0 => {
+            // Clients need no leader of the meta group.
+            let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
+            let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
+            Some(format!("leader of shard {shard} unreachable from this node"))
+        }
         _ if are_few => Some(format!("no leader of shards {}", leaderless.join(" "))),
         number => Some(format!("no leader of {number} shards")),
     }

@@ -34,6 +34,8 @@ mod probe;
 mod shards;
 mod status;
 
+#[cfg(feature = "simulated-cluster")]
+pub(crate) use health::cluster_problem;
 pub use probe::{ask_addresses, ask_health};
 
 use std::collections::VecDeque;

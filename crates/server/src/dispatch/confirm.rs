@@ -31,7 +31,7 @@ impl RoutedRequest<'_, '_> {
         // A change of the session cannot be repeated.
         let once = matches!(self.spec.id, CommandId::EXEC | CommandId::WATCH);
         if !leads(self.server, leading) {
-            return if once { Confirmed::No } else { again(self.session) };
+            return if once { Confirmed::No } else { again(self.server, self.session) };
         }
         // A command that only reads has asked before.
         let asks = self.spec.needs_lock()
@@ -60,7 +60,7 @@ impl RoutedRequest<'_, '_> {
                         || !leads(self.server, leading)) =>
             {
                 self.turn.guard.release();
-                again(self.session)
+                again(self.server, self.session)
             }
             _ => Confirmed::Yes,
         }
@@ -106,8 +106,8 @@ pub(crate) fn has_lost_keys(server: &Server, needed: NeededLeadership) -> bool {
 }
 
 /// As `wait`, for a command that was evaluated and has changed nothing.
-fn again(session: &mut Session) -> Confirmed {
-    match wait(session) {
+fn again(server: &Server, session: &mut Session) -> Confirmed {
+    match wait(server, session) {
         Route::Later(wait) => Confirmed::Later(wait),
         _ => Confirmed::No,
     }

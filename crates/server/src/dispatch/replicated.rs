@@ -11,8 +11,7 @@
 //! - A connection is served by one leader in one term. It is closed when that term ends, as its
 //!   watched keys, subscriptions and cached values would be wrong at the next leader.
 
-use std::time::Duration;
-
+use aryavarth_replication::Timeout;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
 use super::evaluate::Wait;
@@ -33,7 +32,7 @@ use crate::spec::CommandId;
 use crate::spec::flags::Flags;
 
 /// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 const NO_LEADER: CommandError =
     CommandError::retry("MASTERDOWN No leader: this node cannot reach a majority of the nodes");
@@ -112,7 +111,7 @@ impl<'s> Router<'s> {
             (_, Tie::Served(_)) => KeyLocation::Nowhere,
             _ => KeyLocation::Decided(match leadership.other_leader() {
                 Some(leader) => self.pass_on(session, leader),
-                None => wait(session),
+                None => wait(self.server, session),
             }),
         }
     }
@@ -167,15 +166,23 @@ impl<'s> Router<'s> {
         let link = self.replicated.to_leader.link(self.server, leader);
         let owner = Owner::of(&session.client);
         session.tunnel = link.and_then(|link| link.open(owner, &Handover::encode(session)));
-        if session.tunnel.is_some() { Route::Later(Wait::Tunnel) } else { wait(session) }
+        if session.tunnel.is_some() {
+            Route::Later(Wait::Tunnel)
+        } else {
+            wait(self.server, session)
+        }
     }
 }
 
 /// The route of a command that has found no leader so far. In the end, its connection is closed, so
 /// that the client looks for another node.
-pub(super) fn without_leader(session: &mut Session) -> Route {
+pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
     let now = clock::monotonic();
-    if session.waiting.since.is_some_and(|since| now.saturating_sub(since) < LEADER_TIMEOUT) {
+    if session
+        .waiting
+        .since
+        .is_some_and(|since| now.saturating_sub(since) < server.timing().of(LEADER_TIMEOUT))
+    {
         return Route::Later(Wait::Until(now + POLL_INTERVAL));
     }
     session.closing = true;

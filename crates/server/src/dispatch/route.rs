@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::ReadPolicy;
+use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_topology::{NodeId, ShardId, Slot};
 
 use super::evaluate::Wait;
@@ -35,7 +35,7 @@ use crate::spec::flags::{Categories, Flags};
 use crate::write_path::{QueueId, Readiness};
 
 /// How long a command waits for its shard to have a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
 /// Interval between checks for a leader.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -110,7 +110,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
             Ok(KeyLocation::Decided(route)) => route,
-            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.session),
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.server, self.session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(parts),
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
@@ -132,7 +132,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Route::Refused(CommandError::Retry(why))
                 if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
             {
-                replicated::without_leader(self.session)
+                replicated::without_leader(self.server, self.session)
             }
             route => route,
         };
@@ -253,11 +253,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             return Route::Here(NeededLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return wait(self.session);
+            return wait(self.server, self.session);
         }
         let local = cluster.shards.of(shard);
         match local.authority() {
-            Authority::Leads(_) if self.misses_keys() => wait(self.session),
+            Authority::Leads(_) if self.misses_keys() => wait(self.server, self.session),
             Authority::Leads(lease) => {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
                 // `EXEC` reads only once, so a majority is asked first.
@@ -275,7 +275,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                         || self.turn.queue(queue_id).lead(lease.term) == Readiness::Pending
                     {
                         self.turn.guard.release();
-                        return wait(self.session);
+                        return wait(self.server, self.session);
                     }
                 }
                 Route::Here(needed)
@@ -287,15 +287,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Authority::Elsewhere(_) | Authority::Absent
                 if !cluster.views.newest().may_be_led(shard) =>
             {
-                wait(self.session)
+                wait(self.server, self.session)
             }
             Authority::Elsewhere(node) => self.moved((shard, slot), node),
-            Authority::Unsure => wait(self.session),
+            Authority::Unsure => wait(self.server, self.session),
             Authority::Absent => {
                 let view = cluster.views.newest();
                 match view.leaders.get(&shard) {
                     Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
-                    _ => wait(self.session),
+                    _ => wait(self.server, self.session),
                 }
             }
         }
@@ -306,9 +306,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if let Some(router) = self.router() {
             return router.pass_on(self.session, node);
         }
-        let Some(cluster) = &self.server.cluster else { return wait(self.session) };
+        let Some(cluster) = &self.server.cluster else { return wait(self.server, self.session) };
         let view = cluster.views.newest();
-        let Some(address) = view.client_address(node) else { return wait(self.session) };
+        let Some(address) = view.client_address(node) else {
+            return wait(self.server, self.session);
+        };
         let (host, port) = (address.host(), address.port());
         // Messages go to the connection that subscribes.
         if !self.forwards() || self.spec.subscribes {
@@ -333,8 +335,10 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Asks a majority whether this node leads. The command is retried afterwards.
     pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
-        let Some(cluster) = &self.server.cluster else { return wait(self.session) };
-        let Some(group) = cluster.shards.of(shard).group() else { return wait(self.session) };
+        let Some(cluster) = &self.server.cluster else { return wait(self.server, self.session) };
+        let Some(group) = cluster.shards.of(shard).group() else {
+            return wait(self.server, self.session);
+        };
         let confirmation = self.session.waiting.request_confirmation(shard);
         let work = async move {
             if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
@@ -353,13 +357,13 @@ fn reads_often(spec: &Command) -> bool {
 
 /// Retries the command soon, or refuses it after [`LEADER_TIMEOUT`]. Refuses it at once if its
 /// transaction has failed already: otherwise each command of a pipeline would wait that long.
-pub(super) fn wait(session: &mut Session) -> Route {
+pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
     if session.transaction.as_ref().is_some_and(|transaction| transaction.has_errors) {
         return Route::Refused(LEADERLESS);
     }
     let now = clock::monotonic();
     let since = *session.waiting.since.get_or_insert(now);
-    match now.saturating_sub(since) < LEADER_TIMEOUT {
+    match now.saturating_sub(since) < server.timing().of(LEADER_TIMEOUT) {
         true => Route::Later(Wait::Until(now + POLL_INTERVAL)),
         false => Route::Refused(LEADERLESS),
     }

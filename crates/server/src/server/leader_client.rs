@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::Error;
+use aryavarth_replication::{Error, Timeout};
 use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -24,9 +24,9 @@ use crate::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
 use crate::resp::Protocol;
 
 /// How long to look for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// How long the leader may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Timeout = Timeout::from_secs(10);
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
@@ -63,26 +63,26 @@ pub(crate) async fn forward(server: Arc<Server>, forwarded: ForwardedRequests) -
 /// the client leaves: the leader then ends the wait.
 pub(crate) async fn forward_waiting(server: Arc<Server>, forwarded: ForwardedRequests) -> Vec<u8> {
     // The connection to a leader that has failed ends by itself.
-    forward_within(server, forwarded, Duration::MAX).await
+    forward_within(server, forwarded, Timeout::NEVER).await
 }
 
 async fn forward_within(
     server: Arc<Server>,
     forwarded: ForwardedRequests,
-    longest: Duration,
+    longest: Timeout,
 ) -> Vec<u8> {
     let member = server.cluster.as_ref().and_then(|cluster| cluster.member());
     let Some(member) = member.cloned() else {
         return b"-CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET\r\n".to_vec();
     };
     let body = Bytes::from(encode(&forwarded));
-    let mut deadline = Instant::now() + LEADER_TIMEOUT;
+    let mut deadline = Instant::now() + member.timing().of(LEADER_TIMEOUT);
     let mut hint = None;
     while Instant::now() < deadline {
         if let Some(leader) = hint.take().or_else(|| member.leader_of(forwarded.shard)) {
             let asked = Instant::now();
             let answer = ask(&server, &member, leader, &body, longest).await;
-            if longest > ANSWER_TIMEOUT {
+            if longest == Timeout::NEVER {
                 // The command may have waited there for long.
                 deadline += asked.elapsed();
             }
@@ -213,7 +213,7 @@ async fn ask(
     member: &Arc<Member>,
     leader: NodeId,
     body: &Bytes,
-    longest: Duration,
+    longest: Timeout,
 ) -> Answer {
     let replies = if leader == member.id() {
         Ok(answer_peer_requests(server, leader, &body[1..]).await)

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_replication::Role;
+use aryavarth_replication::{Role, Timeout, Timing};
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;
 
@@ -36,7 +36,7 @@ use crate::session::Session;
 /// The shard with all keys.
 pub(crate) const SHARD: ShardId = ShardId(1);
 /// Time without a lease after which a leader counts as deposed, though it knows no successor.
-const ISOLATED_AFTER: Duration = Duration::from_secs(1);
+const ISOLATED_AFTER: Timeout = Timeout::from_secs(1);
 
 /// The state of a node of a replicated server.
 pub(crate) struct Replicated {
@@ -48,6 +48,7 @@ pub(crate) struct Replicated {
 pub(crate) struct Leadership {
     shards: Arc<LocalShards>,
     views: Arc<Views>,
+    timing: Timing,
     /// The last lease that was seen: its term, and the moment of the monotonic clock.
     last_lease: Mutex<Option<(Term, Duration)>>,
 }
@@ -108,7 +109,7 @@ impl Followed {
 impl Leadership {
     pub fn new(cluster: &Clustered) -> Leadership {
         let (shards, views) = (Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
-        Leadership { shards, views, last_lease: Mutex::default() }
+        Leadership { shards, views, timing: cluster.timing, last_lease: Mutex::default() }
     }
 
     /// The term in which this node serves clients as the leader. A short time without a lease, as
@@ -123,7 +124,7 @@ impl Leadership {
         let leadership = local.group()?.leadership();
         let leadership = leadership.borrow();
         let leads = leadership.role == Role::Leader && leadership.term == term;
-        (leads && now.saturating_sub(seen) < ISOLATED_AFTER).then_some(term)
+        (leads && now.saturating_sub(seen) < self.timing.of(ISOLATED_AFTER)).then_some(term)
     }
 
     /// Whether this node still serves clients as the leader of `term`.

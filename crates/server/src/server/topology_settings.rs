@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
+
 use crate::clock;
 use crate::cluster::{AdminRequest, Clustered};
 use crate::error::{CommandError, CommandResult, LOADING};
 
 /// How long to wait until this node knows a new value.
-const NEWS_TIMEOUT: Duration = Duration::from_secs(2);
+const NEWS_TIMEOUT: Timeout = Timeout::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum number of attempts to change a value that other nodes change too.
 const ATTEMPTS: usize = 8;
@@ -71,7 +73,7 @@ pub(crate) fn update(
 fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
     let begun = clock::monotonic();
     while get(cluster, name).as_deref() == old {
-        if clock::monotonic().saturating_sub(begun) >= NEWS_TIMEOUT {
+        if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(NEWS_TIMEOUT) {
             return false;
         }
         std::thread::sleep(POLL_INTERVAL);

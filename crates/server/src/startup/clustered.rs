@@ -32,6 +32,7 @@ impl NodeBuilder {
         let shards = Arc::new(LocalShards::default());
         let (write_queues, completion_task) = create_write_queues(options.mode, &shards, metrics);
         let clustered = Clustered {
+            timing: options.timing,
             node: OnceLock::new(),
             shards,
             views: Arc::new(Views::default()),

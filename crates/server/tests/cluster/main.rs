@@ -25,6 +25,7 @@ mod full_and_slow_disks;
 mod growth;
 mod killed_and_frozen_nodes;
 mod large_entries;
+mod lasting_faults;
 mod leadership;
 mod load;
 mod long_commands;

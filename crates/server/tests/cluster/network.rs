@@ -165,6 +165,13 @@ impl Network {
         }
     }
 
+    /// From now on, the packets of a machine are lost if they have more than `mtu` bytes.
+    pub fn set_mtu(&self, host: usize, mtu: u32) {
+        // The kernel does not check the length of packets that it has yet to split.
+        (0..self.hosts).for_each(|host| self.host(host).ip("link set eth0 gso_max_segs 1\n"));
+        self.outside().ip(&format!("link set port{host} mtu {mtu}\n"));
+    }
+
     /// Takes a machine off the bridge, for clients too.
     pub fn unplug(&self, host: usize) {
         self.outside().ip(&format!("link set port{host} down\n"));

@@ -169,6 +169,8 @@ pub struct Machine {
     pub id: MachineId,
     /// The cluster version of the release that it starts next.
     pub release: ClusterVersion,
+    /// The timeouts with which it starts.
+    pub timing: Timing,
     environment: Environment,
     random: Random,
     disk: SimDisk,
@@ -241,6 +243,7 @@ impl Machine {
         let clock = (random.millis(0..=1_000_000), 1_000_000);
         let pace = Pace { sync: 1..=4, work: 0..=5 };
         Machine {
+            timing: environment.timing,
             id,
             release: ClusterVersion::NEWEST,
             environment,
@@ -497,7 +500,7 @@ impl Machine {
             store: options(&self.disk),
             peer: address(self.id),
             client: Address::new(&host_name(self.id), 1).expect("a name without odd letters"),
-            timing: self.environment.timing,
+            timing: self.timing,
             newest_version: self.release,
             start,
             simulated: Simulated {

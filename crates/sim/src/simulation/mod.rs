@@ -62,6 +62,7 @@ use tokio::runtime::{Builder, Runtime};
 
 pub use cluster::FIRST_REPLICATED_SEED;
 pub use machine::MachineId;
+pub use network_faults::{LinkFault, LinkFaults};
 pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
 pub use trace::Events;
 use world::World;

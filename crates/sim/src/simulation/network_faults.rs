@@ -48,6 +48,20 @@ impl NetworkQuality {
     }
 }
 
+/// A lasting fault of one direction between two machines.
+#[derive(Clone, Copy, Debug)]
+pub enum LinkFault {
+    /// No message arrives.
+    Cut,
+    /// Each message takes so much longer.
+    Delay(Duration),
+    /// Messages of more bytes are lost.
+    MaxBytes(usize),
+}
+
+/// Faults by sender and receiver.
+pub type LinkFaults = BTreeMap<(MachineId, MachineId), LinkFault>;
+
 /// Clones share it.
 #[derive(Clone, Debug)]
 pub struct FaultyNetwork(Arc<Mutex<State>>, Trace);
@@ -56,7 +70,7 @@ pub struct FaultyNetwork(Arc<Mutex<State>>, Trace);
 struct State {
     random: Random,
     quality: NetworkQuality,
-    cut: BTreeSet<(MachineId, MachineId)>,
+    faults: LinkFaults,
     node_locations: NodeLocations,
     last: BTreeMap<(NodeId, NodeId, Connection), Instant>,
 }
@@ -64,9 +78,9 @@ struct State {
 impl FaultyNetwork {
     /// The air with these random numbers.
     pub fn new(random: Random, trace: Trace, node_locations: NodeLocations) -> FaultyNetwork {
-        let (quality, cut, last) = (NetworkQuality::fair(), BTreeSet::new(), BTreeMap::new());
+        let (quality, faults, last) = (NetworkQuality::fair(), BTreeMap::new(), BTreeMap::new());
         FaultyNetwork(
-            Arc::new(Mutex::new(State { random, quality, cut, node_locations, last })),
+            Arc::new(Mutex::new(State { random, quality, faults, node_locations, last })),
             trace,
         )
     }
@@ -81,14 +95,27 @@ impl FaultyNetwork {
 
     /// Blocks messages in these directions, and no others.
     pub fn cut(&self, cut: BTreeSet<(MachineId, MachineId)>) {
-        self.state().cut = cut;
+        self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
+    }
+
+    /// Replaces all faults of links.
+    pub fn set_faults(&self, faults: LinkFaults) {
+        self.state().faults = faults;
     }
 }
 
 impl State {
-    fn is_cut(&self, message: &SimMessage) -> bool {
+    fn fault(&self, message: &SimMessage) -> Option<LinkFault> {
         let ends = self.node_locations.of(message.from).zip(self.node_locations.of(message.to));
-        ends.is_some_and(|ends| self.cut.contains(&ends))
+        self.faults.get(&ends?).copied()
+    }
+
+    fn is_cut(&self, message: &SimMessage) -> bool {
+        match self.fault(message) {
+            Some(LinkFault::Cut) => true,
+            Some(LinkFault::MaxBytes(most)) => message.bytes > most,
+            Some(LinkFault::Delay(_)) | None => false,
+        }
     }
 
     fn journey(&mut self) -> Duration {
@@ -104,7 +131,10 @@ impl State {
     /// Messages on the same connection arrive in order.
     fn in_order(&mut self, message: &SimMessage) -> Duration {
         let now = Instant::now();
-        let arrival = now + self.journey();
+        let mut arrival = now + self.journey();
+        if let Some(LinkFault::Delay(delay)) = self.fault(message) {
+            arrival += delay;
+        }
         let after = self.last.entry((message.from, message.to, message.connection)).or_insert(now);
         *after = arrival.max(*after + Duration::from_millis(1));
         *after - now
@@ -139,7 +169,7 @@ impl NetworkModel for FaultyNetwork {
     }
 
     fn arrived(&self, message: &SimMessage) {
-        let SimMessage { from, to, connection: _, kind, shard, checksum } = message;
+        let SimMessage { from, to, connection: _, kind, shard, checksum, bytes: _ } = message;
         let shard = shard.map_or(0, |shard| shard.0);
         self.1.note(format_args!("{from}->{to} s{shard} {kind:?} {checksum:08x}"));
     }

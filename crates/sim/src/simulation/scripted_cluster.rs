@@ -10,16 +10,18 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
+use aryavarth_replication::Timing;
 use aryavarth_server::cluster::{AdminRequest, Start};
-use aryavarth_server::config::Routing;
-use aryavarth_server::simulation::ClientEnd;
-use aryavarth_topology::{ClusterVersion, ReplicationFactor, Sharding};
+use aryavarth_server::config::{Routing, Switch};
+use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_topology::{ClusterVersion, Mode, ReplicationFactor, Sharding};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use super::clients::Running;
 use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
+use super::network_faults::LinkFaults;
 use super::trace::Events;
 
 /// The machine whose node founds the cluster.
@@ -109,6 +111,23 @@ impl ScriptedCluster {
         }
     }
 
+    /// Sets the mode of new machines, and the timeouts of nodes that start from now on.
+    pub fn configure(&mut self, mode: Mode, timing: Timing) {
+        let replicated = if mode == Mode::Replicated { Switch::Yes } else { Switch::No };
+        (self.environment.settings.replicated, self.environment.timing) = (replicated, timing);
+    }
+
+    /// Replaces all faults of links.
+    pub fn set_faults(&self, faults: LinkFaults) {
+        self.environment.faulty_network.set_faults(faults);
+    }
+
+    /// Calls a machine's server; `None` if it does not run.
+    pub fn inspect<T>(&self, id: MachineId, look: impl FnOnce(&SimServer) -> T) -> Option<T> {
+        let (_entered, running) = (self.runtime.enter(), &self.process(id).ok()?.running);
+        Some(running.host.enter(|| look(&running.server)))
+    }
+
     /// Starts a machine's node: on its disk, if it ran before; else on an empty one, to join the cluster, or to found it
     /// if it is the first.
     ///
@@ -127,7 +146,7 @@ impl ScriptedCluster {
             machine
         };
         let machine = self.machines.entry(id).or_insert_with(new);
-        machine.release = self.release;
+        (machine.release, machine.timing) = (self.release, self.environment.timing);
         self.clocks.machines().insert(id, machine.disk().clone());
         self.runtime.block_on(machine.start(way_in))?;
         self.await_joined(id)

@@ -38,6 +38,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod lasting_faults;
 mod script;
 
 use std::path::Path;

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use super::Group;
 use crate::error::{Error, Result};
 use crate::raft::entry::Raft;
+use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 
 impl Group {
@@ -21,11 +22,13 @@ impl Group {
     }
 
     async fn transfer_leadership(&self, to: NodeId, on_timeout: OnTimeout) -> Result<()> {
-        let term = self.0.step(|state| {
+        let (term, deadline) = self.0.step(|state| {
             let begun = state.raft.transfer(to, on_timeout);
-            begun.map(|()| state.raft.term()).map_err(|refusal| state.error(refusal))
+            begun
+                .map(|()| (state.raft.term(), state.raft.deadline()))
+                .map_err(|refusal| state.error(refusal))
         })??;
-        let timeout = self.0.timing.timeouts().transfer();
+        let timeout = Moment::from(deadline).remaining();
         let within = if on_timeout == OnTimeout::Campaign { 2 * timeout } else { timeout };
         let next_leader = |raft: &Raft| raft.leader().filter(|_| raft.term() > term);
         match self.0.wait_within(within, next_leader).await {

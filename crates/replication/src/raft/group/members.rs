@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::{Group, proposals};
 use crate::error::{Error, Result};
+use crate::raft::entry::Raft;
 use crate::raft::membership;
 use crate::raft::state::State;
 use crate::security::identity::NodeId;
@@ -64,7 +65,7 @@ impl Group {
         Box::pin(self.change(Change::RemoveLearner(node)))
     }
 
-    /// Proposes one configuration, and waits until it is applied here.
+    /// Proposes one configuration, and waits until it is applied here and known to a majority.
     async fn change(&self, change: Change) -> Result<()> {
         let append = |state: &mut State| {
             if let Ok(members) = state.raft.members().changed(&change) {
@@ -74,7 +75,11 @@ impl Group {
         };
         let (done, outcome) = proposals::outcome();
         self.submit(append, done);
-        outcome.await.map(drop)
+        outcome.await?;
+        // The change is made. Only the next one depends on this.
+        let is_known = |raft: &Raft| (!raft.has_pending_config()).then_some(());
+        let _ = self.0.wait_within(self.0.timing.append_timeout(), is_known).await;
+        Ok(())
     }
 
     pub(crate) fn is_only_voter(&self) -> bool {

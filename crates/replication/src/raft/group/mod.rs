@@ -114,6 +114,17 @@ impl Group {
         state.stopped.is_none() && (leads || state.raft.has_resigned())
     }
 
+    /// Whether the leader that this node knows has sent nothing for three leases.
+    pub fn misses_leader(&self) -> bool {
+        self.0.state().raft.misses_leader()
+    }
+
+    /// Whether this node has stepped down since the last call, because its entries did not reach a
+    /// majority.
+    pub fn take_commit_failure(&self) -> bool {
+        std::mem::take(&mut self.0.state().could_not_commit)
+    }
+
     /// Watches who leads. The channel closes when the group stops. Release a borrowed value before
     /// any other call of the group.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -137,7 +148,7 @@ impl Group {
             applied: raft.last_applied(),
             purged: log.purged(),
             config: log.committed_config(),
-            changing: log.has_uncommitted_config() || raft.members().goal().is_some(),
+            changing: raft.has_pending_config() || raft.members().goal().is_some(),
             members: status::members(raft, &snapshots),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_replication::Messages;
+use aryavarth_replication::{Messages, Timing};
 
 use super::{pipe, wake};
 use crate::cluster::tasks;
@@ -16,17 +16,22 @@ use crate::server::Server;
 pub(crate) fn accept_link(server: &Server, incoming: Messages) -> Option<Messages> {
     server.replicated.as_ref()?.leadership.term()?;
     let (link, workers) = (Arc::<Link>::default(), server.workers().to_vec());
-    let outgoing = pipe::outgoing(Arc::clone(&link));
+    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), server.timing());
     tasks::begin(&server.cluster.as_ref()?.runtime, async move {
-        serve(&link, incoming, &workers).await;
+        serve(&link, incoming, &workers, timing).await;
         wake(&workers, link.close());
     });
     Some(outgoing)
 }
 
 /// Returns when the link has failed.
-async fn serve(link: &Arc<Link>, mut incoming: Messages, workers: &[Arc<WorkerHandle>]) {
-    while let Some(received) = pipe::receive(link, &mut incoming).await {
+async fn serve(
+    link: &Arc<Link>,
+    mut incoming: Messages,
+    workers: &[Arc<WorkerHandle>],
+    timing: Timing,
+) {
+    while let Some(received) = pipe::receive(link, &mut incoming, timing).await {
         for (tunnel, session) in received.opened {
             let Some(worker) = WorkerHandle::least_busy(workers) else { return };
             worker.connections().fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::Messages;
+use aryavarth_replication::{Messages, Timeout, Timing};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
@@ -15,7 +15,7 @@ use crate::net::tunnel::{Link, Received};
 /// Time without frames after which a heartbeat is sent.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Time without a message after which a link has failed.
-pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LINK_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 /// The messages for the other node, until the link is closed.
 pub(super) fn outgoing(link: Arc<Link>) -> Messages {
@@ -26,6 +26,10 @@ pub(super) fn outgoing(link: Arc<Link>) -> Messages {
 }
 
 /// Waits for a message of the other node, and gives it to the link. `None` if the link has failed.
-pub(super) async fn receive(link: &Arc<Link>, incoming: &mut Messages) -> Option<Received> {
-    link.receive(&timeout(LINK_TIMEOUT, incoming.next()).await.ok()??)
+pub(super) async fn receive(
+    link: &Arc<Link>,
+    incoming: &mut Messages,
+    timing: Timing,
+) -> Option<Received> {
+    link.receive(&timeout(timing.of(LINK_TIMEOUT), incoming.next()).await.ok()??)
 }

@@ -91,7 +91,9 @@ impl Carrier {
         let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
         let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
         self.is_open.store(true, Ordering::Release);
-        while let Some(received) = pipe::receive(&self.link, &mut incoming).await {
+        while let Some(received) =
+            pipe::receive(&self.link, &mut incoming, surroundings.member.timing()).await
+        {
             wake(&surroundings.workers, received.ready);
         }
         tracing::warn!("link to node {} failed: its connections are closed", self.leader);

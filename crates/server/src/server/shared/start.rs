@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 
 use super::SharedState;
@@ -12,9 +13,9 @@ use crate::server::{Server, topology_settings};
 
 /// How long to wait for the leader of the meta group, if the node knows of cluster-wide entries. The
 /// wait is limited, as operators must be able to reach a node without a majority.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Timeout = Timeout::from_secs(5);
 /// The same if it knows of none. Any voter of the meta group that answers sends its topology.
-const TIMEOUT_WITHOUT_ENTRIES: Duration = Duration::from_secs(2);
+const TIMEOUT_WITHOUT_ENTRIES: Timeout = Timeout::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl SharedState {
@@ -36,7 +37,8 @@ pub(crate) fn admit_clients(server: &Server) {
     while cluster.member().is_some_and(|member| !member.confirm_topology()) {
         let has_entries = topology_settings::get(cluster, SHARED_SETTING).is_some();
         let timeout = if has_entries { TIMEOUT } else { TIMEOUT_WITHOUT_ENTRIES };
-        if clock::monotonic().saturating_sub(begun) >= timeout || server.ends_within(POLL_INTERVAL)
+        if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(timeout)
+            || server.ends_within(POLL_INTERVAL)
         {
             if has_entries {
                 tracing::warn!("meta group has no leader: using the last known cluster-wide users");

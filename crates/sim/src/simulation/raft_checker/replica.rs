@@ -66,6 +66,8 @@ pub(super) struct Replica {
     pub(super) unsynced: BTreeSet<(u64, Term)>,
     /// The configuration of the base.
     pub(super) base_voters: Option<Voters>,
+    /// The previous configuration, and the last index at the time when its successor was committed.
+    former_voters: Option<(Voters, u64)>,
     /// Up to before here it has acted on entries being committed.
     pub(super) acted: u64,
     /// Whom it voted for, by what is on its disk.
@@ -107,6 +109,23 @@ impl Replica {
         let after =
             self.live.entries.range(index + 1..).filter_map(|(_, seen)| seen.voters.as_ref());
         before.into_iter().chain(after).collect()
+    }
+
+    /// The configurations that may commit the entry at `index`. One counts once it is committed, and
+    /// the entries after it may be committed together with it.
+    pub(super) fn committing(&self, index: u64) -> Vec<&Voters> {
+        let former = self.former_voters.iter().filter(|(_, last)| index <= *last);
+        let current = self.governing(index.saturating_sub(1)).into_iter().take(1);
+        current.chain(former.map(|(voters, _)| voters)).collect()
+    }
+
+    /// It treats the entry at `index` as committed.
+    pub(super) fn note_commit(&mut self, index: u64) {
+        self.acted = index + 1;
+        if self.live.entries.get(&index).is_some_and(|seen| seen.voters.is_some()) {
+            let former = self.committing(index).first().copied().cloned();
+            self.former_voters = former.zip(self.live.last().map(|last| last.index.0));
+        }
     }
 
     /// All that was on the disk must be there, and nothing that was taken back.

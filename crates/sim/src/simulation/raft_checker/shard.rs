@@ -141,7 +141,7 @@ impl Shard {
                 None => reporter
                     .violation(format_args!("{} is acted on before what precedes it", seen.id)),
             }
-            self.replicas.entry(node).or_default().acted = index + 1;
+            self.replicas.entry(node).or_default().note_commit(index);
         }
     }
 
@@ -149,7 +149,7 @@ impl Shard {
     fn choose(&self, replica: &Replica, seen: &Seen, reporter: &Reporter<'_>) {
         let index = seen.id.index.0;
         let holders = self.holders(index, Chosen::of(seen, replica));
-        if !is_held(&replica.governing(index), &holders) {
+        if !is_held(&replica.committing(index), &holders) {
             reporter.violation(format_args!(
                 "{} is marked as committed, but only {holders:?} have synced it to disk",
                 seen.id

@@ -1,0 +1,146 @@
+//! Turns the decisions of raft-rs into writes and requests. Each input to raft-rs ends here.
+//!
+//! # Invariants
+//! Those of the [log](crate::log), and these, are asserted before a write is passed on.
+//! - The term never falls, and a node votes for at most one candidate in a term.
+//! - No entry has a later term than the node, and a leader removes no entry.
+
+use std::mem;
+use std::sync::Arc;
+
+use aryavarth::{EntryId, Term};
+
+use crate::leader::Leader;
+use crate::protocol::{Body, Choice, Entry, Output, Payload, Request, Subject, Write};
+use crate::raft::{Raft, Role};
+
+impl<D: Clone> Raft<D> {
+    pub(crate) fn advance(&mut self) {
+        self.advance_with(Vec::new());
+    }
+
+    /// `offered` are the entries of the last input, which raft-rs has seen without their data.
+    pub(crate) fn advance_with(&mut self, mut offered: Vec<Entry<D>>) {
+        loop {
+            self.save_vote();
+            self.note_role();
+            self.send_requests();
+            if let Some((first, ready)) = self.library.take_new_entries() {
+                offered.retain(|entry| entry.id.index >= first.index);
+                if offered.is_empty() {
+                    offered.push(Entry { id: first, payload: Payload::Blank });
+                }
+                assert_eq!(offered[0].id, first, "raft-rs appends an entry that it was not given");
+                self.append(mem::take(&mut offered));
+                self.library.await_sync(ready, self.outputs.written);
+                self.library.adopt_members();
+            } else if let Some(up_to) = self.next_commit() {
+                self.commit(up_to);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn save_vote(&mut self) {
+        let (old, new) = (self.vote, self.library.vote());
+        // raft-rs forgets a silent leader. The disk keeps it, for the promise after a restart.
+        if new == old || (new.term == old.term && matches!(old.choice, Choice::Leader(_))) {
+            return;
+        }
+        let is_allowed = match new.choice {
+            Choice::Open => new.term > old.term,
+            Choice::Candidate(candidate) => old.allows(new.term, candidate),
+            Choice::Leader(_) => new.term >= old.term,
+        };
+        assert!(is_allowed, "{new:?} cannot follow {old:?}");
+        match new.choice {
+            Choice::Candidate(node) if node == self.node() => self.timer.begin_term(self.now),
+            Choice::Candidate(_) => self.timer.postpone(self.now),
+            Choice::Leader(_) => self.timer.attempts = 0,
+            Choice::Open => {}
+        }
+        self.vote = new;
+        self.write_vote();
+    }
+
+    pub(crate) fn write_vote(&mut self) {
+        self.outputs.write(Write::Vote(self.vote, self.timer.leader_lease));
+    }
+
+    pub(crate) fn request(&self, term: Term, body: Body<D>) -> Request<D> {
+        Request { from: self.node(), term, lease: self.timeouts.lease, body }
+    }
+
+    fn note_role(&mut self) {
+        let leads = self.library.role() == Role::Leader;
+        if leads && self.leading.is_none() {
+            self.leading = Some(Box::new(Leader::new(self.now)));
+            self.update_followers();
+        } else if !leads && self.leading.take().is_some() {
+            self.timer.postpone(self.now);
+        }
+    }
+
+    fn send_requests(&mut self) {
+        for (to, term, body) in self.library.take_requests() {
+            let subject = match body {
+                Body::Vote { ballot, .. } => Subject::Vote(ballot),
+                _ => Subject::TakeOver,
+            };
+            self.outputs.send(to, subject, self.request(term, body), self.now);
+        }
+    }
+
+    /// Appends at least one entry, in place of any entries from its index on.
+    pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
+        let (log, first) = (self.library.log_mut(), entries[0].id);
+        if first.index < log.end() {
+            assert!(self.leading.is_none(), "a leader replaces its entry at {first}");
+            log.truncate(first.index);
+            self.outputs.write(Write::TruncateAfter(log.last()));
+        }
+        for Entry { id, payload } in &entries {
+            assert!(
+                id.index == log.end() && id.term <= self.vote.term,
+                "entry {id} is out of order"
+            );
+            log.extend_to(*id);
+            if let Payload::Members(members) = payload {
+                log.add_config(*id, Arc::clone(members));
+            }
+        }
+        self.outputs.write(Write::Append(entries));
+    }
+
+    /// The next commit position, at most one configuration ahead.
+    fn next_commit(&mut self) -> Option<EntryId> {
+        // A node that is two configurations behind its log could be elected by former voters.
+        if !planted!(ConfigurationsLag) {
+            self.library.learn_commit(self.log().proven_committed());
+        }
+        let committed = self.library.committed().filter(|it| Some(*it) > self.log().committed())?;
+        Some(self.log().next_config().map_or(committed, |config| config.min(committed)))
+    }
+
+    fn commit(&mut self, up_to: EntryId) {
+        let changes_members = self.log().next_config() == Some(up_to);
+        self.library.log_mut().commit(up_to);
+        self.outputs.push(Output::Write(Write::Commit(up_to)));
+        if !changes_members {
+            return;
+        }
+        // Saves the commit position. After a restart, this node must not wait for former voters.
+        if !planted!(CommitForgotten) {
+            self.write_vote();
+        }
+        if !self.members().is_voter(self.node())
+            && let Some(successor) = self.best_successor()
+        {
+            self.library.transfer(successor);
+            self.send_requests();
+        }
+        self.library.adopt_members();
+        self.update_followers();
+    }
+}

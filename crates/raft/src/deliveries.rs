@@ -1,0 +1,186 @@
+//! Entries and snapshots on their way to followers, and the answers.
+//!
+//! ```text
+//!  raft-rs: what is next ─▶ Delivery ─▶ the caller reads entries ─▶ request ─▶ answer ─▶ raft-rs
+//! ```
+//!
+//! raft-rs would repeat a probe after each heartbeat. An entry can have a gigabyte, so here a request
+//! is repeated only after it has failed.
+
+use std::ops::Range;
+
+use aryavarth::{EntryIndex, Term};
+use aryavarth_topology::NodeId;
+
+use crate::followers::Follower;
+use crate::library::Flow;
+use crate::log::after;
+use crate::protocol::{Answer, Body, Entry, Outgoing, Output, Subject, Ticket};
+use crate::raft::Raft;
+
+/// Maximum number of requests with entries in flight to one follower.
+const WINDOW: usize = 16;
+
+/// What a follower needs next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// Read some entries from the start of this range, which may be empty, and call
+    /// [`Raft::send_entries`].
+    Entries { to: NodeId, term: Term, indexes: Range<EntryIndex> },
+    /// Call [`Raft::send_snapshot`].
+    Snapshot { to: NodeId },
+}
+
+impl<D: Clone> Raft<D> {
+    pub(crate) fn follower(&self, node: NodeId) -> Option<&Follower> {
+        self.leading.as_ref()?.followers.get(&node)
+    }
+
+    fn follower_mut(&mut self, node: NodeId) -> Option<&mut Follower> {
+        self.leading.as_mut()?.followers.get_mut(&node)
+    }
+
+    /// On the leader: keeps one follower for each other member.
+    pub(crate) fn update_followers(&mut self) {
+        let Some(leader) = &mut self.leading else { return };
+        let (members, since) =
+            (self.library.log().members().addresses(), self.outputs.next_request);
+        leader.followers.retain(|node, _| members.contains_key(node));
+        for node in members.keys().filter(|node| **node != self.library.node()) {
+            leader.followers.entry(*node).or_insert_with(|| Follower::new(since, self.now));
+        }
+    }
+
+    /// Forgets what a follower has acknowledged, because its replica may be a new one.
+    pub(crate) fn forget_follower(&mut self, node: NodeId) {
+        let unknown = Follower::new(self.outputs.next_request, self.now);
+        if let Some(follower) = self.follower_mut(node) {
+            *follower = unknown;
+            self.library.forget(node);
+        }
+    }
+
+    /// What the followers need next. The entries exist once the writes so far are performed.
+    pub fn deliveries(&self) -> impl Iterator<Item = Delivery> {
+        let followers = self.leading.iter().flat_map(|leader| leader.followers.keys());
+        followers.filter_map(|to| self.delivery(*to))
+    }
+
+    fn delivery(&self, to: NodeId) -> Option<Delivery> {
+        let follower = self.follower(to).filter(|it| self.now >= it.paused_until)?;
+        let (end, in_flight) = (self.log().end(), follower.in_flight.len());
+        let entries = |next| Delivery::Entries { to, term: self.vote.term, indexes: next..end };
+        match self.library.flow(to)? {
+            Flow::Snapshot => follower.snapshot.is_none().then_some(Delivery::Snapshot { to }),
+            Flow::Stream(next) if next < end => (in_flight < WINDOW).then(|| entries(next)),
+            Flow::Probe(next) | Flow::Stream(next) => {
+                (in_flight == 0 && after(follower.matched) < end).then(|| entries(next))
+            }
+        }
+    }
+
+    /// Whether a follower still needs the entries from the start of this delivery.
+    pub fn is_due(&self, delivery: &Delivery) -> bool {
+        let Delivery::Entries { to, term, indexes } = delivery else { return false };
+        let Some(Delivery::Entries { indexes: due, .. }) = self.delivery(*to) else { return false };
+        (*term, indexes.start, indexes.is_empty()) == (self.vote.term, due.start, due.is_empty())
+    }
+
+    /// The request with the first entries of a delivery. `None` if it is no longer due.
+    pub fn send_entries(
+        &mut self,
+        delivery: &Delivery,
+        entries: Vec<Entry<D>>,
+    ) -> Option<Outgoing<D>> {
+        let &Delivery::Entries { to, term, .. } = delivery else { return None };
+        let matched = self.follower(to).filter(|_| self.is_due(delivery))?.matched;
+        let previous = self.library.send_entries(to, entries.len());
+        let last = entries.last().map(|entry| entry.id).or(previous);
+        let committed = self.reportable().min(last);
+        let subject = Subject::Append { previous, last, matched, committed };
+        let ticket = self.outputs.ticket(to, term, subject, self.now);
+        let follower = self.follower_mut(to)?;
+        follower.in_flight.push(ticket.number);
+        follower.commit_sent = committed;
+        let body = Body::Append { previous, entries, committed };
+        Some(Outgoing { ticket, request: self.request(term, body) })
+    }
+
+    /// Begins to send the applied state to a follower, which answers with [`Answer::Installed`].
+    /// `None` if it needs no snapshot any more.
+    pub fn send_snapshot(&mut self, to: NodeId) -> Option<Ticket> {
+        self.delivery(to).filter(|due| *due == Delivery::Snapshot { to })?;
+        let ticket = self.outputs.ticket(to, self.vote.term, Subject::Snapshot, self.now);
+        let follower = self.follower_mut(to)?;
+        follower.in_flight.clear();
+        follower.forget_failures();
+        follower.snapshot = Some(ticket.number);
+        Some(ticket)
+    }
+
+    /// Whether a snapshot that is being sent is still needed.
+    pub fn awaits_snapshot(&self, ticket: Ticket) -> bool {
+        self.follower(ticket.to).is_some_and(|it| it.snapshot == Some(ticket.number))
+    }
+
+    /// Sends nothing but heartbeats to a follower for a while, because its entries cannot be read.
+    pub fn pause(&mut self, node: NodeId) {
+        let until = self.now + self.timeouts.election.start;
+        self.follower_mut(node).into_iter().for_each(|follower| follower.paused_until = until);
+    }
+
+    /// On the leader: processes the answer of a follower.
+    pub(crate) fn note_answer(&mut self, ticket: Ticket, answer: Answer) {
+        let (to, now, last_committed) = (ticket.to, self.now, self.last_committed());
+        let follower = self.leading.as_mut().and_then(|leader| leader.followers.get_mut(&to));
+        let Some(follower) = follower.filter(|it| ticket.number >= it.since) else { return };
+        let ends_snapshot = follower.snapshot.take_if(|it| *it == ticket.number).is_some();
+        match (ticket.subject, answer) {
+            (Subject::Heartbeat { committed }, Answer::Accepted) => {
+                if !follower.was_seen_within(self.timeouts.lease, now) {
+                    follower.forget_failures();
+                }
+                follower.round_trip = now.0.saturating_sub(ticket.sent.0).min(self.timeouts.lease);
+                follower.note_contact(ticket, now);
+                follower.commit_known = follower.commit_known.max(committed);
+            }
+            (Subject::Append { last, committed, .. }, Answer::Accepted) => {
+                follower.note_contact(ticket, now);
+                follower.note_arrival(ticket);
+                follower.matched = follower.matched.max(last);
+                follower.commit_known = follower.commit_known.max(committed);
+            }
+            (Subject::Append { previous, matched, .. }, Answer::Mismatch { .. })
+                if previous > matched =>
+            {
+                follower.note_contact(ticket, now);
+                follower.note_arrival(ticket);
+            }
+            // The follower lacks an entry that it had acknowledged. It is sent what it needs.
+            (_, Answer::Mismatch { .. }) => {
+                if let Some(entry) = follower.matched {
+                    self.outputs.push(Output::Lost { follower: to, entry });
+                }
+                return self.forget_follower(to);
+            }
+            (_, Answer::Installed(base))
+                if ends_snapshot
+                    && base.index < after(last_committed)
+                    && Some(base) <= last_committed =>
+            {
+                follower.matched = follower.matched.max(Some(base));
+            }
+            _ if ends_snapshot => {
+                self.library.report_failure(to);
+                return self.pause(to);
+            }
+            _ if follower.in_flight.contains(&ticket.number) => {
+                follower.note_failure(ticket, now);
+                return self.library.report_failure(to);
+            }
+            _ => return,
+        }
+        self.library.answered(ticket, answer);
+        follower.snapshot.take_if(|_| self.library.flow(to) != Some(Flow::Snapshot));
+    }
+}

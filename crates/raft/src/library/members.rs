@@ -1,0 +1,58 @@
+//! Configurations for raft-rs. Our log stores whole configurations; raft-rs takes their differences.
+
+use std::collections::BTreeSet;
+
+use aryavarth_topology::NodeId;
+use raft_rs::INVALID_ID;
+use raft_rs::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
+use raft_rs::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeV2, ConfState};
+
+use crate::membership::Membership;
+
+fn learners(members: &Membership) -> impl Iterator<Item = NodeId> {
+    members.addresses().keys().copied().filter(|node| !members.is_voter(*node))
+}
+
+pub(super) fn state(members: &Membership) -> ConfState {
+    let ids = |set: Option<&BTreeSet<NodeId>>| set.into_iter().flatten().map(|it| it.0).collect();
+    let mut newest_first = members.voter_sets().iter().rev();
+    ConfState {
+        voters: ids(newest_first.next()),
+        voters_outgoing: ids(newest_first.next()),
+        learners: learners(members).map(|node| node.0).collect(),
+        ..ConfState::default()
+    }
+}
+
+pub(super) fn is_state_of(mut found: ConfState, members: &Membership) -> bool {
+    for ids in [&mut found.voters, &mut found.voters_outgoing, &mut found.learners] {
+        ids.sort_unstable();
+    }
+    found == state(members)
+}
+
+/// The change from `old` to `new`, if they are one [step](Membership::changed) apart.
+pub(super) fn change(old: &Membership, new: &Membership) -> ConfChangeV2 {
+    let mut change = ConfChangeV2::default();
+    let mut push = |change_type, NodeId(node_id)| {
+        change.changes.push(ConfChangeSingle { change_type, node_id, ..Default::default() });
+    };
+    match (old.goal(), new.goal()) {
+        // The empty change leaves joint consensus.
+        (Some(_), _) => {}
+        (None, Some(goal)) => {
+            goal.iter().for_each(|node| push(AddNode, *node));
+            old.voters().filter(|it| !goal.contains(it)).for_each(|node| push(RemoveNode, node));
+            change.transition = ConfChangeTransition::Explicit;
+        }
+        (None, None) => {
+            let added = learners(new).find(|node| !old.addresses().contains_key(node));
+            match learners(old).find(|node| !new.addresses().contains_key(node)) {
+                Some(removed) => push(RemoveNode, removed),
+                // With the invalid id, it changes nothing.
+                None => push(AddLearnerNode, added.unwrap_or(NodeId(INVALID_ID))),
+            }
+        }
+    }
+    change
+}

@@ -1,0 +1,188 @@
+//! Requests and answers as the messages of raft-rs. No bytes of a peer reach its protobuf parser.
+
+use aryavarth::{EntryId, EntryIndex, Term};
+use aryavarth_topology::NodeId;
+use raft_rs::eraftpb::Message;
+use raft_rs::eraftpb::MessageType::{self, *};
+use raft_rs::{CAMPAIGN_TRANSFER, Progress, ProgressState, SnapshotStatus};
+
+use super::numbers::{self, index_of, term_of, to_id, to_index, to_term};
+use super::{Library, storage};
+use crate::protocol::{Answer, Ballot, Body, Subject, Ticket};
+
+/// What raft-rs wants to send to a follower.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flow {
+    /// One request with entries from this index, to find out whether the logs match.
+    Probe(EntryIndex),
+    /// The entries from this index, without waiting for answers.
+    Stream(EntryIndex),
+    Snapshot,
+}
+
+fn message(msg_type: MessageType, from: NodeId, term: Term) -> Message {
+    Message { msg_type, from: from.0, term: numbers::term(term), ..Message::default() }
+}
+
+impl Library {
+    fn step(&mut self, message: Message) {
+        // It fails only for proposals.
+        let _ = self.raw.raft.step(message);
+    }
+
+    pub(super) fn step_own(&mut self, kind: MessageType) {
+        self.step(message(kind, self.node(), self.vote().term));
+    }
+
+    fn progress_mut(&mut self, follower: NodeId) -> Option<&mut Progress> {
+        self.raw.raft.mut_prs().get_mut(follower.0)
+    }
+
+    /// Passes a [checked](crate::requests) request to raft-rs, and returns its answer.
+    pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &Body<D>) -> Answer {
+        let (kind, position, committed) = match *body {
+            Body::Vote { ballot: Ballot::PreVote, last, committed } => {
+                (MsgRequestPreVote, last, committed)
+            }
+            Body::Vote { last, committed, .. } => (MsgRequestVote, last, committed),
+            Body::Append { previous, committed, .. } => (MsgAppend, previous, committed),
+            Body::Heartbeat { committed, .. } => (MsgHeartbeat, None, committed),
+            Body::TakeOver => {
+                self.campaign(Ballot::Transfer);
+                return Answer::Accepted;
+            }
+        };
+        let mut request = message(kind, from, term);
+        (request.log_term, request.index) = (term_of(position), index_of(position));
+        (request.commit_term, request.commit) = (term_of(committed), index_of(committed));
+        if let Body::Append { entries, .. } = body {
+            request.entries = entries.iter().map(|entry| storage::entry(Some(entry.id))).collect();
+        }
+        let sender_term = request.term - u64::from(kind == MsgRequestPreVote);
+        self.step(request);
+        let is_outdated = self.raw.raft.term > sender_term;
+        match self.raw.raft.msgs.pop() {
+            Some(reply) if !reply.reject && reply.term == numbers::term(term) => Answer::Accepted,
+            _ if is_outdated => Answer::Outdated(self.vote().term),
+            Some(reply) if kind == MsgAppend => {
+                Answer::Mismatch { retry_after: to_id(reply.log_term, reply.reject_hint) }
+            }
+            Some(reply) => Answer::VoteDenied { committed: to_id(reply.commit_term, reply.commit) },
+            None => Answer::Refused,
+        }
+    }
+
+    /// Passes an answer to raft-rs, if it fits its request.
+    pub fn answered(&mut self, ticket: Ticket, answer: Answer) {
+        let kind = match ticket.subject {
+            Subject::Vote(Ballot::PreVote) => MsgRequestPreVoteResponse,
+            Subject::Vote(_) => MsgRequestVoteResponse,
+            Subject::Append { .. } | Subject::Snapshot => MsgAppendResponse,
+            Subject::Heartbeat { .. } => MsgHeartbeatResponse,
+            Subject::TakeOver => return,
+        };
+        let term = if planted!(OldAnswerCounted) { self.vote().term } else { ticket.term };
+        let mut reply = message(kind, ticket.to, term);
+        match (ticket.subject, answer) {
+            (Subject::Vote(_) | Subject::Heartbeat { .. }, Answer::Accepted) => {}
+            (Subject::Vote(ballot), Answer::VoteDenied { committed }) => {
+                // A pre-vote is denied in the term that the sender had.
+                reply.term -= u64::from(ballot == Ballot::PreVote);
+                (reply.commit_term, reply.commit) = (term_of(committed), index_of(committed));
+                reply.reject = true;
+            }
+            (Subject::Append { last, .. }, Answer::Accepted) => reply.index = index_of(last),
+            (Subject::Append { previous, .. }, Answer::Mismatch { retry_after }) => {
+                (reply.log_term, reply.reject_hint) = (term_of(retry_after), index_of(retry_after));
+                (reply.index, reply.reject) = (index_of(previous), true);
+            }
+            (Subject::Snapshot, Answer::Installed(base)) => {
+                self.raw.report_snapshot(ticket.to.0, SnapshotStatus::Finish);
+                reply.index = index_of(Some(base));
+            }
+            _ => return,
+        }
+        self.step(reply);
+        if let Some(progress) = self.progress_mut(ticket.to) {
+            // In version 0.7.0, a late rejection can set it back too far (tikv/raft-rs#557).
+            progress.next_idx = progress.next_idx.max(progress.matched + 1);
+        }
+    }
+
+    /// Takes the requests for votes and for a takeover, each with its receiver and term.
+    pub fn take_requests<D>(&mut self) -> Vec<(NodeId, Term, Body<D>)> {
+        let mut requests = Vec::new();
+        while let Some(sent) = self.raw.raft.msgs.pop() {
+            let (to, term) = (NodeId(sent.to), to_term(sent.term));
+            let last = to_id(sent.log_term, sent.index);
+            let committed = to_id(sent.commit_term, sent.commit);
+            let vote = |ballot| Body::Vote { ballot, last, committed };
+            let body = match sent.msg_type {
+                MsgRequestPreVote => vote(Ballot::PreVote),
+                MsgRequestVote if sent.context == CAMPAIGN_TRANSFER => vote(Ballot::Transfer),
+                MsgRequestVote => vote(Ballot::Vote),
+                MsgTimeoutNow => Body::TakeOver,
+                _ => {
+                    self.defer(&sent);
+                    continue;
+                }
+            };
+            requests.push((to, term, body));
+        }
+        requests
+    }
+
+    /// Leaves the entries of a message to [`send_entries`](Library::send_entries). raft-rs would send
+    /// each proposal alone; this way, proposals share a request while the caller is busy.
+    fn defer(&mut self, sent: &Message) {
+        if let Some((first, progress)) =
+            sent.entries.first().zip(self.progress_mut(NodeId(sent.to)))
+        {
+            progress.next_idx = first.index;
+            progress.resume();
+        }
+    }
+
+    /// `None` while raft-rs waits for an answer.
+    pub fn flow(&self, follower: NodeId) -> Option<Flow> {
+        let progress = self.raw.raft.prs().get(follower.0)?;
+        let next = to_index(progress.next_idx)?;
+        match progress.state {
+            ProgressState::Snapshot => Some(Flow::Snapshot),
+            // With the next answer to a heartbeat, raft-rs notices that the entry is purged.
+            _ if progress.is_paused() || next < self.log().start() => None,
+            ProgressState::Probe => Some(Flow::Probe(next)),
+            ProgressState::Replicate => Some(Flow::Stream(next)),
+        }
+    }
+
+    /// Counts the next entries of a follower's flow as sent. Returns the entry before them.
+    pub fn send_entries(&mut self, to: NodeId, count: usize) -> Option<EntryId> {
+        self.raw.mut_store().fetched = Some(count as u64);
+        self.raw.raft.send_append(to.0);
+        self.raw.mut_store().fetched = None;
+        let sent = self.raw.raft.msgs.pop().expect("the follower has a flow");
+        assert_eq!((sent.msg_type, sent.entries.len()), (MsgAppend, count));
+        to_id(sent.log_term, sent.index)
+    }
+
+    /// Entries or a snapshot were not acknowledged. raft-rs probes after the next heartbeat.
+    pub fn report_failure(&mut self, follower: NodeId) {
+        self.raw.report_unreachable(follower.0);
+        self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
+        let first = self.raw.raft.raft_log.first_index();
+        if let Some(progress) = self.progress_mut(follower) {
+            // Perhaps only the answer was lost, and no new snapshot is needed.
+            progress.next_idx = progress.next_idx.max(first);
+            progress.pause();
+        }
+    }
+
+    /// Forgets what a follower has acknowledged.
+    pub fn forget(&mut self, follower: NodeId) {
+        let unknown = Progress::new(index_of(self.log().last()) + 1, self.raw.raft.max_inflight);
+        if let Some(progress) = self.progress_mut(follower) {
+            *progress = unknown;
+        }
+    }
+}

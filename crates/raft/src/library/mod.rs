@@ -1,0 +1,214 @@
+//! raft-rs, in our types.
+//!
+//! It is never ticked: [`Raft`](crate::Raft) keeps the time, and starts campaigns. So the random
+//! timeouts of raft-rs have no effect, and a seed determines each run. Its lease reads are not used:
+//! they count ticks, so a stalled leader would grant a stale read.
+//!
+//! | file | content |
+//! |---|---|
+//! | `mod.rs` | [`Library`]: its start, its state, proposals, syncs |
+//! | `messages.rs` | requests and answers as its messages |
+//! | `storage.rs` | the log as it reads it |
+//! | `members.rs` | configurations as its changes |
+//! | `numbers.rs` | terms and indexes as it counts them |
+
+mod members;
+mod messages;
+mod numbers;
+mod storage;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use aryavarth::{EntryId, Term};
+use aryavarth_topology::NodeId;
+use raft_rs::eraftpb::{HardState, MessageType};
+use raft_rs::{Config, INVALID_ID, NO_LIMIT, RawNode, StateRole};
+
+pub(crate) use self::messages::Flow;
+pub(crate) use self::numbers::MAX_NUMBER;
+use self::numbers::{index_of, to_id, to_term};
+use self::storage::Storage;
+use crate::Error;
+use crate::log::Log;
+use crate::membership::Membership;
+use crate::protocol::{Ballot, Choice, Vote, WriteCount};
+use crate::raft::Role;
+
+pub(crate) struct Library {
+    raw: RawNode<Storage>,
+    /// The configuration that raft-rs uses.
+    members: Arc<Membership>,
+    /// Each `Ready` with entries that are not durable yet, and their write.
+    unsynced: VecDeque<(ReadyNumber, WriteCount)>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ReadyNumber(u64);
+
+impl Library {
+    /// Starts as a follower.
+    pub fn new(node: NodeId, vote: Vote, log: Log) -> Library {
+        let voted_for = match vote.choice {
+            Choice::Candidate(node) | Choice::Leader(node) if !planted!(VoteForgotten) => node.0,
+            _ => INVALID_ID,
+        };
+        let (term, commit) = (numbers::term(vote.term), index_of(log.committed()));
+        let initial = HardState { term, vote: voted_for, commit, ..HardState::default() };
+        let config = Config {
+            applied: commit,
+            pre_vote: true,
+            skip_bcast_commit: true,
+            // The caller limits a request, as only it knows the sizes.
+            max_size_per_msg: NO_LIMIT,
+            ..Config::new(node.0)
+        };
+        let members = Arc::clone(log.members());
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let raw = RawNode::new(&config, Storage { log, initial, fetched: None }, &logger);
+        Library {
+            raw: raw.expect("each `Membership` is valid"),
+            members,
+            unsynced: VecDeque::new(),
+        }
+    }
+
+    pub fn node(&self) -> NodeId {
+        NodeId(self.raw.raft.id)
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.raw.store().log
+    }
+
+    pub fn log_mut(&mut self) -> &mut Log {
+        &mut self.raw.mut_store().log
+    }
+
+    pub fn role(&self) -> Role {
+        match self.raw.raft.state {
+            StateRole::Leader => Role::Leader,
+            StateRole::Candidate => Role::Candidate,
+            _ if self.raw.raft.promotable() => Role::Follower,
+            _ => Role::Learner,
+        }
+    }
+
+    pub fn vote(&self) -> Vote {
+        let choice = match (self.raw.raft.leader_id, self.raw.raft.vote) {
+            (INVALID_ID, INVALID_ID) => Choice::Open,
+            (INVALID_ID, candidate) => Choice::Candidate(NodeId(candidate)),
+            (leader, _) => Choice::Leader(NodeId(leader)),
+        };
+        Vote { term: to_term(self.raw.raft.term), choice }
+    }
+
+    pub fn committed(&self) -> Option<EntryId> {
+        self.raw.store().id_at(self.raw.raft.raft_log.committed)
+    }
+
+    /// The last entry that is durable here.
+    pub fn durable(&self) -> Option<EntryId> {
+        self.raw.store().id_at(self.raw.raft.raft_log.persisted)
+    }
+
+    /// Commits up to an entry that is known to be committed, if the log has it.
+    pub fn learn_commit(&mut self, id: Option<EntryId>) {
+        self.raw.raft.raft_log.maybe_commit(index_of(id), numbers::term_of(id));
+    }
+
+    /// Begins an election on a voter whose entries are all durable.
+    pub fn campaign(&mut self, ballot: Ballot) {
+        if self.members.is_only_voter(self.node()) {
+            // raft-rs would lead before the term is durable, and use it again after a crash.
+            self.raw.raft.become_candidate();
+        } else if ballot == Ballot::Transfer {
+            self.step_down(self.vote().term);
+            self.step_own(MessageType::MsgTimeoutNow);
+        } else {
+            self.step_own(MessageType::MsgHup);
+        }
+    }
+
+    /// Counts the vote of a candidate for itself, once it is durable.
+    pub fn count_own_vote(&mut self) {
+        self.step_own(MessageType::MsgRequestVoteResponse);
+    }
+
+    /// Becomes a follower without a leader, in the current term or a later one.
+    pub fn step_down(&mut self, term: Term) {
+        self.raw.raft.become_follower(numbers::term(term), INVALID_ID);
+    }
+
+    /// Asks a follower with all entries to take over, also if it was asked before.
+    pub fn transfer(&mut self, to: NodeId) {
+        self.raw.raft.abort_leader_transfer();
+        self.raw.transfer_leader(to.0);
+    }
+
+    pub fn propose(&mut self) -> Result<(), Error> {
+        self.raw.propose(Vec::new(), Vec::new()).map_err(|_| Error::NotLeader)
+    }
+
+    pub fn propose_members(&mut self, members: &Membership) -> Result<(), Error> {
+        if self.raw.raft.has_pending_conf() && !planted!(ChangesOverlap) {
+            return Err(Error::Change("the previous change is not committed yet"));
+        }
+        let change = members::change(&self.members, members);
+        self.raw.propose_conf_change(Vec::new(), change).map_err(|_| Error::NotLeader)
+    }
+
+    /// Passes the committed configuration of the log to raft-rs, if it is new.
+    pub fn adopt_members(&mut self) {
+        if Arc::ptr_eq(&self.members, self.log().members()) {
+            return;
+        }
+        let members = Arc::clone(self.log().members());
+        // A campaign began with other voters. A removed leader would make raft-rs panic.
+        let campaigns = !matches!(self.raw.raft.state, StateRole::Leader | StateRole::Follower);
+        if campaigns || !members.is_voter(self.node()) {
+            self.step_down(self.vote().term);
+        }
+        let applied = self.raw.apply_conf_change(&members::change(&self.members, &members));
+        if applied.is_ok_and(|state| members::is_state_of(state, &members)) {
+            self.members = members;
+        } else {
+            // No change leads to the first configuration, or to one that an operator has forced.
+            let committed = self.committed();
+            *self = Library::new(self.node(), self.vote(), self.log().clone());
+            self.learn_commit(committed);
+        }
+    }
+
+    /// Takes all that raft-rs has ready. Returns the first new entry, if any: add the new entries to
+    /// the log, and call [`await_sync`](Library::await_sync).
+    pub fn take_new_entries(&mut self) -> Option<(EntryId, ReadyNumber)> {
+        while self.raw.has_ready() {
+            let ready = self.raw.ready();
+            let number = ready.number();
+            let first = ready.entries().first().and_then(|first| to_id(first.term, first.index));
+            self.raw.advance_append_async(ready);
+            match first {
+                Some(first) => return Some((first, ReadyNumber(number))),
+                None if self.unsynced.is_empty() => self.raw.on_persist_ready(number),
+                None => {}
+            }
+        }
+        // raft-rs waits only for configurations to be applied, and they are adopted at their commit.
+        let log = &self.raw.raft.raft_log;
+        self.raw.advance_apply_to(log.committed.min(log.persisted));
+        None
+    }
+
+    pub fn await_sync(&mut self, ready: ReadyNumber, write: WriteCount) {
+        self.unsynced.push_back((ready, write));
+    }
+
+    pub fn synced(&mut self, count: WriteCount) {
+        let is_durable = |write| write <= count || planted!(UnsyncedEntriesCounted);
+        let durable = self.unsynced.partition_point(|(_, write)| is_durable(*write));
+        if let Some((ReadyNumber(number), _)) = self.unsynced.drain(..durable).next_back() {
+            self.raw.on_persist_ready(number);
+        }
+    }
+}

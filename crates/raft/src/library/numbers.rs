@@ -1,0 +1,30 @@
+//! Terms and indexes as raft-rs counts them: ours plus one, because it takes 0 for "none".
+
+use aryavarth::{EntryId, EntryIndex, Term};
+
+/// No group reaches this term or index. Greater ones are refused, so no addition overflows.
+pub(crate) const MAX_NUMBER: u64 = 1 << 62;
+
+pub(super) fn term(term: Term) -> u64 {
+    term.0 + 1
+}
+
+pub(super) fn to_term(term: u64) -> Term {
+    Term(term - 1)
+}
+
+pub(super) fn index_of(id: Option<EntryId>) -> u64 {
+    id.map_or(0, |id| id.index.0 + 1)
+}
+
+pub(super) fn term_of(id: Option<EntryId>) -> u64 {
+    id.map_or(0, |id| term(id.term))
+}
+
+pub(super) fn to_index(index: u64) -> Option<EntryIndex> {
+    index.checked_sub(1).map(EntryIndex)
+}
+
+pub(super) fn to_id(term: u64, index: u64) -> Option<EntryId> {
+    Some(EntryId::new(term.checked_sub(1)?, index.checked_sub(1)?))
+}

@@ -1,0 +1,72 @@
+//! The log as raft-rs reads it: entries without data, so no call waits for a disk or fails.
+
+use aryavarth::EntryId;
+use raft_rs::eraftpb::{Entry, HardState, Snapshot};
+use raft_rs::{GetEntriesContext, RaftState, Result, StorageError};
+
+use super::members;
+use super::numbers::{index_of, term_of, to_index};
+use crate::log::Log;
+
+/// Maximum number of committed entries that raft-rs gets at once.
+const COMMITTED_AT_ONCE: u64 = 1024;
+
+pub(super) struct Storage {
+    pub log: Log,
+    pub initial: HardState,
+    /// While a request is built: the number of entries that the caller has read for it.
+    pub fetched: Option<u64>,
+}
+
+impl Storage {
+    pub fn id_at(&self, index: u64) -> Option<EntryId> {
+        self.log.id_at(to_index(index)?)
+    }
+}
+
+pub(super) fn entry(id: Option<EntryId>) -> Entry {
+    Entry { term: term_of(id), index: index_of(id), ..Entry::default() }
+}
+
+impl raft_rs::Storage for Storage {
+    fn initial_state(&self) -> Result<RaftState> {
+        Ok(RaftState::new(self.initial.clone(), members::state(self.log.members())))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        _max_bytes: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        let count = match context.can_async() {
+            true => self.fetched.ok_or(StorageError::LogTemporarilyUnavailable)?,
+            false => COMMITTED_AT_ONCE,
+        };
+        Ok((low..high.min(low + count)).map(|index| entry(self.id_at(index))).collect())
+    }
+
+    fn term(&self, index: u64) -> Result<u64> {
+        match self.id_at(index) {
+            None if index > 0 => Err(StorageError::Unavailable.into()),
+            id => Ok(term_of(id)),
+        }
+    }
+
+    fn first_index(&self) -> Result<u64> {
+        Ok(index_of(self.log.purged()) + 1)
+    }
+
+    fn last_index(&self) -> Result<u64> {
+        Ok(index_of(self.log.last()))
+    }
+
+    /// The oldest snapshot that would do. The caller sends its applied state, which is no older.
+    fn snapshot(&self, _at_least: u64, _to: u64) -> Result<Snapshot> {
+        let mut snapshot = Snapshot::default();
+        snapshot.mut_metadata().index = index_of(self.log.purged());
+        snapshot.mut_metadata().term = term_of(self.log.purged());
+        Ok(snapshot)
+    }
+}

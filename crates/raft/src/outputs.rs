@@ -1,0 +1,80 @@
+//! What the caller must do next, and which of its writes are durable.
+
+use aryavarth::Term;
+use aryavarth_topology::NodeId;
+
+use crate::protocol::{
+    Outgoing, Output, Request, RequestNumber, Subject, Ticket, Time, Write, WriteCount,
+};
+
+pub(crate) struct Outputs<D> {
+    queue: Vec<Output<D>>,
+    /// Requests for votes that wait until the node's own vote is durable.
+    held: Vec<Output<D>>,
+    pub next_request: RequestNumber,
+    pub written: WriteCount,
+    /// Up to here, the caller was asked for a sync.
+    syncing: WriteCount,
+    pub synced: WriteCount,
+    /// The last [`Write::Vote`].
+    pub vote: WriteCount,
+}
+
+impl<D> Outputs<D> {
+    pub fn new() -> Outputs<D> {
+        // What was read from the disk may not be synced yet.
+        let recovered = WriteCount(1);
+        Outputs {
+            queue: Vec::new(),
+            held: Vec::new(),
+            next_request: RequestNumber::default(),
+            written: recovered,
+            syncing: WriteCount::default(),
+            synced: WriteCount::default(),
+            vote: recovered,
+        }
+    }
+
+    pub fn is_vote_durable(&self) -> bool {
+        self.vote <= self.synced
+    }
+
+    pub fn push(&mut self, output: Output<D>) {
+        self.queue.push(output);
+    }
+
+    /// Adds a write that needs a sync.
+    pub fn write(&mut self, write: Write<D>) {
+        self.written.0 += 1;
+        if matches!(write, Write::Vote(..)) {
+            self.vote = self.written;
+        }
+        self.push(Output::Write(write));
+    }
+
+    pub fn ticket(&mut self, to: NodeId, term: Term, subject: Subject, sent: Time) -> Ticket {
+        let number = self.next_request;
+        self.next_request.0 += 1;
+        Ticket { to, term, sent, number, subject }
+    }
+
+    pub fn send(&mut self, to: NodeId, subject: Subject, request: Request<D>, now: Time) {
+        let ticket = self.ticket(to, request.term, subject, now);
+        let output = Output::Send(Outgoing { ticket, request });
+        match subject {
+            Subject::Vote(_) if !planted!(CampaignBeforeSync) => self.held.push(output),
+            _ => self.push(output),
+        }
+    }
+
+    pub fn take(&mut self) -> impl Iterator<Item = Output<D>> {
+        if self.is_vote_durable() {
+            self.queue.append(&mut self.held);
+        }
+        if self.syncing < self.written {
+            self.syncing = self.written;
+            self.push(Output::Write(Write::Sync(self.written)));
+        }
+        self.queue.drain(..)
+    }
+}

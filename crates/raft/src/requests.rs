@@ -1,0 +1,181 @@
+//! The requests and snapshots of other nodes.
+//!
+//! raft-rs answers the requests. Before it sees one, this file refuses what would break a promise,
+//! and what would make raft-rs panic: it assumes that no disk ever loses an entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{EntryId, Term};
+use aryavarth_topology::NodeId;
+
+use crate::library::{Library, MAX_NUMBER};
+use crate::log::{Log, after};
+use crate::membership::Membership;
+use crate::protocol::{Answer, Ballot, Body, Choice, Entry, Reply, Request, Vote};
+use crate::raft::Raft;
+
+/// Whether any group can have an entry with this id.
+pub(crate) fn is_plausible(id: EntryId) -> bool {
+    id.term.0.max(id.index.0) <= MAX_NUMBER
+}
+
+impl<D: Clone> Raft<D> {
+    /// Processes the request of another node.
+    pub fn receive(&mut self, request: Request<D>) -> Reply {
+        let (from, term) = (request.from, request.term);
+        let is_append = matches!(request.body, Body::Append { .. });
+        let answer = match self.check(request) {
+            Ok(body) => self.answer(from, term, body),
+            Err(refusal) => refusal,
+        };
+        // A heartbeat does not wait for entries: a slow disk must not end the leader's lease.
+        let after = match answer {
+            Answer::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
+            _ if planted!(VoteBeforeSync) => self.outputs.synced,
+            _ => self.outputs.vote,
+        };
+        Reply { answer, after }
+    }
+
+    fn answer(&mut self, from: NodeId, term: Term, body: Body<D>) -> Answer {
+        let answer = self.library.receive(from, term, &body);
+        match body {
+            Body::Append { entries, .. } => self.advance_with(entries),
+            _ => self.advance(),
+        }
+        answer
+    }
+
+    /// Returns the part of a request that raft-rs may see, or the refusal.
+    fn check(
+        &mut self,
+        Request { from, term, lease, body }: Request<D>,
+    ) -> Result<Body<D>, Answer> {
+        self.check_sender(from, term)?;
+        match body {
+            Body::Vote { ballot, last, committed } => {
+                let is_bound = ballot != Ballot::Transfer && self.is_bound_against(from);
+                if is_bound || !last.is_none_or(is_plausible) {
+                    return Err(Answer::Refused);
+                }
+                Ok(Body::Vote { ballot, last, committed: self.committable(committed) })
+            }
+            Body::Append { previous, entries, committed } => {
+                self.follow(from, term)?;
+                self.adopt_lease(from, lease);
+                self.check_append(previous, entries, committed)
+            }
+            Body::Heartbeat { matched, committed } => {
+                self.follow(from, term)?;
+                self.adopt_lease(from, lease);
+                self.check_agreement(matched.into_iter())?;
+                if matched.is_some_and(|matched| !self.log().has(matched)) {
+                    return Err(Answer::Mismatch { retry_after: None });
+                }
+                Ok(Body::Heartbeat { matched, committed: self.committable(committed) })
+            }
+            Body::TakeOver => {
+                let is_leader = self.vote == Vote { term, choice: Choice::Leader(from) };
+                (is_leader && self.may_campaign()).then_some(body).ok_or(Answer::Refused)
+            }
+        }
+    }
+
+    fn check_sender(&self, from: NodeId, term: Term) -> Result<(), Answer> {
+        let is_valid = from != NodeId(0) && from != self.node() && term.0 <= MAX_NUMBER;
+        is_valid.then_some(()).ok_or(Answer::Refused)
+    }
+
+    /// Whether a lease may rely on this node not voting for `candidate`. The promise does not exclude
+    /// the leader itself: it campaigns only after ending its lease.
+    fn is_bound_against(&self, candidate: NodeId) -> bool {
+        let promised_to = self.timer.promised_to(self.now).filter(|_| !planted!(PromiseBroken));
+        self.leading.is_some() || promised_to.is_some_and(|leader| leader != candidate)
+    }
+
+    /// A reported commit position, if this node can move its own there.
+    fn committable(&self, reported: Option<EntryId>) -> Option<EntryId> {
+        reported.filter(|id| !self.is_installing && self.log().id_at(id.index) == Some(*id))
+    }
+
+    /// Checks that these entries of a leader contradict no committed entry.
+    fn check_agreement(&self, mut theirs: impl Iterator<Item = EntryId>) -> Result<(), Answer> {
+        let own = theirs.find_map(|id| self.log().contradicted_by(id));
+        own.map_or(Ok(()), |own| Err(Answer::Contradiction(own)))
+    }
+
+    fn check_append(
+        &self,
+        mut previous: Option<EntryId>,
+        mut entries: Vec<Entry<D>>,
+        committed: Option<EntryId>,
+    ) -> Result<Body<D>, Answer> {
+        if self.is_installing || !previous.into_iter().chain(committed).all(is_plausible) {
+            return Err(Answer::Refused);
+        }
+        self.check_agreement(previous.into_iter().chain(entries.iter().map(|entry| entry.id)))?;
+        // raft-rs stores nothing of a request that begins with a committed entry.
+        if !planted!(UnstoredEntriesAccepted) {
+            let known = entries.partition_point(|it| it.id.index < after(self.log().committed()));
+            previous = entries.drain(..known).next_back().map(|entry| entry.id).or(previous);
+        }
+        Ok(Body::Append { previous, entries, committed })
+    }
+
+    /// Accepts `leader` as the leader of `term`, and renews the promise to it.
+    ///
+    /// # Errors
+    /// The answer to a node that must not be followed.
+    pub fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Answer> {
+        self.check_sender(leader, term)?;
+        if term == self.vote.term
+            && matches!(self.vote.choice, Choice::Leader(known) if known != leader)
+        {
+            // A voter has forgotten its vote, so entries with the same id may differ.
+            return Err(self.last_committed().map_or(Answer::Refused, Answer::Contradiction));
+        }
+        if self.library.vote() != (Vote { term, choice: Choice::Leader(leader) }) {
+            let body = Body::Heartbeat { matched: None, committed: None };
+            match self.answer(leader, term, body) {
+                Answer::Accepted => {}
+                refusal => return Err(refusal),
+            }
+        }
+        self.promise(leader);
+        Ok(())
+    }
+
+    /// Makes the promise to a leader last as long as its lease, also after a restart.
+    fn adopt_lease(&mut self, leader: NodeId, lease: Duration) {
+        if lease != self.timer.leader_lease && !planted!(PromiseTooShort) {
+            self.timer.leader_lease = lease;
+            self.write_vote();
+            self.promise(leader);
+        }
+    }
+
+    pub(crate) fn promise(&mut self, leader: NodeId) {
+        self.timer.promise(leader, self.library.log().members(), self.now);
+    }
+
+    /// Call this when all records of a snapshot up to `base` have arrived, after
+    /// [`follow`](Raft::follow). Returns false if the log contains `base`. The caller then keeps
+    /// the log.
+    ///
+    /// Otherwise the caller waits until all [writes](Raft::written) are synced, empties the log on
+    /// the disk, and calls [`installed`](Raft::installed).
+    pub fn begin_install(&mut self, base: EntryId) -> bool {
+        self.is_installing = !self.log().has(base) || planted!(SnapshotDropsEntries);
+        self.library.learn_commit(self.committable(Some(base)));
+        self.advance();
+        self.is_installing
+    }
+
+    /// A snapshot has replaced the log, and is durable.
+    pub fn installed(&mut self, base: EntryId, members: Membership) {
+        (self.is_installing, self.applied) = (false, Some(base));
+        let log = Log::new(Some(base), Some((base, Arc::new(members))));
+        self.library = Library::new(self.node(), self.vote, log);
+    }
+}

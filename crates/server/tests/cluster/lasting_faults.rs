@@ -1,0 +1,120 @@
+//! Faults that do not end, with real connections. The simulation has the same faults in all variants.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use crate::client::Connection;
+use crate::network::Network;
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::proxies::Weather;
+use crate::replicated::{ask, await_that, connect, roles, shown};
+
+const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121"];
+
+/// The reply to a write of 3 kB.
+fn write(cluster: &Cluster, node: usize) -> String {
+    let connection = Connection::open(cluster.address(node)).and_then(|it| it.patient(TIMEOUT));
+    let reply =
+        connection.and_then(|mut it| it.ask(&["SET", "key", &"x".repeat(3_000), "EX", "999"]));
+    reply.map_or_else(|error| error.to_string(), |reply| shown(&reply))
+}
+
+fn await_write(cluster: &Cluster, node: usize) {
+    await_that("no write succeeds", || write(cluster, node) == "OK");
+}
+
+fn await_risk(cluster: &Cluster, node: usize, problem: &str) {
+    cluster.await_status(node, problem, |it| {
+        it["state"] == "at-risk" && it.to_string().contains(problem)
+    });
+}
+
+fn is_ready(cluster: &Cluster, node: usize) -> bool {
+    let host = cluster.network().host(node);
+    let mut stream =
+        cluster.network().inside(&host, || TcpStream::connect("127.0.0.1:9121").unwrap());
+    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    status.ends_with(b"200")
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
+    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let [leader, follower, _] = roles(&cluster);
+    cluster.network().set_mtu(leader, 1_400);
+    let begun = Instant::now();
+    let reply = write(&cluster, leader);
+    assert!(reply.starts_with("UNKNOWN"), "{reply}");
+    await_write(&cluster, follower);
+    println!("writes succeed again after {:.1?}", begun.elapsed());
+    await_that("the cause is not logged", || cluster.has_said(leader, "check the MTU") > 0);
+    await_risk(&cluster, follower, "large packets lost");
+    cluster.network().set_mtu(leader, 1_500);
+    cluster.await_whole();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
+    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let [leader, one, other] = roles(&cluster);
+    let mut connection = connect(&cluster, leader);
+    cluster.network().part(&[(leader, one)]);
+    cluster.network().cut(leader, other);
+    let begun = Instant::now();
+    let reply = ask(&mut connection, "SET key value");
+    println!("{reply}, after {:.1?}", begun.elapsed());
+    assert!(reply.starts_with("UNKNOWN") && begun.elapsed() < Duration::from_secs(5), "{reply}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_follower_without_a_link_to_its_leader_is_not_ready() {
+    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    // One of the two leads the meta group, or the leader does.
+    for place in [1, 2] {
+        let roles = roles(&cluster);
+        let (leader, follower, third) = (roles[0], roles[place], roles[3 - place]);
+        await_that("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
+        cluster.network().part(&[(leader, follower)]);
+        await_that("the follower stays ready", || !is_ready(&cluster, follower));
+        (0..3).for_each(|node| await_risk(&cluster, node, "unreachable for each other"));
+        assert!(is_ready(&cluster, leader) && is_ready(&cluster, third));
+        assert_eq!(write(&cluster, third), "OK");
+        cluster.network().join(&[(leader, follower)]);
+        cluster.await_whole();
+    }
+}
+
+fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
+    let mut cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::with_lines(3)).begun();
+    await_write(&cluster, 0);
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.network().lines.as_ref().unwrap().set_all(Weather::Late(round_trip / 2));
+    let begun = Instant::now();
+    for node in 0..3 {
+        cluster.configure(node, &["--cluster-timeout", cluster_timeout]);
+        cluster.start_process(node);
+    }
+    await_write(&cluster, 0);
+    println!("round trips of {round_trip:?}: first write after {:.1?}", begun.elapsed());
+    (1..3).for_each(|node| await_write(&cluster, node));
+    await_that("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
+    cluster.await_whole();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn restarted_nodes_take_writes_with_round_trips_of_half_a_second() {
+    restart_with_round_trips(Duration::from_millis(500), "1s");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_longer_cluster_timeout_permits_longer_round_trips() {
+    restart_with_round_trips(Duration::from_millis(1_200), "3s");
+}
