@@ -113,23 +113,33 @@ best_of_three() {
 }
 
 # The previous release and this one run together, and open each other's directories.
-upgrades() {
-    local raised previous=$SCRATCH/previous
-    # The previous release is the parent of the last commit that raised the cluster version.
-    raised=$(git log -1 --format=%H -G'const NEWEST' -- crates/topology/src/version.rs 2>/dev/null) || true
-    if ! git cat-file -e "$raised^:crates/topology/src/version.rs" 2>/dev/null; then
-        cannot_run "this copy of the repository lacks its history"
-    fi
-    build_programs
-    mkdir -p "$previous/target/debug/deps"
-    git archive "$raised^" | tar -x -C "$previous"
+# Builds the programs of another source tree.
+build_tree() {
+    mkdir -p "$1/target/debug/deps"
     # Reuses the libraries that the tests have built. --examples makes Cargo choose the same features as for the tests.
-    cp -a "$TARGET"/debug/{.fingerprint,build} "$previous/target/debug"
+    cp -a "$TARGET"/debug/{.fingerprint,build} "$1/target/debug"
     find "$TARGET/debug/deps" -maxdepth 1 \( -name 'lib*' -o -name '*.d' \) ! -name '*aryavarth*' \
-        -exec cp -a -t "$previous/target/debug/deps" {} +
-    (cd "$previous" && cargo build --locked --workspace --bins --examples --target-dir target \
+        -exec cp -a -t "$1/target/debug/deps" {} +
+    (cd "$1" && cargo build --locked --workspace --bins --examples --target-dir target \
         --config profile.dev.package.aryavarth.opt-level=0)
-    PREVIOUS_RELEASE=$previous/target/debug/aryavarth must_test run_built server cluster --ignored upgrades::
+}
+
+upgrades() {
+    local raised newest previous=$SCRATCH/previous lowered=$SCRATCH/lowered versions=crates/topology/src/version.rs
+    # The previous release is the parent of the last commit that raised the cluster version.
+    raised=$(git log -1 --format=%H -G'const NEWEST' -- $versions 2>/dev/null) || true
+    git cat-file -e "$raised^:$versions" 2>/dev/null || cannot_run "this copy of the repository lacks its history"
+    build_programs
+    mkdir "$previous" "$lowered"
+    git archive "$raised^" | tar -x -C "$previous"
+    build_tree "$previous"
+    # It has another protocol. For rolling upgrades, this release with the previous cluster version takes its place.
+    git archive HEAD | tar -x -C "$lowered"
+    newest=$(grep 'const NEWEST' $versions | grep -oE '[0-9]+')
+    sed -i "/const NEWEST/s/$newest/$((newest - 1))/" "$lowered/$versions"
+    build_tree "$lowered"
+    PREVIOUS_RELEASE=$previous/target/debug/aryavarth PREVIOUS_CLUSTER_VERSION=$lowered/target/debug/aryavarth \
+        must_test run_built server cluster --ignored upgrades::
 }
 
 interleavings() {

@@ -3,17 +3,19 @@
 //! - A term has one leader, and a new leader has all entries that were committed in earlier terms.
 //! - All nodes commit the same entries. A majority has each on its disk by then, and keeps it.
 //! - A configuration shares a set of voters with the previous one, and follows a committed one.
-//! - While a node has a lease, no node leads a later term.
+//! - While a node has a lease, no node leads a later term. Followers keep their promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
-use super::node::{Entry, Node, id};
+use super::node::{Entry, Node, Raft, id, place};
 use crate::log::after;
-use crate::{Membership, Payload};
+use crate::protocol::Subject;
+use crate::{Ballot, Choice, Membership, Payload, Ticket, Vote};
 
 pub type Checked = Result<(), String>;
 
@@ -23,6 +25,8 @@ pub struct History {
     pub committed: Vec<(Entry, Term)>,
     pub leaders: BTreeMap<Term, usize>,
     pub configs: Vec<Arc<Membership>>,
+    /// By node: its vote when it last answered a heartbeat, and until when the leader relies on that.
+    promises: BTreeMap<NodeId, (Vote, u64)>,
     /// The configuration that the current node used before its step.
     pub members_before_step: Arc<Membership>,
     /// Whether the current step has committed a configuration.
@@ -110,11 +114,54 @@ impl History {
         }
     }
 
+    /// A node with `vote` has accepted the request of a sender with this lease.
+    pub fn check_promise(
+        &mut self,
+        ticket: Ticket,
+        (sender, lease): (NodeId, Duration),
+        vote: Vote,
+        now: u64,
+    ) -> Checked {
+        let is_bound = self.promises.get(&ticket.to).is_some_and(|it| it.0 == vote && now < it.1);
+        match ticket.subject {
+            Subject::Heartbeat { .. } => {
+                self.promises.insert(ticket.to, (vote, now + lease.as_millis() as u64 * 9 / 10));
+            }
+            Subject::Vote(Ballot::PreVote) if is_bound && vote.choice != Choice::Leader(sender) => {
+                return Err(format!("node {} breaks its promise", ticket.to));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     pub fn check_leases(&self, nodes: &[Node], now: u64) -> Checked {
         let Some((newest, _)) = self.leaders.last_key_value() else { return Ok(()) };
         match nodes.iter().position(|it| it.cached.vote.term < *newest && it.has_lease(now)) {
             Some(node) => Err(format!("node {node} has a lease, and {newest:?} a leader")),
             None => Ok(()),
         }
+    }
+}
+
+/// Checks that a majority would still use the configuration of `leader` after a power failure.
+pub fn check_commit_is_saved(nodes: &[Node], leader: &Raft) -> Checked {
+    // After a snapshot, the entry of the configuration is not known. The first one needs no commit.
+    let config = leader
+        .log()
+        .committed_config()
+        .filter(|it| it.index.0 > 0 && Some(*it) > leader.log().purged());
+    let has_saved = |node: &&NodeId| {
+        let disk = &nodes[place(**node)].durable;
+        disk.saved_commit.max(disk.base.last) >= config
+    };
+    match leader
+        .members()
+        .voter_sets()
+        .iter()
+        .all(|set| 2 * set.iter().filter(has_saved).count() > set.len())
+    {
+        true => Ok(()),
+        false => Err(format!("no majority has saved the commit of {config:?}")),
     }
 }

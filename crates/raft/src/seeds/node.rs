@@ -65,7 +65,7 @@ pub struct Disk {
     leader_lease: Duration,
     /// The last `Write::Commit`, and the last one before a `Write::Vote`. A restart finds the second.
     committed: Option<EntryId>,
-    saved_commit: Option<EntryId>,
+    pub saved_commit: Option<EntryId>,
     /// The purged entries.
     pub base: Applied,
     pub log: Vec<Entry>,

@@ -12,7 +12,7 @@ use aryavarth::{EntryId, EntryIndex};
 use aryavarth_check::{self as check, Call};
 use aryavarth_topology::NodeId;
 
-use super::history::{Checked, History};
+use super::history::{Checked, History, check_commit_is_saved};
 use super::lasting::Lasting;
 use super::node::{Applied, Command, KEYS, Node, Raft, Write, id, place};
 use crate::log::after;
@@ -216,11 +216,18 @@ impl World {
             Event::Tick(node) => {
                 self.after(30, Event::Tick(node));
                 self.step(node, |raft| (raft.tick(), raft.heartbeat()))?;
-                self.retire_former_members(node);
+                self.retire_former_members(node)?;
             }
             Event::Request { from, ticket, request } => {
                 let node = place(ticket.to);
+                let (vote, lease) = (self.nodes[node].cached.vote, request.lease);
                 if let Some(reply) = self.step(node, |raft| raft.receive(request))? {
+                    let raft = self.nodes[node].raft.as_ref();
+                    if reply.answer == Answer::Accepted
+                        && raft.is_some_and(|it| it.is_synced(reply.after))
+                    {
+                        self.history.check_promise(ticket, (id(from.0), lease), vote, self.now)?;
+                    }
                     self.reply(node, reply, from, ticket)?;
                 }
             }
@@ -338,12 +345,16 @@ impl World {
     }
 
     /// Switches off the former members, once the newest leader says that they are not needed.
-    fn retire_former_members(&mut self, node: usize) {
-        let Some(raft) = self.nodes[node].raft.as_ref().filter(|it| it.is_ready()) else { return };
+    fn retire_former_members(&mut self, node: usize) -> Checked {
+        let Some(raft) = self.nodes[node].raft.as_ref().filter(|it| it.is_ready()) else {
+            return Ok(());
+        };
         if !raft.has_pending_config() && self.history.configs.last() == Some(raft.members()) {
             let is_former = |node: &usize| !raft.members().addresses().contains_key(&id(*node));
             self.retired.extend((0..NODES).filter(is_former));
+            return check_commit_is_saved(&self.nodes, raft);
         }
+        Ok(())
     }
 
     fn crash(&mut self, node: usize) {

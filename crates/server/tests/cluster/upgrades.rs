@@ -1,6 +1,7 @@
 //! The previous release and this one: together in a cluster under load, and on the same directory, in both directions.
 //!
-//! `PREVIOUS_RELEASE` is the path of the program `aryavarth` of the previous release.
+//! `PREVIOUS_RELEASE` is the path of the program `aryavarth` of the previous release, which has another protocol.
+//! `PREVIOUS_CLUSTER_VERSION` is that of a build with its cluster version and the current protocol.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use crate::client::Client;
 use crate::load::Load;
 use crate::nodes::{Cluster, TIMEOUT};
 use crate::old_stores::{contents, copy_directory, fill, stores};
+use crate::replicated::await_that;
 
 /// The exit code of a refusal.
 const REFUSED: Option<i32> = Some(14);
@@ -95,7 +97,9 @@ impl Upgrade {
 }
 
 fn upgrade_go_back_and_finalize(mut cluster: Cluster) {
-    let (old, new) = (previous_release(), crate::program());
+    let old =
+        std::env::var_os("PREVIOUS_CLUSTER_VERSION").expect("PREVIOUS_CLUSTER_VERSION is not set");
+    let (old, new) = (PathBuf::from(old), crate::program());
     cluster.set_program(&old);
     let cluster = cluster.begun();
     let load = Load::start(&cluster);
@@ -151,6 +155,28 @@ fn a_replicated_server_is_upgraded_under_load() {
         "--changes-keep",
         "1h",
     ]));
+}
+
+#[test]
+#[ignore = "needs the previous release; `.ci/run` builds it"]
+fn nodes_with_different_protocols_refuse_each_other_until_all_are_upgraded() {
+    let mut cluster = Cluster::plan(3, None);
+    cluster.set_program(&previous_release());
+    let mut cluster = cluster.begun();
+    let mut client = Client::new(cluster.running());
+    fill(&mut client, "old");
+    let expected = contents(&mut client, "old");
+    cluster.set_program(&crate::program());
+    cluster.kill(0);
+    cluster.run(0);
+    await_that("the refusal is not logged on both sides", || {
+        cluster.has_said(0, "different protocol versions") > 0
+            && (1..3).any(|node| cluster.has_said(node, "newer protocol version") > 0)
+    });
+    (1..3).for_each(|node| cluster.kill(node));
+    (1..3).for_each(|node| cluster.run(node));
+    cluster.await_whole();
+    assert_eq!(contents(&mut Client::new(cluster.running()), "old"), expected);
 }
 
 #[test]
