@@ -69,13 +69,14 @@ impl<D: Clone> Raft<D> {
     fn delivery(&self, to: NodeId) -> Option<Delivery> {
         let follower = self.follower(to).filter(|it| self.now >= it.paused_until)?;
         let (end, in_flight) = (self.log().end(), follower.in_flight.len());
-        let entries = |next| Delivery::Entries { to, term: self.vote.term, indexes: next..end };
+        let entries = |indexes| Delivery::Entries { to, term: self.vote.term, indexes };
         match self.library.flow(to)? {
             Flow::Snapshot => follower.snapshot.is_none().then_some(Delivery::Snapshot { to }),
-            Flow::Stream(next) if next < end => (in_flight < WINDOW).then(|| entries(next)),
-            Flow::Probe(next) | Flow::Stream(next) => {
-                (in_flight == 0 && after(follower.matched) < end).then(|| entries(next))
-            }
+            Flow::Stream(next) if next < end => (in_flight < WINDOW).then(|| entries(next..end)),
+            // One entry: the request may be in vain, or the last one was too large for a slow line.
+            Flow::Probe(next) | Flow::Stream(next) => (in_flight == 0
+                && after(follower.matched) < end)
+                .then(|| entries(next..end.min(next.next()))),
         }
     }
 

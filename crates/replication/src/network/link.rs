@@ -12,19 +12,20 @@
 //! closed: after a corrupt frame header either can hang forever. Large requests get more time, for
 //! slow lines.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
 use crate::network::peers::{Client, Signer, describe};
-use crate::proto::{self, request};
+use crate::proto;
 use crate::runtime;
 #[cfg(feature = "simulation")]
 use crate::security::identity::NodeId;
@@ -39,48 +40,9 @@ const TOGETHER: usize = 256;
 
 /// Interval in which the same refusal is logged once.
 const QUIET: Duration = Duration::from_secs(60);
-/// Bytes per second of the slowest supported line.
-const SLOWEST_LINE: u64 = 1 << 20;
-
-#[derive(Clone, Debug, Default)]
-struct BytesInFlight(Arc<AtomicU64>);
-
-/// The bytes of one request in flight, until it is dropped.
-pub(crate) struct Weight {
-    bytes: u64,
-    load: BytesInFlight,
-}
-
-impl BytesInFlight {
-    fn add(&self, request: &proto::Request) -> Weight {
-        let bytes = match &request.body {
-            Some(request::Body::Append(append)) => append.entries.iter().map(weight).sum(),
-            _ => 0,
-        };
-        self.0.fetch_add(bytes, Ordering::Relaxed);
-        Weight { bytes, load: self.clone() }
-    }
-
-    /// Extra time for the bytes in flight.
-    fn slack(&self) -> Duration {
-        Duration::from_secs(self.0.load(Ordering::Relaxed) / SLOWEST_LINE)
-    }
-}
-
-impl Drop for Weight {
-    fn drop(&mut self) {
-        self.load.0.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-fn weight(entry: &proto::Entry) -> u64 {
-    match &entry.payload {
-        Some(proto::entry::Payload::Effects(bytes) | proto::entry::Payload::Config(bytes)) => {
-            bytes.len() as u64
-        }
-        None => 0,
-    }
-}
+/// For each so many bytes of a message, the peer may be silent once more. By default that permits lines
+/// of 200 kB per second.
+const BYTES_PER_SILENCE: usize = 1 << 20;
 
 /// Why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,7 +61,6 @@ pub(crate) type OnAnswer = Box<dyn FnOnce(Option<proto::Answer>) + Send>;
 pub(crate) struct QueuedRequest {
     pub request: proto::Request,
     pub on_answer: OnAnswer,
-    pub weight: Weight,
 }
 
 /// Creates a client with its own connection; `None` if the node has stopped.
@@ -119,7 +80,6 @@ pub(crate) struct Link {
     /// Raft limits the entries in flight. Heartbeats wait here at most until the peer counts as
     /// silent.
     queue: mpsc::UnboundedSender<QueuedRequest>,
-    load: BytesInFlight,
     /// Set by tests to drop all requests.
     cut: Arc<AtomicBool>,
 }
@@ -129,9 +89,8 @@ impl Link {
     /// opened by the first request.
     pub fn start(dial: Dial, signer: Signer, timeouts: LinkTimeouts) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
-        let load = BytesInFlight::default();
-        runtime::spawn(serve(dial, signer, asked, (timeouts, load.clone())));
-        Link { queue, load, cut: Arc::default() }
+        runtime::spawn(serve(dial, signer, asked, timeouts));
+        Link { queue, cut: Arc::default() }
     }
 
     /// A stream over a simulated network.
@@ -144,16 +103,15 @@ impl Link {
     ) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(sim_endpoint.serve(to, connection, timeout, asked));
-        Link { queue, load: BytesInFlight::default(), cut: Arc::default() }
+        Link { queue, cut: Arc::default() }
     }
 
     pub fn send(&self, request: proto::Request, on_answer: OnAnswer) {
         if self.cut.load(Ordering::Relaxed) {
             return on_answer(None);
         }
-        let weight = self.load.add(&request);
         // It fails only if the node stops.
-        let _ = self.queue.send(QueuedRequest { request, on_answer, weight });
+        let _ = self.queue.send(QueuedRequest { request, on_answer });
     }
 
     /// Cuts or restores the connection.
@@ -168,28 +126,31 @@ impl Link {
 struct Waiting(Arc<Mutex<Outstanding>>);
 
 struct Outstanding {
-    replies: HashMap<u64, (OnAnswer, Weight)>,
+    /// Each with the length of its message.
+    replies: BTreeMap<u64, (OnAnswer, usize)>,
     silent_since: Instant,
 }
 
 impl Waiting {
     fn new() -> Waiting {
         let silent_since = Instant::now();
-        Waiting(Arc::new(Mutex::new(Outstanding { replies: HashMap::new(), silent_since })))
+        Waiting(Arc::new(Mutex::new(Outstanding { replies: BTreeMap::new(), silent_since })))
     }
 
     fn outstanding(&self) -> MutexGuard<'_, Outstanding> {
         self.0.lock()
     }
 
-    /// Returns when the peer has been silent for longer than `silence` and the time for the bytes
-    /// in flight.
-    async fn fall_silent(&self, silence: Duration, load: &BytesInFlight) {
+    /// Returns when the peer has been silent for longer than `silence` and the time for the oldest
+    /// message without an answer.
+    async fn fall_silent(&self, silence: Duration) {
         loop {
-            tokio::time::sleep(silence / 4).await;
+            tokio::time::sleep(silence / 10).await;
             let outstanding = self.outstanding();
             let silent_for = outstanding.silent_since.elapsed();
-            if !outstanding.replies.is_empty() && silent_for >= silence + load.slack() {
+            if let Some((_, bytes)) = outstanding.replies.values().next()
+                && silent_for >= silence.mul_f64(1.0 + *bytes as f64 / BYTES_PER_SILENCE as f64)
+            {
                 return;
             }
         }
@@ -214,7 +175,7 @@ async fn serve(
     dial: Dial,
     signer: Signer,
     mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
-    (timeouts, load): (LinkTimeouts, BytesInFlight),
+    timeouts: LinkTimeouts,
 ) {
     let Some(mut client) = dial() else { return };
     let mut failed: Option<(Instant, Failure)> = None;
@@ -224,7 +185,7 @@ async fn serve(
             fail(first.drain(..).map(|asked| asked.on_answer));
             continue;
         }
-        let silence = (timeouts.silence, &load);
+        let silence = timeouts.silence;
         let failure = match converse(&mut client, &signer, &mut asked, &mut first, silence).await {
             Ended::Unneeded => return,
             Ended::Failed(failure) => failure,
@@ -259,7 +220,7 @@ async fn converse(
     signer: &Signer,
     asked: &mut mpsc::UnboundedReceiver<QueuedRequest>,
     first: &mut Vec<QueuedRequest>,
-    (silence, load): (Duration, &BytesInFlight),
+    silence: Duration,
 ) -> Ended {
     let (parcels, outgoing) = mpsc::channel::<proto::Parcel>(PARCELS);
     let outgoing = stream::unfold(outgoing, |mut outgoing| async {
@@ -279,7 +240,7 @@ async fn converse(
         biased;
         failure = read(&mut answers, &waiting) => failure.into(),
         () = write(&parcels, asked, first, &waiting) => Ended::Unneeded,
-        () = waiting.fall_silent(silence, load) => Ended::Silent,
+        () = waiting.fall_silent(silence) => Ended::Silent,
     };
     let unanswered = std::mem::take(&mut waiting.outstanding().replies);
     fail(unanswered.into_values().map(|(on_answer, _)| on_answer));
@@ -295,6 +256,7 @@ async fn write(
     let mut next_id = 0;
     loop {
         let mut requests = Vec::with_capacity(first.len());
+        let bytes = first.iter().map(|asked| asked.request.encoded_len()).sum();
         {
             let mut outstanding = waiting.outstanding();
             if outstanding.replies.is_empty() {
@@ -302,7 +264,7 @@ async fn write(
             }
             for asked in first.drain(..) {
                 next_id += 1;
-                outstanding.replies.insert(next_id, (asked.on_answer, asked.weight));
+                outstanding.replies.insert(next_id, (asked.on_answer, bytes));
                 requests.push(proto::Request { id: next_id, ..asked.request });
             }
         }

@@ -266,7 +266,7 @@ impl SimEndpoint {
     }
 
     fn ask(&self, to: NodeId, connection: Connection, timeout: Duration, asked: QueuedRequest) {
-        let QueuedRequest { request, on_answer, .. } = asked;
+        let QueuedRequest { request, on_answer } = asked;
         let kind = match &request.body {
             Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
             Some(request::Body::PreVote(_)) => Kind::PreVote,
