@@ -3,8 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use aryavarth_replication::{Group, Role, Timing};
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{META_GROUP, ShardId};
 
+use crate::heartbeat::relay;
 use crate::shards::follower_reads;
 use crate::{ClusterNode, Later, LocalShards, Member, Views};
 
@@ -54,7 +55,14 @@ impl Clustered {
         match role {
             Role::Stopped => false,
             Role::Leader => group.lease().is_some(),
-            _ => leader && self.views.newest().may_be_led(group.shard()),
+            _ => {
+                let view = self.views.newest();
+                // Clients need no link from this node to the leader of the meta group.
+                let reported =
+                    view.leaders.get(&META_GROUP).filter(|_| group.shard() == META_GROUP);
+                (leader || reported.is_some_and(|it| *it != group.node()))
+                    && view.may_be_led(group.shard())
+            }
         }
     }
 
@@ -66,7 +74,12 @@ impl Clustered {
         let stays = replicas.is_some_and(|it| {
             it.voters.contains(&group.node()) && it.outcome().contains(&group.node())
         });
-        stays && group.misses_leader()
+        // A firewall may block only the connections that this node opens.
+        let is_missed = |member: &Arc<Member>| {
+            let leader = member.leader_of(group.shard());
+            leader.is_some_and(|leader| relay::misses(&member.known(), leader, member.id()))
+        };
+        stays && (group.misses_leader() || self.member().is_some_and(is_missed))
     }
 
     pub fn standings(&self) -> Standings {

@@ -41,7 +41,7 @@ use crate::clock::shared_clock::SharedClock;
 use crate::clock::time_marks::TimeMarks;
 use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
-use crate::health::packet_loss::PacketLossWatcher;
+use crate::health::packet_loss::{LargePackets, PacketLossWatcher};
 use crate::heartbeat::last_seen::LastSeen;
 use crate::heartbeat::relay::Relayed;
 use crate::heartbeat::sender::HeartbeatSender;
@@ -100,8 +100,7 @@ pub struct Member {
     pub(crate) leaving: AtomicBool,
     /// Whether replicas here have stopped because the disk is full.
     pub(crate) is_disk_full: AtomicBool,
-    /// Whether the large packets of this node are lost.
-    pub(crate) loses_large_packets: AtomicBool,
+    pub(crate) large_packets: Mutex<LargePackets>,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: parking_lot::Mutex<Option<String>>,
     pub(crate) disk_speed: Arc<DiskSpeed>,
@@ -269,7 +268,7 @@ impl Member {
             changing: Arc::default(),
             leaving: AtomicBool::new(false),
             is_disk_full: AtomicBool::new(false),
-            loses_large_packets: AtomicBool::new(false),
+            large_packets: Mutex::default(),
             backup_problem: parking_lot::Mutex::default(),
             disk_speed,
             failed_transfers: FailedTransfers::default(),

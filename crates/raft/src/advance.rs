@@ -66,6 +66,7 @@ impl<D: Clone> Raft<D> {
 
     pub(crate) fn write_vote(&mut self) {
         self.outputs.write(Write::Vote(self.vote, self.timer.leader_lease));
+        self.outputs.vote = self.outputs.written;
     }
 
     pub(crate) fn request(&self, term: Term, body: Body<D>) -> Request<D> {
@@ -132,7 +133,8 @@ impl<D: Clone> Raft<D> {
         }
         // Saves the commit position. After a restart, this node must not wait for former voters.
         if !planted!(CommitForgotten) {
-            self.write_vote();
+            self.outputs.write(Write::Vote(self.vote, self.timer.leader_lease));
+            self.outputs.config_commit = self.outputs.written;
         }
         if !self.members().is_voter(self.node())
             && let Some(successor) = self.best_successor()

@@ -73,7 +73,7 @@ impl<D: Clone> Raft<D> {
         match self.library.flow(to)? {
             Flow::Snapshot => follower.snapshot.is_none().then_some(Delivery::Snapshot { to }),
             Flow::Stream(next) if next < end => (in_flight < WINDOW).then(|| entries(next..end)),
-            // One entry: the request may be in vain, or the last one was too large for a slow line.
+            // Probe with one entry: the logs may differ, or the line may be slow.
             Flow::Probe(next) | Flow::Stream(next) => (in_flight == 0
                 && after(follower.matched) < end)
                 .then(|| entries(next..end.min(next.next()))),
@@ -137,13 +137,14 @@ impl<D: Clone> Raft<D> {
         let Some(follower) = follower.filter(|it| ticket.number >= it.since) else { return };
         let ends_snapshot = follower.snapshot.take_if(|it| *it == ticket.number).is_some();
         match (ticket.subject, answer) {
-            (Subject::Heartbeat { committed }, Answer::Accepted) => {
+            (Subject::Heartbeat { committed }, Answer::Accepted | Answer::Syncing) => {
                 if !follower.was_seen_within(self.timeouts.lease, now) {
                     follower.forget_failures();
                 }
                 follower.round_trip = now.0.saturating_sub(ticket.sent.0).min(self.timeouts.lease);
                 follower.note_contact(ticket, now);
-                follower.commit_known = follower.commit_known.max(committed);
+                follower.commit_known =
+                    follower.commit_known.max(committed.filter(|_| answer == Answer::Accepted));
             }
             (Subject::Append { last, committed, .. }, Answer::Accepted) => {
                 follower.note_contact(ticket, now);

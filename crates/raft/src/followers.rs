@@ -74,7 +74,9 @@ impl Follower {
     /// Since when the follower has not answered, or has answered only heartbeats. `None` while its first
     /// answer is not overdue yet.
     pub fn silent_since(&self, lease: Duration, now: Time) -> Option<Time> {
-        let seen = self.seen_at.or((now > self.added_at + 3 * lease).then_some(self.added_at))?;
+        // A follower this far away could not keep a lease, and must not look fit to lead.
+        let seen = if self.round_trip > lease * 3 / 4 { self.promised_at } else { self.seen_at };
+        let seen = seen.or((now > self.added_at + 3 * lease).then_some(self.added_at))?;
         let failures = self.failures.filter(|_| self.has_failed_for(2 * lease));
         Some(failures.map_or(seen, |(first, _)| first.min(seen)))
     }

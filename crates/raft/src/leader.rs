@@ -20,6 +20,7 @@ use aryavarth_topology::NodeId;
 use crate::Error;
 use crate::followers::Follower;
 use crate::membership::Change;
+use crate::obstacles::{self, Hindered};
 use crate::protocol::{
     Ballot, Body, Entry, Output, Payload, Request, RequestNumber, Subject, Time,
 };
@@ -31,6 +32,7 @@ pub(crate) struct Leader {
     pub listening_since: Time,
     /// All other members.
     pub followers: BTreeMap<NodeId, Follower>,
+    pub hindered: Option<Hindered>,
     transfer: Option<Transfer>,
     /// The newest read.
     read: Option<Read>,
@@ -97,7 +99,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Whether these followers and the leader are a majority.
-    fn is_majority(&self, counts: impl Fn(&Follower) -> bool) -> bool {
+    pub(crate) fn is_majority(&self, counts: impl Fn(&Follower) -> bool) -> bool {
         self.reached((), |follower| counts(follower).then_some(())).is_some()
     }
 
@@ -163,7 +165,7 @@ impl<D: Clone> Raft<D> {
     /// saved that it is committed. Until then, an election may need the former voters.
     pub fn has_pending_config(&self) -> bool {
         let config = self.log().committed_config();
-        let is_saved = self.outputs.is_vote_durable()
+        let is_saved = self.is_synced(self.outputs.config_commit)
             && (self.is_majority(|it| it.commit_known >= config) || planted!(VotersLeaveEarly));
         self.log().next_config().is_some() || (self.leading.is_some() && !is_saved)
     }
@@ -185,8 +187,8 @@ impl<D: Clone> Raft<D> {
         if self.is_alone_for(leases) {
             // Check quorum: followers that still get its heartbeats would vote for no other node.
             self.resign();
-        } else if self.cannot_commit() && !planted!(StuckLeaderStays) {
-            self.outputs.push(Output::CannotCommit);
+        } else if let Some(obstacle) = obstacles::lasting(self) {
+            self.outputs.push(Output::SteppedDown(obstacle));
             self.resign();
             // It has the longest log, so it would win any election that it begins.
             self.timer.postpone(self.now + 6 * self.timeouts.lease);
@@ -195,16 +197,6 @@ impl<D: Clone> Raft<D> {
         } else {
             self.send_commit_updates(self.reportable());
         }
-    }
-
-    /// Whether entries wait for a voter that answers heartbeats, while its entries fail to arrive.
-    fn cannot_commit(&self) -> bool {
-        let is_alive = |it: &Follower| it.was_seen_within(self.timeouts.lease, self.now);
-        let fails = |it: &Follower| it.has_failed_for(2 * self.timeouts.lease);
-        let mut voters = self.members().voters().filter_map(|voter| self.follower(voter));
-        self.last_committed() < self.log().last()
-            && voters.any(|it| is_alive(it) && fails(it))
-            && !self.is_majority(|it| is_alive(it) && !fails(it) && it.snapshot.is_none())
     }
 
     /// On the leader: sends a heartbeat to each follower. Call it several times in a lease.

@@ -21,6 +21,7 @@
 //! | `library/` | raft-rs in our types; no other file names it |
 //! | `election_timer.rs` | when a node campaigns, and the promise on which leases rely |
 //! | `followers.rs` | when each follower has answered, and what is in flight to it |
+//! | `obstacles.rs` | when a leader steps down though its followers answer |
 //! | `outputs.rs` | what the caller must do next, and which writes are durable |
 //! | `log.rs` | the terms and configurations in the log |
 //! | `membership.rs` | voters and learners; majorities |
@@ -57,6 +58,7 @@ mod leader;
 mod library;
 mod log;
 mod membership;
+mod obstacles;
 mod outputs;
 mod protocol;
 mod raft;
@@ -72,8 +74,8 @@ pub use leader::{OnTimeout, Read};
 pub use log::Log;
 pub use membership::{Change, Membership};
 pub use protocol::{
-    Answer, Ballot, Body, Choice, Entry, Outgoing, Output, Payload, Reply, Request, Ticket, Time,
-    Vote, Write, WriteCount,
+    Answer, Ballot, Body, Choice, Entry, Obstacle, Outgoing, Output, Payload, Reply, Request,
+    Ticket, Time, Vote, Write, WriteCount,
 };
 pub use raft::{Raft, Role, Stored};
 

@@ -16,8 +16,10 @@ pub(crate) struct Outputs<D> {
     /// Up to here, the caller was asked for a sync.
     syncing: WriteCount,
     pub synced: WriteCount,
-    /// The last [`Write::Vote`].
+    /// The write of the current vote.
     pub vote: WriteCount,
+    /// The write that saves the commit of the current configuration.
+    pub config_commit: WriteCount,
 }
 
 impl<D> Outputs<D> {
@@ -32,6 +34,7 @@ impl<D> Outputs<D> {
             syncing: WriteCount::default(),
             synced: WriteCount::default(),
             vote: recovered,
+            config_commit: recovered,
         }
     }
 
@@ -46,9 +49,6 @@ impl<D> Outputs<D> {
     /// Adds a write that needs a sync.
     pub fn write(&mut self, write: Write<D>) {
         self.written.0 += 1;
-        if matches!(write, Write::Vote(..)) {
-            self.vote = self.written;
-        }
         self.push(Output::Write(write));
     }
 

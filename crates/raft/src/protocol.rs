@@ -109,6 +109,8 @@ pub enum Ballot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Accepted,
+    /// To a heartbeat: the promise is renewed, but the commit of a configuration is not durable yet.
+    Syncing,
     /// The receiver cannot take the request now. The caller also passes this answer for a request
     /// that has failed.
     Refused,
@@ -180,9 +182,21 @@ pub enum Output<D> {
         follower: NodeId,
         entry: EntryId,
     },
-    /// Warn the operator: this node has stepped down, because its heartbeats reached a majority and
-    /// its entries did not.
-    CannotCommit,
+    /// Warn the operator: this node has stepped down, though a majority answers its heartbeats.
+    SteppedDown(Obstacle),
+}
+
+/// What keeps a leader from serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("followers answer heartbeats, but acknowledge no entries")]
+    EntriesLost,
+    #[error("followers answer too late for a lease: check the network, or raise `cluster-timeout`")]
+    LateAnswers,
+    #[error("no majority until a follower has its snapshot")]
+    AwaitsSnapshot,
+    #[error("disk stalled")]
+    DiskStalled,
 }
 
 #[derive(Clone, Debug)]

@@ -25,15 +25,20 @@ impl<D: Clone> Raft<D> {
     pub fn receive(&mut self, request: Request<D>) -> Reply {
         let (from, term) = (request.from, request.term);
         let is_append = matches!(request.body, Body::Append { .. });
+        let is_heartbeat = matches!(request.body, Body::Heartbeat { .. });
+        let was_syncing = !self.is_synced(self.outputs.config_commit);
         let answer = match self.check(request) {
             Ok(body) => self.answer(from, term, body),
             Err(refusal) => refusal,
         };
-        // A heartbeat does not wait for entries: a slow disk must not end the leader's lease.
         let after = match answer {
             Answer::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
             _ if planted!(VoteBeforeSync) => self.outputs.synced,
-            _ => self.outputs.vote,
+            // A slow disk must not end the lease, so only one heartbeat waits for a commit to be saved.
+            Answer::Accepted if is_heartbeat && was_syncing => {
+                return Reply { answer: Answer::Syncing, after: self.outputs.vote };
+            }
+            _ => self.outputs.vote.max(self.outputs.config_commit),
         };
         Reply { answer, after }
     }

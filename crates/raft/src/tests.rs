@@ -7,8 +7,8 @@ use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
 use crate::{
-    Answer, Ballot, Body, Change, Choice, Entry, Error, Log, Membership, Output, Payload, Raft,
-    Request, Role, Stored, Ticket, Time, Timeouts, Vote,
+    Answer, Ballot, Body, Change, Choice, Entry, Error, Log, Membership, Obstacle, Output, Payload,
+    Raft, Request, Role, Stored, Ticket, Time, Timeouts, Vote,
 };
 
 const LEASE: Duration = Duration::from_millis(100);
@@ -236,4 +236,57 @@ fn no_request_or_answer_causes_a_panic() {
             });
         }
     }
+}
+
+/// Lets ten leases pass in which one follower answers heartbeats. Returns why the leader steps down.
+fn obstacle_with(mut raft: Raft<()>, follower: NodeId) -> Option<Obstacle> {
+    for tick in 0..20 {
+        raft.set_time(Time(LEASE * tick / 2));
+        raft.tick();
+        raft.heartbeat();
+        for output in raft.outputs().collect::<Vec<_>>() {
+            match output {
+                Output::SteppedDown(obstacle) => return Some(obstacle),
+                Output::Send(it) if it.ticket.to == follower => {
+                    raft.answered(it.ticket, Answer::Accepted)
+                }
+                _ => {}
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn a_write_waits_for_a_slow_follower_but_not_for_a_snapshot_or_a_stalled_disk() {
+    let with_write = || {
+        let mut raft = leader();
+        commit_blank(&mut raft);
+        raft.purge(EntryId::new(2, 6).index);
+        raft.propose(()).unwrap();
+        raft
+    };
+    assert_eq!(obstacle_with(with_write(), NodeId(2)), None);
+    assert_eq!(obstacle_with(with_write(), NodeId(3)), Some(Obstacle::AwaitsSnapshot));
+    let mut raft = with_write();
+    let delivery = raft.deliveries().next().unwrap();
+    let entry = Entry { id: EntryId::new(2, 7), payload: Payload::Data(()) };
+    let sent = raft.send_entries(&delivery, vec![entry]).unwrap();
+    raft.answered(sent.ticket, Answer::Accepted);
+    assert_eq!(obstacle_with(raft, NodeId(2)), Some(Obstacle::DiskStalled));
+}
+
+#[test]
+fn only_one_heartbeat_waits_for_the_commit_of_a_configuration() {
+    let mut raft = restarted(Choice::Leader(NodeId(2)));
+    let request = |body| Request { from: NodeId(2), term: Term(1), lease: LEASE, body };
+    let (id, previous) = (EntryId::new(1, 6), Some(EntryId::new(1, 5)));
+    let entries = vec![Entry { id, payload: Payload::Members(Arc::clone(raft.members())) }];
+    raft.receive(request(Body::Append { previous, entries, committed: None }));
+    let replies = [(); 2].map(|()| {
+        let reply =
+            raft.receive(request(Body::Heartbeat { matched: Some(id), committed: Some(id) }));
+        (reply.answer, raft.is_synced(reply.after))
+    });
+    assert_eq!(replies, [(Answer::Accepted, false), (Answer::Syncing, true)]);
 }

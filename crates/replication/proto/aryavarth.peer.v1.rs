@@ -112,7 +112,7 @@ pub struct Answer {
     #[prost(uint32, tag = "6")]
     pub fullness: u32,
     /// An answer without a known body is a refusal.
-    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7")]
+    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 15")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
@@ -131,6 +131,8 @@ pub mod answer {
         Outdated(u64),
         #[prost(message, tag = "7")]
         VoteDenied(super::VoteDenied),
+        #[prost(message, tag = "15")]
+        Syncing(super::Empty),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

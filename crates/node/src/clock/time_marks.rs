@@ -50,6 +50,9 @@ pub const INTERVAL: Duration = Duration::from_millis(200);
 /// How far ahead of the clock a mark is set: no longer than a shard is without a leader after a
 /// failure.
 const LEAD: Timeout = Timeout::from_millis(1200);
+/// A new leader raises its clock to the mark, so keys expire early. If a long `cluster-timeout` makes
+/// that more than this, it waits first.
+const MAX_JUMP: Duration = Duration::from_millis(1200);
 /// A mark is set again when less than this is left.
 const LEAST: Timeout = Timeout::from_millis(700);
 /// A mark that is further ahead was set by a wrong clock. Longer than [`LEAD`] with any
@@ -96,8 +99,8 @@ enum TakeOver {
     After(Vec<(ShardId, UnixMillis)>),
     /// Set this mark back: it is far ahead.
     AfterReset(UnixMillis),
-    /// Wait until the nodes agree on the time.
-    NoClock,
+    /// Wait until the nodes agree on the time, or the mark is near.
+    Later,
 }
 
 /// A shard that this node leads but cannot answer for.
@@ -164,7 +167,7 @@ impl TimeMarks {
                 TakeOver::Done => return Ok(()),
                 TakeOver::After(marks) => self.set(marks).await,
                 TakeOver::AfterReset(mark) => self.reset(shard, mark).await?,
-                TakeOver::NoClock => {}
+                TakeOver::Later => {}
             }
             // A leader that has lost contact to the majority may regain it.
             let leads = {
@@ -188,7 +191,7 @@ impl TimeMarks {
             return Ok(TakeOver::Done);
         }
         if !self.store.clock().is_set() {
-            return Ok(TakeOver::NoClock);
+            return Ok(TakeOver::Later);
         }
         // Learn of splits first: this node must not answer for slots that another shard owns now.
         if !planted::split_is_not_heard() {
@@ -199,6 +202,9 @@ impl TimeMarks {
             return Ok(TakeOver::AfterReset(mark));
         }
         let found = self.found_in(shard, term, mark);
+        if found > self.ahead(MAX_JUMP) && found <= self.ahead(self.timing.of(LEAD)) {
+            return Ok(TakeOver::Later);
+        }
         if !self.store.may_expire() {
             self.store.clock().raise(found);
             local.note_ready(term);
@@ -347,7 +353,7 @@ impl TimeMarks {
                         refused.push(Refused { shard, term, why });
                     }
                 }
-                Ok(TakeOver::Done | TakeOver::NoClock) => {}
+                Ok(TakeOver::Done | TakeOver::Later) => {}
                 Err(why) => refused.push(Refused { shard, term, why }),
             }
         }

@@ -9,9 +9,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use aryavarth_replication::Timeout;
+use aryavarth_replication::{Group, Timeout};
 use aryavarth_topology::NodeId;
 
 use crate::heartbeat::sender;
@@ -23,6 +22,17 @@ const INTERVAL: Timeout = Timeout::from_millis(500);
 const LARGE: usize = 16 << 10;
 /// Maximum number of peers that are asked.
 const MAX_PEERS: usize = 8;
+
+/// What becomes of the large packets of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LargePackets {
+    #[default]
+    Arrive,
+    /// Entries were lost, and no test has a result yet. The node takes no leadership.
+    InDoubt,
+    /// The node also hands over its leaderships.
+    Lost,
+}
 
 /// The task that tests the network of this node after a sign of trouble.
 pub(crate) struct PacketLossWatcher {
@@ -42,42 +52,58 @@ impl PacketLossWatcher {
     }
 
     pub(crate) async fn run(self) {
-        let (member, mut was_lost) = (&self.member, false);
+        let (member, mut peers) = (&self.member, BTreeSet::new());
         while !member.is_stopping() {
             member.rest(member.timing().of(INTERVAL)).await;
-            let failures =
-                member.node.groups().iter().filter(|it| it.take_commit_failure()).count();
-            if failures > 0 {
-                // Until the test has ended, the node must not be given the shard back.
-                member.loses_large_packets.store(true, Ordering::Relaxed);
-            } else if !was_lost && !sender::misses_voters(member) {
-                continue;
+            let groups = member.node.groups();
+            let failed: Vec<_> =
+                groups.iter().filter(|it| it.take_commit_failure()).cloned().collect();
+            let before = *member.large_packets.lock();
+            match before {
+                LargePackets::Arrive if !failed.is_empty() => {
+                    *member.large_packets.lock() = LargePackets::InDoubt;
+                    peers = self.peers_in(&failed);
+                }
+                LargePackets::Arrive if sender::misses_voters(member) => {
+                    peers = self.peers_in(&groups)
+                }
+                LargePackets::Arrive => continue,
+                LargePackets::InDoubt | LargePackets::Lost => {}
             }
-            let is_lost = self.are_large_packets_lost().await;
-            member.loses_large_packets.store(is_lost, Ordering::Relaxed);
-            match (was_lost, is_lost) {
+            let Some(found) = self.test_all(&peers).await else {
+                // These peers may have left the cluster.
+                peers = self.peers_in(&groups);
+                continue;
+            };
+            *member.large_packets.lock() = found;
+            match (before == LargePackets::Lost, found == LargePackets::Lost) {
                 (false, true) => tracing::error!(
                     "large packets to other nodes are lost: check the MTU; this node leads no shard until they arrive"
                 ),
                 (true, false) => tracing::info!("large packets arrive again"),
                 _ => {}
             }
-            was_lost = is_lost;
         }
     }
 
-    /// Whether most of the peers that receive small requests receive no large ones.
-    async fn are_large_packets_lost(&self) -> bool {
-        let members = self.member.node.groups().into_iter().flat_map(|it| it.status().members);
-        let peers: BTreeSet<_> =
-            members.map(|it| it.node).filter(|it| *it != self.member.id()).collect();
-        let begin = |peer| spawn(test(Arc::clone(&self.member), peer));
+    fn peers_in(&self, groups: &[Group]) -> BTreeSet<NodeId> {
+        let members = groups.iter().flat_map(|group| group.status().members);
+        members.map(|it| it.node).filter(|node| *node != self.member.id()).collect()
+    }
+
+    /// The result for most of the peers that receive small requests; `None` if there are none.
+    async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePackets> {
+        let begin = |peer: &NodeId| spawn(test(Arc::clone(&self.member), *peer));
         let mut results = Vec::new();
-        for test in peers.into_iter().take(MAX_PEERS).map(begin).collect::<Vec<_>>() {
+        for test in peers.iter().take(MAX_PEERS).map(begin).collect::<Vec<_>>() {
             results.extend(test.await);
         }
         let count = |arrived| results.iter().filter(|it| **it == arrived).count();
-        count(Arrived::OnlySmall) > count(Arrived::All)
+        match (count(Arrived::OnlySmall), count(Arrived::All)) {
+            (0, 0) => None,
+            (only_small, all) if only_small > all => Some(LargePackets::Lost),
+            _ => Some(LargePackets::Arrive),
+        }
     }
 }
 

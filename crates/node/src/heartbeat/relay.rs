@@ -36,6 +36,13 @@ pub(crate) fn cut_off_from(known: &Known) -> BTreeSet<u64> {
     silent.map(|node| node.0).collect()
 }
 
+/// Whether `voter` reports that the heartbeats of `node` do not reach it.
+pub(crate) fn misses(known: &Known, voter: NodeId, node: NodeId) -> bool {
+    let gap = known.timing.of(FAILURE_TIMEOUT);
+    let heartbeat = known.last_seen.recent_heartbeat(voter, Instant::now(), gap);
+    heartbeat.is_some_and(|heartbeat| heartbeat.cut_off_from.contains(&node.0))
+}
+
 /// Adds the recent heartbeats of these nodes to an answer.
 pub(crate) fn offer(known: &Known, overdue: &BTreeSet<u64>, news: &mut News) {
     let (now, gap) = (Instant::now(), known.timing.of(FAILURE_TIMEOUT) / 2);

@@ -106,8 +106,7 @@ impl HeartbeatSender {
 
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats) -> Heartbeat {
         let options = &self.member.context.options;
-        let Health { leaving, disk_full, blocked, slow_sync_ms, loses_large_packets, .. } =
-            self.member.health();
+        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health();
         let (known, id) = (self.member.known(), self.member.id());
         let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
         let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
@@ -132,7 +131,7 @@ impl HeartbeatSender {
             blocked,
             disk_full,
             slow_sync_ms,
-            loses_large_packets,
+            loses_large_packets: self.member.loses_large_packets(),
             overdue,
             cut_off_from,
             lacks_summary,

@@ -65,8 +65,7 @@ impl FitnessWatcher {
     pub(crate) async fn run(self) {
         while !self.member.is_stopping() {
             self.member.rest(CHECK_INTERVAL).await;
-            let health = self.member.health();
-            if health.clock_wrong || health.loses_large_packets {
+            if self.member.shared_clock.reading().is_wrong() || self.member.loses_large_packets() {
                 transfer_led_groups(&self.member).await;
             }
         }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::Member;
 use crate::error::NodeError;
+use crate::health::packet_loss::LargePackets;
 use crate::peers::messages::Health;
 use crate::repair::RepairCounts;
 use crate::repair::replacement_request::is_corrupt;
@@ -26,11 +27,16 @@ impl Member {
         Health {
             leaving: self.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_wrong(),
-            loses_large_packets: self.loses_large_packets.load(Ordering::Relaxed),
+            loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
             disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
             blocked: blocked.map(|group| group.shard().0).collect(),
             slow_sync_ms: self.slow_sync_ms(),
         }
+    }
+
+    /// Whether a test has shown that the large packets of this node are lost.
+    pub(crate) fn loses_large_packets(&self) -> bool {
+        *self.large_packets.lock() == LargePackets::Lost
     }
 
     /// Milliseconds that a sync takes here, if the disk is slow.

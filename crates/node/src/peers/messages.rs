@@ -176,6 +176,7 @@ pub struct Health {
     pub disk_full: bool,
     /// Whether its clock differs from the majority's.
     pub clock_wrong: bool,
+    /// Also true while that is in doubt.
     pub loses_large_packets: bool,
     /// Shards with an entry that the node cannot apply.
     pub blocked: BTreeSet<u16>,

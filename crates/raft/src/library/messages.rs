@@ -84,7 +84,8 @@ impl Library {
         let term = if planted!(OldAnswerCounted) { self.vote().term } else { ticket.term };
         let mut reply = message(kind, ticket.to, term);
         match (ticket.subject, answer) {
-            (Subject::Vote(_) | Subject::Heartbeat { .. }, Answer::Accepted) => {}
+            (Subject::Vote(_) | Subject::Heartbeat { .. }, Answer::Accepted)
+            | (Subject::Heartbeat { .. }, Answer::Syncing) => {}
             (Subject::Vote(ballot), Answer::VoteDenied { committed }) => {
                 // A pre-vote is denied in the term that the sender had.
                 reply.term -= u64::from(ballot == Ballot::PreVote);

@@ -164,7 +164,7 @@ impl Library {
             return;
         }
         let members = Arc::clone(self.log().members());
-        // A campaign began with other voters. A removed leader would make raft-rs panic.
+        // Abandon a campaign among the old voters. A removed leader must step down, or raft-rs panics.
         let campaigns = !matches!(self.raw.raft.state, StateRole::Leader | StateRole::Follower);
         if campaigns || !members.is_voter(self.node()) {
             self.step_down(self.vote().term);

@@ -7,6 +7,8 @@ use crate::{Body, Payload, Request};
 pub enum Lasting {
     /// Each message takes so many milliseconds longer.
     Delay(u64),
+    /// The node's round trips take longer than a lease.
+    Slow(usize),
     CutOff(usize),
     CannotSend(usize),
     CannotReceive(usize),
@@ -18,12 +20,16 @@ pub enum Lasting {
 impl Lasting {
     pub fn of_node(random: &mut fastrand::Rng, node: usize, other: usize) -> Lasting {
         use Lasting::*;
-        let faults = [CutOff, CannotSend, CannotReceive, LargePacketsLost].map(|it| it(node));
-        faults.get(random.usize(..5)).copied().unwrap_or(CutLink(node, other))
+        let faults = [Slow, CutOff, CannotSend, CannotReceive, LargePacketsLost].map(|it| it(node));
+        faults.get(random.usize(..6)).copied().unwrap_or(CutLink(node, other))
     }
 
-    pub fn delay(self) -> u64 {
-        if let Lasting::Delay(delay) = self { delay } else { 0 }
+    pub fn delay(self, from: usize, to: usize) -> u64 {
+        match self {
+            Lasting::Delay(delay) => delay,
+            Lasting::Slow(node) if node == from || node == to => 50,
+            _ => 0,
+        }
     }
 
     pub fn cuts(self, from: usize, to: usize) -> bool {
@@ -32,7 +38,7 @@ impl Lasting {
             Lasting::CannotSend(node) => node == from,
             Lasting::CannotReceive(node) => node == to,
             Lasting::CutLink(one, other) => [(one, other), (other, one)].contains(&(from, to)),
-            Lasting::Delay(_) | Lasting::LargePacketsLost(_) => false,
+            Lasting::Delay(_) | Lasting::Slow(_) | Lasting::LargePacketsLost(_) => false,
         }
     }
 

@@ -42,34 +42,36 @@ pub(crate) enum Bug {
     CommitForgotten,
     VotersLeaveEarly,
     SnapshotDropsEntries,
+    SlowLeaderStays,
     StuckLeaderStays,
 }
 
 /// Each with a seed that has found it. After a change of the core, the test prints the new seeds.
-const BUGS: [(Bug, u64); 23] = [
+const BUGS: [(Bug, u64); 24] = [
     (Bug::AckBeforeSync, 0),
     (Bug::VoteBeforeSync, 0),
-    (Bug::CampaignBeforeSync, 112),
+    (Bug::CampaignBeforeSync, 13),
     (Bug::VoteForgotten, 0),
     (Bug::OldAnswerCounted, 70),
     (Bug::UnsyncedEntriesCounted, 0),
-    (Bug::UnstoredEntriesAccepted, 0),
+    (Bug::UnstoredEntriesAccepted, 7),
     (Bug::ReadBeforeReady, 0),
-    (Bug::ReadNotConfirmed, 109),
+    (Bug::ReadNotConfirmed, 3),
     (Bug::FollowerAppliesFirst, 0),
-    (Bug::LeaseTooLong, 2),
-    (Bug::LeaseFromAnswer, 31),
-    (Bug::LeaseKeptInTransfer, 14),
-    (Bug::PromiseBroken, 3),
+    (Bug::LeaseTooLong, 3),
+    (Bug::LeaseFromAnswer, 3),
+    (Bug::LeaseKeptInTransfer, 127),
+    (Bug::PromiseBroken, 2),
     (Bug::PromiseForgotten, 5),
-    (Bug::PromiseTooShort, 36),
+    (Bug::PromiseTooShort, 30),
     (Bug::JointSkipped, 0),
     (Bug::ChangesOverlap, 0),
-    (Bug::ConfigurationsLag, 22),
+    (Bug::ConfigurationsLag, 69),
     (Bug::CommitForgotten, 0),
     (Bug::VotersLeaveEarly, 0),
     (Bug::SnapshotDropsEntries, 15),
-    (Bug::StuckLeaderStays, 6),
+    (Bug::SlowLeaderStays, 18),
+    (Bug::StuckLeaderStays, 7),
 ];
 
 /// The number of seeds that `.ci/run` runs. They must find each bug.

@@ -165,12 +165,14 @@ impl World {
         Ok(())
     }
 
-    /// Runs until ten new writes are committed.
+    /// Runs until ten new writes are committed, and a node has a lease if any can.
     fn await_progress(&mut self) -> Checked {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
         let (earlier, end) = (self.calls.len(), self.now + (RECOVERY << u8::from(is_delayed)));
         let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
-        while self.calls[earlier..].iter().filter(is_written).count() < 10 {
+        while self.calls[earlier..].iter().filter(is_written).count() < 10
+            || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
+        {
             if self.now > end {
                 return Err(format!("no progress with {:?}:\n{}", self.lasting, self.describe()));
             }
@@ -467,7 +469,7 @@ impl World {
                 Output::Write(write) => crash_risk = crash_risk.max(self.write(node, write)?),
                 Output::Send(outgoing) => self.send(node, outgoing),
                 Output::Lost { entry, .. } => return Err(format!("a follower lost entry {entry}")),
-                Output::CannotCommit => {}
+                Output::SteppedDown(_) => {}
             }
         }
         if std::mem::take(&mut self.history.has_new_config) {
@@ -596,7 +598,7 @@ impl World {
         }
         // Under a lasting fault, messages stay in order, as on one connection.
         match self.lasting {
-            Some(fault) => self.at(self.now + 2 + fault.delay(), arrival()),
+            Some(fault) => self.at(self.now + 2 + fault.delay(from, to), arrival()),
             None => self.after(if is_late { 150 } else { 4 }, arrival()),
         }
     }

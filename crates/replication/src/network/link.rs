@@ -40,7 +40,7 @@ const TOGETHER: usize = 256;
 
 /// Interval in which the same refusal is logged once.
 const QUIET: Duration = Duration::from_secs(60);
-/// For each so many bytes of a message, the peer may be silent once more. By default that permits lines
+/// Each MiB of a message adds one `silence` to its timeout. By default that permits lines
 /// of 200 kB per second.
 const BYTES_PER_SILENCE: usize = 1 << 20;
 

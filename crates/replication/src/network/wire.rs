@@ -177,6 +177,7 @@ pub(crate) fn answer(answer: Answer, fullness: Fullness) -> proto::Answer {
         Answer::VoteDenied { committed } => {
             Some(answer::Body::VoteDenied(proto::VoteDenied { committed: committed.map(id) }))
         }
+        Answer::Syncing => Some(answer::Body::Syncing(proto::Empty {})),
         Answer::Installed(base) => Some(answer::Body::Installed(id(base))),
         Answer::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Answer::Refused | Answer::Contradiction(_) => None,
@@ -193,6 +194,7 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
         Some(answer::Body::VoteDenied(denied)) => {
             Answer::VoteDenied { committed: denied.committed.map(to_id) }
         }
+        Some(answer::Body::Syncing(_)) => Answer::Syncing,
         Some(answer::Body::Installed(base)) => Answer::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Answer::Outdated(Term(term)),
         None => Answer::Refused,
@@ -292,6 +294,7 @@ mod tests {
         let mismatch = |retry_after| Answer::Mismatch { retry_after };
         for before in [
             Answer::Accepted,
+            Answer::Syncing,
             Answer::Refused,
             mismatch(None),
             mismatch(Some(EntryId::new(0, 0))),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use aryavarth_raft::{Answer, Membership, Output, Reply};
+use aryavarth_raft::{Answer, Membership, Obstacle, Output, Reply};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
@@ -20,7 +20,7 @@ pub(crate) type Done = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
 pub(crate) const STOPPED_EARLY: Error =
     Error::Unknown { cause: "the group stopped before the entry was applied" };
 const DEPOSED: Error =
-    Error::Unknown { cause: "leadership changed before a majority had the entry" };
+    Error::Unknown { cause: "leadership changed before the entry was known to be committed" };
 
 pub(crate) struct State {
     pub raft: Raft,
@@ -180,11 +180,9 @@ impl State {
         for output in self.raft.outputs() {
             match output {
                 Output::Write(write) => self.writes.push(write),
-                Output::CannotCommit => {
-                    tracing::warn!(
-                        "shard {shard}: followers answer heartbeats, but acknowledge no entries; this node steps down"
-                    );
-                    self.could_not_commit = true;
+                Output::SteppedDown(obstacle) => {
+                    tracing::warn!("shard {shard}: {obstacle}; this node steps down");
+                    self.could_not_commit |= obstacle == Obstacle::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
                 // The follower may have voted, or acknowledged entries that no other node has.

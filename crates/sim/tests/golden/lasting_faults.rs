@@ -183,6 +183,16 @@ fn a_write_in_flight_is_unknown_when_its_leader_steps_down() {
 }
 
 #[test]
+fn a_leader_whose_round_trips_outlast_its_lease_is_replaced() {
+    let scene = Scene::new(Mode::Sharded, 3, SECOND);
+    let leader = scene.leader(SHARD);
+    scene.transfer(leader);
+    scene.disturb(LinkFault::Delay(SECOND * 2 / 5), |from, to| from == leader || to == leader);
+    scene.assert_answers(8);
+    scene.assert_writes(&scene.others(leader));
+}
+
+#[test]
 fn one_cut_link_is_a_risk_and_no_outage() {
     // Of seven nodes, two do not vote in the meta group.
     for (mode, machines) in [(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)] {

@@ -76,7 +76,7 @@ impl Group {
         let (done, outcome) = proposals::outcome();
         self.submit(append, done);
         outcome.await?;
-        // The change is made. Only the next one depends on this.
+        // The change is committed, so a timeout here is no error.
         let is_known = |raft: &Raft| (!raft.has_pending_config()).then_some(());
         let _ = self.0.wait_within(self.0.timing.append_timeout(), is_known).await;
         Ok(())

@@ -71,12 +71,16 @@ impl Group {
         &self.0
     }
 
-    /// Starts an election, if the group has no leader.
+    /// Starts an election, if the group has no leader and this node is not a candidate already.
     ///
     /// # Errors
     /// [`Error::Stopped`](crate::Error::Stopped).
     pub fn campaign(&self) -> Result<()> {
-        self.0.step(|state| state.raft.campaign())
+        self.0.step(|state| {
+            if state.raft.role() != aryavarth_raft::Role::Candidate {
+                state.raft.campaign();
+            }
+        })
     }
 
     pub fn shard(&self) -> ShardId {

@@ -1,0 +1,61 @@
+//! When a leader steps down though a majority answers its heartbeats.
+//!
+//! Those heartbeats prevent an election. After the leader has stepped down, another node may serve.
+//! If none can, clients at least get an answer.
+
+use aryavarth::EntryId;
+
+use crate::followers::Follower;
+use crate::protocol::{Obstacle, Time};
+use crate::raft::Raft;
+
+/// An obstacle during which the commit position has not moved.
+#[derive(Clone, Copy)]
+pub(crate) struct Hindered {
+    obstacle: Obstacle,
+    committed: Option<EntryId>,
+    since: Time,
+}
+
+/// Call this at each tick of a leader. Returns an obstacle that has lasted too long.
+pub(crate) fn lasting<D: Clone>(raft: &mut Raft<D>) -> Option<Obstacle> {
+    let before = raft.leading.as_mut()?.hindered.take();
+    let obstacle = current(raft)?;
+    let (leases, committed) = match obstacle {
+        Obstacle::EntriesLost => (0, None),
+        // Entries are committed even without a lease.
+        Obstacle::LateAnswers => (4, None),
+        Obstacle::AwaitsSnapshot | Obstacle::DiskStalled => (8, raft.last_committed()),
+    };
+    let same = before.filter(|it| (it.obstacle, it.committed) == (obstacle, committed));
+    let leader = raft.leading.as_mut()?;
+    let since = same.map_or(raft.now, |it| it.since).max(leader.listening_since);
+    leader.hindered = Some(Hindered { obstacle, committed, since });
+    (raft.now >= since + raft.timeouts.lease * leases).then_some(obstacle)
+}
+
+fn current<D: Clone>(raft: &Raft<D>) -> Option<Obstacle> {
+    let (lease, committed) = (raft.timeouts.lease, raft.last_committed());
+    let is_alive = |it: &Follower| it.was_seen_within(lease, raft.now);
+    let fails = |it: &Follower| it.has_failed_for(2 * lease);
+    let mut voters = raft.members().voters().filter_map(|voter| raft.follower(voter));
+    if raft.members().is_only_voter(raft.node()) || !raft.is_majority(is_alive) {
+        None
+    } else if !raft.is_majority(|it| is_alive(it) && it.round_trip < raft.timeouts.trusted_lease())
+    {
+        Some(Obstacle::LateAnswers).filter(|_| !planted!(SlowLeaderStays))
+    } else if committed == raft.log().last() {
+        None
+    } else if voters.any(|it| is_alive(it) && fails(it))
+        && !raft.is_majority(|it| is_alive(it) && !fails(it) && it.snapshot.is_none())
+    {
+        Some(Obstacle::EntriesLost).filter(|_| !planted!(StuckLeaderStays))
+    } else if !raft.is_ready() {
+        // No client waits for its entries, and another election would only interrupt a snapshot.
+        None
+    } else if !raft.is_majority(|it| is_alive(it) && it.matched >= raft.log().purged()) {
+        Some(Obstacle::AwaitsSnapshot)
+    } else {
+        raft.is_majority(|it| it.matched > committed).then_some(Obstacle::DiskStalled)
+    }
+}
