@@ -16,7 +16,7 @@ use super::disk;
 use super::error::{ConfigError, Place, Problem};
 use super::file::Source;
 use super::image::{IMAGE_VARIABLE, Image};
-use super::protection::{LOGIN_VARIABLES, Request, own_requests};
+use super::protection::{LOGIN_VARIABLES, Request, certificate_request, own_requests};
 use super::redis::{self, RedisArguments};
 use super::setting::{PREFIX, Reach, Setting, unknown};
 use super::table::Config;
@@ -87,6 +87,7 @@ impl Config {
             Ok(more) => requests.extend(more),
             Err(more) => problems.extend(more),
         }
+        requests.extend(certificate_request(&config));
         if config.replicated == Switch::Yes {
             config.cluster = Switch::Yes;
         }

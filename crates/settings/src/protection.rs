@@ -129,9 +129,6 @@ pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Ve
     let given = given.filter(|protection| protection.is_in_force(config));
     let given = given.map(|it| Request(it, config.place_of(it.description().1)));
     let mut requests: Vec<Request> = given.filter(|it| it.1 != Place::Default).collect();
-    if config.tls_cert_file.is_some() && config.place_of("tls-port") == Place::Default {
-        requests.push(Request(Tls, config.place_of("tls-cert-file")));
-    }
     for (name, value) in environment {
         let name = name.to_string_lossy();
         if LOGIN_VARIABLES.contains(&name.as_ref()) {
@@ -141,6 +138,15 @@ pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Ve
         }
     }
     requests
+}
+
+/// The request of a certificate or key that would be unused. `config` has all sources.
+pub fn certificate_request(config: &Config) -> Option<Request> {
+    let is_for_source = config.place_of("tls-port") != Place::Default
+        || config.redis.named("tls-replication") == "yes";
+    let files = [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)];
+    let (setting, _) = files.into_iter().find(|(_, path)| path.is_some() && !is_for_source)?;
+    Some(Request(Protection::Tls, config.place_of(setting)))
 }
 
 /// The login of the command line. An operator who gives it to a server expects a password.

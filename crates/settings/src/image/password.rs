@@ -34,23 +34,11 @@ pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Re
         return Ok(None);
     }
     let Some(given) = given? else { return check_absence(variables, config) };
-    if given.variable == "REDIS_PASSWORD" && is_login_of_application(variables)? {
-        let note = "REDIS_PASSWORD is not used: with REDIS_USER=default and REDIS_PORT, it is the \
-                    login of an application. To require it, set ARYAVARTH_REQUIREPASS";
-        config.redis.notes.push(note.to_owned());
-        return check_allowance(variables);
-    }
     if config.place_of("requirepass") == Place::Default {
         config.requirepass = Secret::new(given.text.as_str());
         config.origins.note("requirepass", given.place());
     }
     Ok(Some(Request(Protection::Password, given.place())))
-}
-
-/// Templates give these to the official image, and then check its health without a password.
-fn is_login_of_application(variables: &Variables<'_>) -> Result<bool, Problem> {
-    let is_default = variables.exact("REDIS_USER")?.is_some_and(|user| user.text == "default");
-    Ok(is_default && variables.exact("REDIS_PORT")?.is_some())
 }
 
 /// An empty variable is usually a secret that a script has not found.
