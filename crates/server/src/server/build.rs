@@ -79,6 +79,7 @@ pub(crate) fn build(
     });
     let loading = Loading::default();
     let changes = open_changes(&store, &databases, &config, write_queues.observed(), &loading)?;
+    let shared = SharedState::new(&config);
     let memory = Arc::new(ClientMemory::new(process::usable_memory()));
     let notifier = Notifier::new(
         store.clone(),
@@ -106,7 +107,7 @@ pub(crate) fn build(
         committer: OnceLock::new(),
         log_metrics,
         acl,
-        shared: SharedState::default(),
+        shared,
         clients: Clients::default(),
         stats: Stats::new(workers, commands.count()),
         latency: Latency::default(),

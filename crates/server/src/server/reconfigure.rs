@@ -11,6 +11,7 @@ use rustls::ServerConfig;
 use crate::config::{Changes, Config, Declined};
 use crate::os::process;
 use crate::server::Server;
+use crate::server::shared::peer_port;
 use crate::tls::{self, TlsProblem};
 
 /// The settings of TLS for clients.
@@ -25,6 +26,9 @@ impl Server {
     /// # Errors
     /// The setting that cannot be applied. Nothing has changed then.
     pub fn reconfigure(&self, changes: &Changes) -> Result<(), Declined> {
+        for name in &changes.set {
+            peer_port::check_setting(self, name, &changes.after.shown(name))?;
+        }
         let tls = load_tls(changes)?;
         room_for_clients(&changes.before, changes.after.maxclients)?;
         self.renew_certificates_of_peers(changes)?;

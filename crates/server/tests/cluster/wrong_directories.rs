@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Connection, Reply};
 use crate::load::Load;
 use crate::nodes::{Cluster, Single, TIMEOUT};
+use crate::replicated::{ask, connect};
 
 /// The exit code of a node that may not run.
 const REFUSED: Option<i32> = Some(14);
@@ -199,7 +200,7 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
 
 #[test]
 fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
-    let places = Cluster::plan(4, 1);
+    let places = Cluster::plan(4, None);
     let node = |at: usize, words: &[&str]| {
         let mut command = places.serve(&places.store(at), places.address(at), places.peer(at));
         command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words).stderr(Stdio::null());
@@ -217,10 +218,31 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     let (code, said) = end(&mut node(0, &["--init", "--requirepass", "secret"]));
     assert!(code == Some(2) && said.contains("cluster-secret-file"), "{said}");
 
-    let _later = Single(node(0, &["--init"]).spawn().unwrap());
-    await_ok(0, "SET key value");
-    await_ok(0, "CONFIG SET requirepass secret");
-    assert_refused(&mut node(1, &["--join", places.peer(0)]), &["has no secret"]);
+    for (at, mode) in [(0, &["--init"][..]), (1, &["--init", "--replicated"])] {
+        let _open = Single(node(at, mode).spawn().unwrap());
+        await_ok(at, "SET key value");
+        for line in [
+            "CONFIG SET requirepass secret",
+            "CONFIG SET sentinel-password secret",
+            "CONFIG CLUSTER-SET sentinel-password secret",
+            "ACL SETUSER default >secret",
+            "ACL SETUSER default off",
+            "ACL CLUSTER-SETUSER default -get",
+        ] {
+            let reply = ask(&mut connect(&places, at), line);
+            assert!(reply.contains("cluster-secret-file"), "{line}: {reply}");
+        }
+        await_ok(at, "ACL SETUSER guest on nopass +get");
+        await_ok(at, "GET key");
+    }
+
+    // The cluster has stored a password, and its node restarts without the secret.
+    let mut closed = places.serve(&places.store(0), places.address(0), places.peer(0));
+    let closed = Single(closed.stderr(Stdio::null()).spawn().unwrap());
+    await_ok(0, "ACL CLUSTER-SETUSER default >secret");
+    drop(closed);
+    let (code, said) = end(&mut node(0, &[]));
+    assert!(code == Some(2) && said.contains("cluster-secret-file"), "{said}");
 
     let mut as_redis = node(2, &["--init"]);
     as_redis.env("ARYAVARTH_IMAGE_VARIABLES", "all");

@@ -9,7 +9,7 @@
 
 use super::cluster_wide;
 use crate::acl::{
-    LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
+    Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
 use crate::command::definition::Command;
 use crate::command::help;
@@ -19,6 +19,7 @@ use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::server::Server;
 use crate::server::shared::edit::Author;
+use crate::server::shared::peer_port;
 use crate::server::shared::users as shared_users;
 use crate::spec::arg;
 use crate::spec::flags::Categories;
@@ -203,7 +204,12 @@ fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         return cluster_wide::set_user(cx, args, reply);
     }
     let rules: Vec<&[u8]> = args.iter().skip(3).collect();
-    cx.server().acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
+    let acl = &cx.server().acl;
+    if let Some(user) = acl.get(&args[2]) {
+        let changed = acl.draft(&args[2], Basis::Existing(user), &rules);
+        peer_port::check_user(cx.server(), &changed.map_err(CommandError::because)?)?;
+    }
+    acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
     reply.ok();
     Ok(())
 }

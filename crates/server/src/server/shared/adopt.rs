@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use aryavarth_topology::shared::{Entry, Shared};
 use aryavarth_topology::{Epoch, Topology};
 
-use super::redacted;
+use super::{peer_port, redacted};
 use crate::acl::{Saved, Update};
 use crate::clients::Origin;
 use crate::config::Switch;
@@ -41,6 +41,7 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
     let old = &adopted.shared;
     if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
         adopt_users(server, old, &new);
+        peer_port::check_adopted_users(server);
         server.workers().iter().for_each(|worker| worker.send(Message::CheckLogins));
         if is_first {
             close_early_clients(server);

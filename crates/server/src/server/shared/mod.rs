@@ -11,6 +11,7 @@
 //! | `edit.rs` | changes the stored entries |
 //! | `settings.rs`, `users.rs` | the change of each command |
 //! | `revocation.rs` | which logins a change ends |
+//! | `peer_port.rs` | which changes need a secret of the cluster |
 //! | `adopt.rs` | puts them in force on this node |
 //! | `start.rs` | lets clients wait until a restarted node has them |
 //! | `compare.rs` | where nodes differ, for `CLUSTER STATUS` |
@@ -18,6 +19,7 @@
 pub(crate) mod adopt;
 pub(crate) mod compare;
 pub(crate) mod edit;
+pub(crate) mod peer_port;
 pub(crate) mod revocation;
 pub(crate) mod settings;
 pub(crate) mod start;
@@ -40,6 +42,8 @@ pub(crate) struct SharedState {
     /// Serializes the edits of this node, so that they do not force each other to retry.
     editing: Mutex<()>,
     holds_clients: AtomicBool,
+    /// Whether the node accepts peers without a secret or a certificate.
+    is_peer_port_open: bool,
 }
 
 fn stored(topology: &Topology) -> serde_json::Result<Shared> {

@@ -3,7 +3,7 @@
 use aryavarth_topology::shared::{Entry, Shared};
 
 use super::edit::{Author, update};
-use super::users;
+use super::{peer_port, users};
 use crate::config::{Assignments, Changes, SetError};
 use crate::error::{CommandError, CommandResult};
 use crate::server::Server;
@@ -11,6 +11,7 @@ use crate::server::reconfigure::room_for_clients;
 
 /// `CONFIG CLUSTER-SET`. Nodes apply each value again, even if it is the same.
 pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -> CommandResult {
+    check_protections(server, values)?;
     update(server, author, |shared, epoch| {
         values.iter().for_each(|(name, value)| put(shared, epoch, name, value));
         Ok(())
@@ -31,6 +32,7 @@ pub(crate) fn unset(
 /// `CONFIG SET` on a replicated server: all values, or none.
 pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> CommandResult {
     check_max_clients(server, &values.shared)?;
+    check_protections(server, &values.shared)?;
     // First, as these can be undone, and shared values may need them.
     let before = set_local(server, &values.local)?.before;
     if let Err(error) = update(server, author, |shared, epoch| edit(server, shared, epoch, values))
@@ -60,11 +62,17 @@ fn edit(server: &Server, shared: &mut Shared, epoch: u64, values: &Assignments) 
     }
     let Some(password) = &values.password else { return Ok(()) };
     let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
-    users::apply_rules(&server.acl, shared, epoch, "default", &["resetpass", &rule])
+    users::apply_rules(server, shared, epoch, "default", &["resetpass", &rule])
 }
 
 fn put(shared: &mut Shared, epoch: u64, name: &str, value: &str) {
     shared.settings.insert(name.into(), Entry { value: value.into(), epoch, deleted: None });
+}
+
+/// Refuses a protection that the peer port would bypass.
+fn check_protections(server: &Server, values: &[(&str, String)]) -> Result<(), SetError> {
+    let checked = values.iter().try_for_each(|it| peer_port::check_setting(server, it.0, &it.1));
+    checked.map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 
 /// Refuses a `maxclients` that this node cannot apply.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aryavarth_topology::shared::{Entry, Shared};
 
 use super::edit::{Author, UNREADABLE, update};
+use super::peer_port;
 use crate::acl::{AclStore, Basis, DeleteDefaultError, FileError, User};
 use crate::error::{CommandError, CommandResult};
 use crate::server::Server;
@@ -22,17 +23,18 @@ pub(crate) fn set(
     name: &str,
     rules: &[Vec<u8>],
 ) -> CommandResult {
-    update(server, author, |shared, epoch| apply_rules(&server.acl, shared, epoch, name, rules))
+    update(server, author, |shared, epoch| apply_rules(server, shared, epoch, name, rules))
 }
 
 /// Applies rules to the cluster-wide user, or else to this node's user of that name.
 pub(super) fn apply_rules<R: AsRef<[u8]>>(
-    acl: &AclStore,
+    server: &Server,
     shared: &mut Shared,
     epoch: u64,
     name: &str,
     rules: &[R],
 ) -> CommandResult {
+    let acl = &server.acl;
     let basis = match shared.users.get(name).map(|entry| &entry.value) {
         Some(Some(line)) => {
             Basis::Existing(Arc::new(acl.parse_shared(name, line).map_err(|_| UNREADABLE)?))
@@ -41,6 +43,7 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
         None => acl.get(name.as_bytes()).map_or(Basis::New, Basis::Existing),
     };
     let user = acl.draft(name.as_bytes(), basis, rules).map_err(CommandError::because)?;
+    peer_port::check_user(server, &user)?;
     put(acl, shared, epoch, &user)
 }
 
