@@ -406,6 +406,11 @@ impl Server {
         self.memory.charge(self.clients_memory(sender))
     }
 
+    /// Bytes of writes that may wait for the log: a quarter of the memory of clients.
+    pub(crate) fn memory_for_writes(&self) -> usize {
+        self.memory.budget(self.config.hot().clients_memory()).limit / 4
+    }
+
     /// Maximum length of a reply. Those to other nodes must be complete.
     pub fn longest_reply(&self, sender: Sender) -> usize {
         match self.config.hot().output_limit().hard {

@@ -361,6 +361,8 @@ impl Turn<'_> {
         let confirmed = match depends {
             // It cannot be undone. The subscription ends if another node leads now.
             None if spec.subscribes => Confirmed::Yes,
+            // The job has the transaction, and confirms the leadership itself.
+            _ if spec.id == CommandId::EXEC && matches!(after, After::Job(_)) => Confirmed::Yes,
             None => request.confirm(needed),
             Some(_) => request.confirm_uncommitted(needed, queue_id),
         };
@@ -470,7 +472,8 @@ impl Turn<'_> {
         } else {
             QueueIds::only(queue_id)
         };
-        let is_congested = self.server.is_congested();
+        let (server, is_congested) = (self.server, self.server.is_congested());
+        let share = || server.memory_for_writes() / server.write_queues.queue_ids().count();
         for queue_id in queue_ids {
             let state = self.queue(queue_id);
             let locks = state.locks();
@@ -480,7 +483,7 @@ impl Turn<'_> {
                 let wait = |since| self.wait_for_script(since, session.sender);
                 return script_since.map_or(Ok(WriteAccess::Locked), wait);
             }
-            if state.is_full() || is_congested {
+            if state.is_full(share) || is_congested {
                 // Batches can complete only while the queue is not locked.
                 self.guard.release();
                 return Ok(WriteAccess::Full);

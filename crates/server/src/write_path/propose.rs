@@ -18,6 +18,8 @@ use crate::clock;
 const MAX_GATHERED: usize = 8192;
 /// Maximum bytes of effects in such a batch.
 const MAX_GATHERED_BYTES: u64 = 4 << 20;
+/// A description is in its note, in a record of the change stream, and in the batch.
+const DESCRIPTION_COPIES: u64 = 3;
 /// Bytes in flight above which a queue accepts no writes for the moment: effects stay in memory
 /// until their batch completes.
 const MAX_IN_FLIGHT: u64 = 256 << 20;
@@ -29,18 +31,20 @@ impl State {
     /// Whether the open batch must be proposed before more is added.
     pub fn has_much_gathered(&self) -> bool {
         let (operations, bytes) = self.gathered();
-        let bytes = if operations > 0 { bytes.max(self.open.described as u64) } else { bytes };
+        let bytes = bytes + DESCRIPTION_COPIES * self.open.described as u64;
         let is_large = operations >= MAX_GATHERED || bytes >= MAX_GATHERED_BYTES;
-        is_large || (operations > 0 && self.batches_single_commands())
+        operations > 0 && (is_large || self.batches_single_commands())
     }
 
     fn batches_single_commands(&self) -> bool {
         self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
     }
 
-    /// Whether too much is in flight to accept writes.
-    pub fn is_full(&self) -> bool {
-        self.bytes_in_flight >= MAX_IN_FLIGHT
+    /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
+    #[inline]
+    pub fn is_full(&self, share: impl FnOnce() -> usize) -> bool {
+        self.bytes_in_flight >= MAX_GATHERED_BYTES
+            && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64)
     }
 
     /// Proposes the open batch, unless it is worth waiting for more writes. Then the next completed

@@ -121,6 +121,17 @@ pub struct Shape {
 }
 
 impl Shape {
+    /// Whether the case has a word that this shape makes longer, or else a repetition.
+    pub fn enlarges(&self, case: &Case) -> bool {
+        let (text, few) = (case.fixtures() + &case.text, Shape { many: 2, ..*self });
+        let plain = match (self.long, self.width) {
+            ([], 0) => Shape { many: 4, ..few },
+            _ => Shape { long: &[], width: 0, ..few },
+        };
+        let packed = |it: Shape| it.requests(&text, &[]).into_iter().map(|it| it.packed());
+        packed(few).ne(packed(plain))
+    }
+
     /// `dump` is the reply to an earlier request.
     pub fn requests(&self, text: &str, dump: &[u8]) -> Vec<Command> {
         let mut words = Vec::new();

@@ -102,7 +102,9 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
     assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
     for shape in shapes {
         let mut observed = Observed::start();
-        for (number, case) in (1..).zip(&cases) {
+        // The shape with all long words runs every case.
+        let cases = cases.iter().filter(|case| shape.long == KINDS || shape.enlarges(case));
+        for (number, case) in (1..).zip(cases) {
             for attempt in 1..=ATTEMPTS {
                 if attempt > 1 || number % CASES_OF_SERVER == 0 {
                     observed = Observed::start();

@@ -192,8 +192,19 @@ fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
     host.client().run(&[words("SET v").arg(vec![b'x'; 2 << 20])]);
     let script = "redis.call('INCR', 'n') for i = 1, 20 do redis.call('COPY', 'v', 'c' .. i) end";
     let transaction = requests("MULTI ; INCR n ; { COPY v key ; } EXEC", 20);
-    for requests in [transaction, vec![cmd("EVAL").arg(script).arg("0")]] {
+    let eval = |start: &str| vec![cmd("EVAL").arg(format!("{start} {script}")).arg("0")];
+    for requests in [transaction, eval(""), eval("for i = 1, 2000000 do end")] {
         assert_refused(&host, &requests);
         assert_eq!(host.client().ask(&[cmd("DBSIZE")]), Some(vec![Value::Integer(1)]));
     }
+}
+
+#[test]
+fn a_flush_holds_few_long_keys_at_a_time() {
+    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let shape = Shape { long: &[], width: LONG, many: 600 };
+    host.client().run(&shape.requests("{ SET key 1 ; }", &[]));
+    assert_refused(&host, &requests("MULTI ; FLUSHALL ; EXEC", 0));
+    assert_eq!(attack(&host, &[cmd("FLUSHALL")]), None);
+    assert_eq!(host.client().ask(&[cmd("DBSIZE")]), Some(vec![Value::Integer(0)]));
 }

@@ -125,13 +125,20 @@ fn keys_in_transaction(
     let (view, now, server) = (View::of(cx), cx.now(), Arc::clone(cx.server()));
     let mut keys: Vec<Vec<u8>> = view.uncommitted(now).map(<[u8]>::to_vec).collect();
     *bytes += keys.iter().map(|key| key.len() + RECORD).sum::<usize>();
+    let mut charged = Ok(());
     each_entry(&server, &Asker::of(cx), |entry| {
         if Scope::All.has(entry.key) && view.fate(entry.key, now).is_none() {
             *bytes += entry.key.len() + RECORD;
+            charged = cx.charge_element(entry.key.len());
             keys.push(entry.key.to_vec());
         }
-        if *bytes <= MAX_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if *bytes <= MAX_BYTES && charged.is_ok() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     })?;
+    charged?;
     if *bytes > MAX_BYTES {
         return Err(CommandError::text(
             "ERR there are more keys than one transaction can remove; use FLUSHALL outside of MULTI",

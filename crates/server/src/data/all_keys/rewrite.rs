@@ -6,9 +6,11 @@ use std::sync::Arc;
 use aryavarth::{Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
 use aryavarth_topology::{Database, ShardId, ShardSlots};
 
+use crate::data::copies::LONG_WRITE;
 use crate::error::{CommandError, CommandResult};
 use crate::server::Server;
 use crate::server::scope::Scope;
+use crate::session::Sender;
 
 /// On a full disk, a batch uses at most this part of the reserved space,
 const RESERVED_PART: u64 = 16;
@@ -16,8 +18,11 @@ const RESERVED_PART: u64 = 16;
 const MIN_BYTES: usize = 4 << 10;
 /// Bytes of a record besides its key and its value, at most.
 pub(super) const RECORD: usize = 40;
-/// Keys of one step of the scan.
+/// Maximum number of keys of one step of the scan, and their bytes.
 const STEP: usize = 1 << 16;
+const STEP_BYTES: usize = 4 << 20;
+/// Number of copies of a batch that count as memory of clients.
+const COPIES: usize = 2;
 
 /// The reply if the leadership of a shard was lost meanwhile.
 const LOST: CommandError =
@@ -78,19 +83,29 @@ impl Led {
         most: usize,
         write: impl Fn(&Keyspace, &[u8], &mut WriteBatch) -> CommandResult,
     ) -> Result<Option<aryavarth::Error>, CommandError> {
+        let most = most.min(room(&server.store)).min(server.memory_for_writes().max(LONG_WRITE));
         // The change stream needs room for its records in the same batch.
-        let most =
-            most.min(room(&server.store)) / if server.change_stream().is_some() { 4 } else { 1 };
+        let most = most / if server.change_stream().is_some() { 4 } else { 1 };
+        let (mut charge, mut step) = (server.charge(Sender::Server), STEP);
         let queues = &server.write_queues;
         let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
         let (mut held, mut of_key, mut corruption) = (0, WriteBatch::new(), None);
         for keyspace in databases.iter().map(|database| server.databases.keyspace(*database)) {
             let mut position = Some(ScanPosition::START);
             while let Some(at) = position {
-                let mut keys = Vec::new();
-                let scanned = keyspace.scan(at, STEP, |entry| {
-                    keys.extend(self.scope.has(entry.key).then(|| entry.key.to_vec()));
+                let (mut keys, mut length) = (Vec::new(), 0);
+                let fits = move |length| length <= STEP_BYTES || step == 1;
+                let scanned = keyspace.scan(at, step, |entry| {
+                    length += entry.key.len();
+                    if self.scope.has(entry.key) && fits(length) {
+                        keys.push(entry.key.to_vec());
+                    }
                 })?;
+                // Aims at half of the limit, so that few steps are repeated.
+                step = (step * (STEP_BYTES / 2) / length.max(1)).clamp(1, STEP);
+                if !fits(length) {
+                    continue;
+                }
                 (position, corruption) = (scanned.next, corruption.or(scanned.corruption));
                 for key in keys {
                     of_key.clear();
@@ -99,8 +114,10 @@ impl Led {
                     if held + bytes > most {
                         self.commit(server, &mut batches)?;
                         held = 0;
+                        charge.end();
                     }
                     held += bytes;
+                    charge.force(bytes * COPIES);
                     let batch = &mut batches[queues.queue_of(&key).index()];
                     for Operation { keyspace, key, effect } in of_key.operations() {
                         batch.in_keyspace(keyspace).push(key, effect);
