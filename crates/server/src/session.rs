@@ -4,6 +4,7 @@ pub mod dump;
 pub mod fieldsets;
 pub mod handover;
 pub mod key_wait;
+pub mod loan;
 pub mod staging;
 mod transaction;
 pub mod waiting;
@@ -145,6 +146,8 @@ pub struct Session {
     pub watch_flag: WatchFlag,
     /// What the client is sent without a request; `None` for nothing.
     pub receiver: Option<Box<Receiver>>,
+    /// Set while a transaction on another thread has the state of the session.
+    pub loan: Option<loan::Loan>,
     /// What `HIMPORT PREPARE` has prepared.
     pub fieldsets: Fieldsets,
     /// What the client reads with `DUMPDATA`.
@@ -202,6 +205,7 @@ impl Session {
             watched: WatchedKeys::default(),
             watch_flag: WatchFlag::default(),
             receiver: None,
+            loan: None,
             fieldsets: Fieldsets::default(),
             dump: None,
             staging: None,
@@ -258,11 +262,6 @@ impl Session {
         self.client.database.store(database.0, Ordering::Relaxed);
     }
 
-    /// Adopts the database that a transaction has selected on another thread.
-    pub fn adopt_database(&mut self) {
-        self.database = Database(self.client.database.load(Ordering::Relaxed));
-    }
-
     pub fn speak(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number() as u64, Ordering::Relaxed);
@@ -276,7 +275,8 @@ impl Session {
         let awaited = self.key_wait.as_ref().map_or(0, |key_wait| key_wait.memory);
         let tunnelled = self.tunnel.as_ref().map_or(0, Tunnel::memory);
         let kept = self.watched.memory() + self.fieldsets.memory();
-        queued + kept + received + names + awaited + tunnelled
+        let lent = self.loan.as_ref().map_or(0, |loan| loan.memory);
+        queued + kept + lent + received + names + awaited + tunnelled
     }
 
     /// Called after a command whose reply was too long, and was removed. The effects of the command

@@ -85,6 +85,8 @@ pub struct Turn<'s> {
     pub(crate) copies: Charge<'s>,
     /// Whether a script runs the current command.
     pub(crate) runs_script: bool,
+    /// Whether the current transaction holds no lock, so that `REPLICAOF` can wait for writes.
+    pub(crate) may_change_role: bool,
     /// For the scripts of the current transaction.
     pub(crate) allowance: Allowance,
     /// Messages that the current command publishes.
@@ -145,6 +147,7 @@ impl<'s> Turn<'s> {
             known_start: KnownRank::default(),
             copies: server.charge(sender),
             runs_script: false,
+            may_change_role: false,
             allowance: Allowance::default(),
             published: Vec::new(),
             held_back: server.charge(sender),
@@ -157,11 +160,6 @@ impl<'s> Turn<'s> {
 
     pub(crate) fn worker(&self) -> &'s Arc<WorkerHandle> {
         &self.server.workers()[self.worker]
-    }
-
-    /// Whether the turn runs on another thread than a worker, with a private queue.
-    pub(crate) fn is_detached(&self) -> bool {
-        self.worker == self.server.stats.of_scripts()
     }
 
     pub fn server(&self) -> &'s Arc<Server> {

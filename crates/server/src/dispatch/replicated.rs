@@ -55,7 +55,7 @@ enum Need {
     Data,
 }
 
-fn need(session: &Session, spec: &Command) -> Need {
+fn need(server: &Server, session: &Session, spec: &Command) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
@@ -68,6 +68,12 @@ fn need(session: &Session, spec: &Command) -> Need {
         "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
         | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"
         | "shutdown" => Need::Node,
+        // A follower runs the scripts of clients that read from it.
+        "script|kill" | "function|kill" | "function|stats"
+            if server.scripting.running.oldest().is_some() =>
+        {
+            Need::Node
+        }
         _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
         _ => Need::Leader,
     }
@@ -94,7 +100,7 @@ impl<'s> Router<'s> {
         if session.tie.term().is_some_and(|term| !leadership.continues(term)) {
             return KeyLocation::Decided(close(session));
         }
-        let need = need(session, spec);
+        let need = need(self.server, session, spec);
         if matches!(need, Need::Node | Need::Operation) {
             return self.locate_on_node(session, spec, args, need);
         }

@@ -7,7 +7,6 @@
 //! ```
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
@@ -92,6 +91,26 @@ impl Detached {
         mode: Mode,
         work: impl FnOnce(&mut Context<'_, '_>) -> R,
     ) -> (R, Effects) {
+        let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
+        (session.sender, session.reads) = (self.sender, self.reads);
+        session.select(self.database);
+        session.receiver = self
+            .tracking
+            .map(|mode| Box::new(Receiver { tracking: Some(mode), ..Receiver::default() }));
+        let done = self.run_in(server, &mut session, mode, work);
+        // The connection still has its own database.
+        session.select(self.database);
+        done
+    }
+
+    /// As [`run`](Detached::run), in the session that the connection has lent.
+    pub fn run_in<R>(
+        &self,
+        server: &Arc<Server>,
+        session: &mut Session,
+        mode: Mode,
+        work: impl FnOnce(&mut Context<'_, '_>) -> R,
+    ) -> (R, Effects) {
         // The observer of the shard gets the notes with the batch. It may need all changed keys.
         let observed = Arc::new(Observed::default());
         observed.want_all(true);
@@ -101,12 +120,6 @@ impl Detached {
             private.lock().lead(term);
         }
         let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
-        let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
-        (session.sender, session.reads) = (self.sender, self.reads);
-        session.select(self.database);
-        session.receiver = self
-            .tracking
-            .map(|mode| Box::new(Receiver { tracking: Some(mode), ..Receiver::default() }));
         let mut turn =
             Turn::new(server, server.stats.of_scripts(), self.sender, &cold_reads, &touched);
         turn.guard = QueueGuard::holding(&server.write_queues, &private);
@@ -117,23 +130,16 @@ impl Detached {
         turn.reader.now();
         let entry = (self.spec, self.handler);
         let how = (mode, Visibility::Uncommitted);
-        let mut cx = Context::new(&mut turn, &mut session, entry, self.queue_id, how);
+        let mut cx = Context::new(&mut turn, session, entry, self.queue_id, how);
         cx.first_own = 0;
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
         let messages = std::mem::take(&mut cx.turn.published);
         let charged = cx.turn.copies.taken() + cx.turn.held_back.taken();
-        // The connection still has its own database.
-        session.select(self.database);
         drop(turn);
         drop(private);
         let _memory = server.memory.hold(if batch.is_empty() { 0 } else { charged });
         (outcome, Effects { ahead: log.take(), batch, notes, messages, _memory })
-    }
-
-    /// Changes the database of the connection. Its worker adopts it with the reply.
-    pub fn select(&self, database: Database) {
-        self.client.database.store(database.0, Ordering::Relaxed);
     }
 
     /// Proposes effects, if there are any. `keys` are those that the caller has locked.

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
+//! | `undo` | takes back the effects of a script or a transaction |
 //! | `audit` | logs changes of settings, users and the topology |
 //! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
 
@@ -24,6 +25,7 @@ mod observers;
 pub(crate) mod script;
 pub(crate) mod timing;
 pub(crate) mod transaction;
+mod undo;
 pub(crate) mod waiting;
 
 pub(crate) use self::call::{Entry, Resolver};

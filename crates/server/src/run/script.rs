@@ -24,6 +24,7 @@ pub(super) use self::long::ENDING;
 
 use self::host::{Place, Rights, ScriptHost};
 use super::Resolver;
+use super::undo::UndoPoint;
 use crate::clock;
 use crate::data::context::{Context, Mode};
 use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
@@ -143,9 +144,7 @@ pub(crate) fn run(
     }
     // Also in a transaction: the script must not replace what earlier commands have written, as
     // that could not be taken back.
-    let savepoint = cx.queue().savepoint();
-    let published = cx.turn.published.len();
-    let (server, earlier, start) = (cx.server(), cx.depends, reply.buffer().len());
+    let (server, undo) = (cx.server(), UndoPoint::new(cx, reply));
     let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
     let rights = Rights::new(cx.spec, program.flags(), first_key);
     let running = (allowance == Allowance::Full)
@@ -157,7 +156,7 @@ pub(crate) fn run(
         None => Place::Worker { checks: 0, since: clock::monotonic() },
     };
     let database = cx.session.database;
-    let mut host = ScriptHost::new(cx, savepoint.operations, rights, place, resolver);
+    let mut host = ScriptHost::new(cx, undo.savepoint.operations, rights, place, resolver);
     let mut outcome = program.run(server, (args, keys), &mut host, reply);
     if host.is_locked_out() {
         outcome = Ok(Err(RunError::Stopped));
@@ -174,10 +173,7 @@ pub(crate) fn run(
         }
         Err(error) => {
             // Half of a script must not take effect.
-            cx.queue().roll_back(savepoint);
-            cx.turn.published.truncate(published);
-            cx.depends = earlier;
-            reply.buffer().truncate(start);
+            undo.restore(cx, reply);
             if let RunError::Raised { text, .. } = error {
                 return Err(CommandError::new(text));
             }
@@ -206,7 +202,7 @@ fn after_stop(
 }
 
 /// How long a script in `MULTI` may run.
-pub(super) fn longest_in_transaction(busy_reply_threshold: Option<Duration>) -> Duration {
+fn longest_in_transaction(busy_reply_threshold: Option<Duration>) -> Duration {
     busy_reply_threshold.unwrap_or(DEFAULT_LONGEST)
 }
 

@@ -11,7 +11,6 @@
 mod long;
 mod role_change;
 mod scripted;
-mod shared_change;
 
 pub(crate) use self::long::is_long;
 
@@ -20,10 +19,10 @@ use std::sync::atomic::Ordering;
 use aryavarth::UnixMillis;
 use aryavarth_topology::Database;
 
+use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
 use crate::data::context::{After, Context};
-use crate::data::turn::Source;
 use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use crate::resp::{Args, Reply};
 use crate::scripting::running::Allowance;
@@ -96,14 +95,9 @@ pub(crate) fn run(
         forget_watched(cx);
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
-    if !transaction.has_errors && cx.turn.source != Source::Follower && is_long(&transaction) {
-        return long::start(cx, transaction, resolver, reply);
-    }
     if !transaction.has_errors
-        && shared_change::is_shared_change(cx.server(), &transaction)
-        && !role_change::is_role_change(&transaction)
+        && (is_long(&transaction) || waits_for_nodes(cx.server(), &transaction))
     {
-        shared_change::admit(&transaction).inspect_err(|_| forget_watched(cx))?;
         return long::start(cx, transaction, resolver, reply);
     }
     if !transaction.has_errors && transaction.may_write() {
@@ -133,6 +127,15 @@ pub(crate) fn run(
     run_all(cx, &transaction, resolver, reply)
 }
 
+/// Whether a transaction changes the users or settings of a replicated server. It must hold neither
+/// a worker nor a queue then.
+fn waits_for_nodes(server: &Server, transaction: &Transaction) -> bool {
+    const CHANGES: [&str; 5] = ["config|set", "acl|setuser", "acl|deluser", "acl|load", "acl|save"];
+    server.replicated.is_some()
+        && transaction.commands().any(|(spec, _)| CHANGES.contains(&spec.full_name))
+        && !role_change::is_role_change(transaction)
+}
+
 /// Runs all commands of a transaction.
 ///
 /// # Errors
@@ -152,29 +155,24 @@ fn run_while(
     transaction: &Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
-    mut continues: impl FnMut(&mut Allowance) -> bool,
+    mut continues: impl FnMut(Allowance) -> bool,
 ) -> CommandResult {
     check_keys(cx, transaction)?;
     cx.first_own = cx.queue().gathered().0;
-    let (savepoint, published) = (cx.queue().savepoint(), cx.turn.published.len());
-    let (database, depends, start) = (cx.session.database, cx.depends, reply.buffer().len());
+    let undo = UndoPoint::new(cx, reply);
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         // All writes are done, and the replies to reads would be dropped.
-        if !cx.overflows(reply, start) || !spec.flags.contains(Flags::READONLY) {
+        if !cx.overflows(reply, undo.reply_start) || !spec.flags.contains(Flags::READONLY) {
             let entry = resolver(args).expect("only known commands are queued");
             let error = run_queued(cx, entry, args, reply);
             // Redis would have run the command, so applications do not expect the others without it.
             if error.is_some_and(|text| spec.may_write() && text.starts_with(NO_MEMORY_TEXT)) {
-                cx.queue().roll_back(savepoint);
-                cx.turn.published.truncate(published);
-                cx.session.select(database);
-                cx.depends = depends;
-                reply.buffer().truncate(start);
+                undo.restore(cx, reply);
                 return Err(aborted(NO_MEMORY_TEXT));
             }
         }
-        if !continues(&mut cx.turn.allowance) {
+        if !continues(cx.turn.allowance) {
             break;
         }
     }

@@ -17,6 +17,7 @@ const WHILE_LOCKED: usize = 100;
 impl Server {
     /// Called when a connection is closed.
     pub(crate) fn leave(&self, session: &mut Session) {
+        session.end_loan();
         self.unwatch(&mut QueueGuard::new(&self.write_queues), session.take_watched());
         if let Some(transaction) = session.transaction.take() {
             self.discard(transaction);

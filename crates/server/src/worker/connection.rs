@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::deliver::HeldInvalidations;
+use super::deliver::{HeldInvalidations, HeldMessages};
 use super::ready::RecentTurns;
 use crate::clients::{Client, Origin};
 use crate::config::{Hot, OutputLimit};
@@ -66,6 +66,7 @@ pub(super) struct Connection {
     pub output: Output,
     pub blocked_on: BlockedOn,
     pub held_invalidations: HeldInvalidations,
+    pub held_messages: HeldMessages,
     /// Whether the socket may have more bytes without another event.
     pub readable: bool,
     /// Whether the socket accepted all bytes of the last write.
@@ -121,6 +122,7 @@ impl Connection {
             output: Output::default(),
             blocked_on: BlockedOn::Nothing,
             held_invalidations: HeldInvalidations::default(),
+            held_messages: HeldMessages::default(),
             readable: true,
             writable: true,
             listed: false,
@@ -364,7 +366,8 @@ impl Connection {
 
     /// Memory of its buffers and its session that counts for `maxmemory-clients`, in bytes.
     pub fn memory(&self) -> usize {
-        self.input.capacity() + self.output.memory() + self.session.memory() + self.socket.memory()
+        let buffers = self.input.capacity() + self.output.memory() + self.held_messages.bytes;
+        buffers + self.session.memory() + self.socket.memory()
     }
 
     /// Whether the client has yet to log in or to finish the TLS handshake.

@@ -61,7 +61,9 @@ impl Deliveries {
             for portion in delivery.to[self.recipients..].chunks(at_once) {
                 for client in portion {
                     if let Some(token) = connections.token_of(*client) {
-                        connections.append(token, |server, it| deliver_to(server, it, &delivery));
+                        connections.append(token, |server, it| {
+                            deliver_to(server, it, &delivery.content, delivery.to.len())
+                        });
                     }
                 }
                 self.recipients += portion.len();
@@ -85,8 +87,19 @@ impl Deliveries {
 
 /// Appends a message to the output of a connection. Ends the connection instead if the message
 /// would exceed its limit.
-fn deliver_to(server: &Server, connection: &mut Connection, delivery: &Delivery) {
-    let (content, protocol) = (&delivery.content, connection.session.protocol);
+fn deliver_to(server: &Server, connection: &mut Connection, content: &Content, receivers: usize) {
+    let protocol = connection.session.protocol;
+    if connection.session.loan.is_some() {
+        let held = &mut connection.held_messages;
+        held.bytes += size_of::<Content>() + content.length();
+        held.contents.push(content.clone());
+        let hard = server.config.hot().subscriber_output_limit().hard;
+        if held.bytes as u64 > if hard > 0 { hard } else { MAX_UNSENT } {
+            note_output_limit(server, connection, "messages");
+            connection.end("output buffer limit");
+        }
+        return;
+    }
     if !content.concerns(connection.session.receiver.as_deref(), protocol) {
         return;
     }
@@ -102,7 +115,22 @@ fn deliver_to(server: &Server, connection: &mut Connection, delivery: &Delivery)
         note_output_limit(server, connection, "messages");
         return connection.end("output buffer limit");
     }
-    write(content, protocol, &mut connection.output, delivery.to.len());
+    write(content, protocol, &mut connection.output, receivers);
+}
+
+/// Messages that wait while a transaction on another thread has the client's subscriptions.
+#[derive(Default)]
+pub(crate) struct HeldMessages {
+    contents: Vec<Content>,
+    pub bytes: usize,
+}
+
+impl Connections {
+    pub(super) fn release_messages(&mut self, token: usize) {
+        for content in std::mem::take(&mut self.slab[token].held_messages).contents {
+            self.append(token, |server, it| deliver_to(server, it, &content, 1));
+        }
+    }
 }
 
 /// Invalidations that wait for the reply of a job. That reply may have an old value, which the client

@@ -78,10 +78,12 @@ impl Worker {
         let Some(token) = self.connections.token_of(done.client) else { return };
         self.connections.forget_key_wait(token);
         let connection = &mut self.connections.slab[token];
+        // The replies of a transaction were checked one by one.
+        let is_transaction = connection.session.end_loan();
         if let Some(Awaited { kind, read_at }) = connection.session.forwarded.take() {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).waited(kind, wait, 1);
-        } else if !done.reply.is_empty() && !is_one_reply(&done.reply) {
+        } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
             // As after a command on this thread. The node that ran a forwarded one has checked it.
             tracing::error!(client = done.client.0, "closed: a stored value is malformed");
             connection.session.closing = true;
@@ -89,7 +91,9 @@ impl Worker {
             let protocol = connection.session.protocol;
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
-        connection.session.adopt_database();
+        if is_transaction && connection.session.receiver.is_some() {
+            self.subscription_check.add(token);
+        }
         if done.may_retry {
             connection.output.note_retry();
         }
@@ -102,6 +106,7 @@ impl Worker {
             connection.output.replied(start, done.depends);
         }
         self.connections.resume(token);
+        self.connections.release_messages(token);
     }
 
     /// Accepts no more connections. Existing ones end after their last reply.

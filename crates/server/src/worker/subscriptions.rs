@@ -54,6 +54,12 @@ impl SubscriptionCheck {
         *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
 
+    /// Checks a connection that may have missed a check, as it had lent its subscriptions.
+    pub fn add(&mut self, token: usize) {
+        self.has_new_rules = true;
+        self.tokens.insert(0, token);
+    }
+
     /// Continues the check.
     pub fn advance(&mut self, connections: &mut Connections) {
         if self.is_finished() {

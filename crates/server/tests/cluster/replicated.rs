@@ -354,3 +354,19 @@ fn a_backup_is_made_and_restored_through_a_follower() {
     run(&["restore", "--replace", &backup]);
     expect(&mut connection, &[("MGET a b c", "[1 2 nil]")]);
 }
+
+#[test]
+fn a_script_is_killed_through_the_follower_at_which_it_began() {
+    let cluster = start();
+    let [_, follower, _] = roles(&cluster);
+    let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
+    // The first one runs on the follower, the second one on the leader.
+    for requests in [vec![endless.clone()], vec![vec!["MULTI"], endless, vec!["EXEC"]]] {
+        let mut client = connect(&cluster, follower);
+        expect(&mut client, &[("READONLY", "OK")]);
+        client.send_all(&requests).unwrap();
+        await_that("no kill", || ask(&mut connect(&cluster, follower), "SCRIPT KILL") == "OK");
+        let replies: String = requests.iter().map(|_| shown(&client.reply().unwrap())).collect();
+        assert!(replies.contains("killed by user"), "{replies}");
+    }
+}

@@ -73,8 +73,10 @@ fn one_kill_ends_all_scripts_of_a_transaction() {
         ("EVAL_RO 'while true do end' 0", "SCRIPT KILL"),
         ("FCALL f 0", "FUNCTION KILL"),
     ] {
-        for other in ["PING", "KEYS *", "FLUSHALL", "SELECT 1", "CLIENT SETNAME a", "SCRIPT FLUSH"]
-        {
+        let others = "PING,KEYS *,FLUSHALL,SELECT 1,CLIENT SETNAME a,SCRIPT FLUSH,HELLO 2,\
+                      AUTH default any,CLIENT REPLY ON,CLIENT TRACKING OFF,UNSUBSCRIBE,READWRITE,\
+                      HIMPORT DISCARDALL,WAITAOF 0 0 0,DEBUG RELOAD,REPLICAOF localhost 1";
+        for other in others.split(',') {
             user.begin(&[other, "INCR n", script, script, "INCR n"]);
             operator.await_script();
             assert!(operator.ask(kill).is_ok(), "{script} after {other}");
@@ -124,9 +126,36 @@ fn a_shutdown_ends_a_transaction_without_its_effects() {
 }
 
 #[test]
-fn a_transaction_that_needs_its_worker_has_one_time_limit() {
+fn a_script_that_runs_too_long_ends_the_later_ones() {
     let (_service, mut user, _) = start();
     user.ask("CONFIG SET busy-reply-threshold 20");
     user.begin(&["HELLO 2", ENDLESS, ENDLESS]);
     assert_error(&user.reply().elements()[2], "was not run");
+}
+
+#[test]
+fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
+    let (_service, mut user, mut operator) = start();
+    operator.ask("ACL SETUSER ann on >secret ~* &* +@all");
+    user.ask("HIMPORT PREPARE fields name");
+    user.begin(&["HELLO 3 AUTH ann secret", "HIMPORT SET h fields 1", "SUBSCRIBE news", ENDLESS]);
+    operator.await_script();
+    assert_eq!(operator.ask("PUBLISH news early"), Value::Integer(1));
+    operator.ask("SCRIPT KILL");
+    assert!(user.reply().elements()[1].is_ok());
+    assert!(matches!(user.reply(), Value::Push { data, .. } if data[1].text() == Some("early")));
+    assert_eq!(user.ask("ACL WHOAMI").text(), Some("ann"));
+    assert!(user.ask("HIMPORT SET h fields 2").is_ok());
+
+    // The connection ends while the transaction has its subscriptions.
+    user.begin(&["SUBSCRIBE more", ENDLESS]);
+    operator.await_script();
+    operator.ask("CLIENT KILL USER ann");
+    assert_eq!(user.0.read(&mut [0]).unwrap(), 0);
+    operator.ask("SCRIPT KILL");
+    let began = Instant::now();
+    while !operator.ask("PUBSUB CHANNELS").elements().is_empty() {
+        assert!(began.elapsed() < TIMEOUT, "the subscriptions stay");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }

@@ -41,7 +41,7 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         reply.ok();
         return Ok(());
     }
-    if cx.mode == Mode::Transaction && !cx.turn.is_detached() {
+    if cx.mode == Mode::Transaction && !cx.turn.may_change_role {
         // It waits for writes, which wait for the transaction.
         return Err(CommandError::text(
             "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",

@@ -37,7 +37,7 @@ pub(super) enum Place {
         since: Duration,
     },
     OwnThread(Arc<Running>),
-    /// In a transaction that stays on its thread.
+    /// In a transaction that has moved to a thread for scripts.
     Transaction {
         running: Arc<Running>,
         longest: Duration,

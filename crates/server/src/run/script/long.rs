@@ -15,7 +15,7 @@ use aryavarth_scripting::RunError;
 use super::host::{Place, Rights, ScriptHost};
 use super::{BEFORE_KEYS, Program};
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
+use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::Resolver;
 use crate::run::detached::{Detached, Effects, publish_after_commit};
@@ -61,10 +61,14 @@ impl Long {
         let (outcome, mut effects) = self.evaluate(server, &running, reply);
         drop(listed);
         let outcome = outcome?;
-        if outcome == Err(RunError::Stopped) {
-            return Err(running.killed().unwrap_or(ENDING));
+        match outcome {
+            Err(RunError::Stopped) => return Err(running.killed().unwrap_or(ENDING)),
+            Err(RunError::Raised { text, .. }) if text.starts_with(NO_MEMORY_TEXT) => {
+                return Err(CommandError::new(text));
+            }
+            // Other errors do not undo the effects before them.
+            _ => {}
         }
-        // An error does not undo the effects before it.
         let messages = std::mem::take(&mut effects.messages);
         let proposed = self.detached.propose(server, &[], effects)?;
         drop(lock);

@@ -22,6 +22,7 @@ use crate::scripting::running::Allowance;
 use crate::server::Server;
 use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
+use crate::session::loan::Loan;
 use crate::session::watched_keys::WatchedKeys;
 use crate::spec::Spec;
 use crate::spec::flags::Flags;
@@ -32,10 +33,10 @@ struct LongTransaction {
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
+    loan: Loan,
 }
 
-/// Whether a transaction runs on another thread. Commands that change the state of the connection need
-/// its worker.
+/// Whether a transaction runs on another thread because of its many arguments.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
     let is_movable = |spec: &Spec| {
         !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) && !spec.is_about_all_keys
@@ -53,7 +54,8 @@ pub(super) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (detached, watched) = (Detached::of(cx), cx.session.take_watched());
-    let long = LongTransaction { detached, transaction, resolver, watched };
+    let long =
+        LongTransaction { detached, transaction, resolver, watched, loan: cx.session.lend() };
     // The other thread waits for earlier writes.
     cx.depends = None;
     cx.offload(reply, move |server, reply| long.run(server, reply))
@@ -65,6 +67,9 @@ impl LongTransaction {
         let lock = WriteLock::take(server, queue_ids, self.keys_to_lock());
         let done = lock.and_then(|_lock| self.perform(server, reply));
         server.unwatch(&mut QueueGuard::new(&server.write_queues), self.watched);
+        if let Some(mut session) = self.loan.end() {
+            server.leave(&mut session);
+        }
         let (batch, messages) = done?;
         publish_after_commit(server, batch, messages)
     }
@@ -101,12 +106,14 @@ impl LongTransaction {
             &server.write_queues.of(self.detached.queue_id).lock(),
             &self.transaction,
         )?;
-        let (outcome, mut effects) = self.detached.run(server, Mode::Transaction, |cx| {
-            super::run_all(cx, &self.transaction, self.resolver, reply)?;
-            let is_cut_short = cx.turn.allowance == Allowance::Spent && server.is_closing();
-            if is_cut_short { Err(ENDING) } else { Ok(cx.session.database) }
-        });
-        self.detached.select(outcome?);
+        let session = &mut self.loan.session();
+        let (outcome, mut effects) =
+            self.detached.run_in(server, session, Mode::Transaction, |cx| {
+                super::run_all(cx, &self.transaction, self.resolver, reply)?;
+                let is_cut_short = cx.turn.allowance == Allowance::Spent && server.is_closing();
+                if is_cut_short { Err(ENDING) } else { Ok(()) }
+            });
+        outcome?;
         let messages = std::mem::take(&mut effects.messages);
         let batch = self.detached.propose(server, &self.keys(), effects)?;
         Ok((batch, messages))

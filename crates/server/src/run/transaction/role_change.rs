@@ -43,7 +43,10 @@ pub(super) fn start(
     let detached = Detached::of(cx);
     cx.offload(reply, move |server, reply| {
         admit(server, &transaction)?;
-        let run = |cx: &mut Context<'_, '_>| run_all(cx, &transaction, resolver, reply);
+        let run = |cx: &mut Context<'_, '_>| {
+            cx.turn.may_change_role = true;
+            run_all(cx, &transaction, resolver, reply)
+        };
         detached.run(server, Mode::Transaction, run).0
     })
 }
