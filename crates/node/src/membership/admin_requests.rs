@@ -79,6 +79,9 @@ pub(crate) async fn execute_admin_request(
         AdminRequest::Transfer { shard, to } => {
             pin_leader(member, &topology, shard.map(ShardId), NodeId(to)).await
         }
+        AdminRequest::Failover { shard, from } => {
+            fail_over(member, &topology, ShardId(shard), NodeId(from)).await
+        }
         AdminRequest::Rebalance => unpin(member, &topology).await,
         AdminRequest::ReplicationFactor(factor) => {
             let factor = ReplicationFactor::new(factor)?;
@@ -147,6 +150,36 @@ async fn transfer_and_wait(
         member.heartbeat_now.notify_one();
         tokio::time::sleep(RETRY_DELAY).await;
     }
+}
+
+/// Orders a transfer to one active voter after the other. The leader refuses those that are unfit.
+async fn fail_over(
+    member: &Arc<Member>,
+    topology: &Topology,
+    shard: ShardId,
+    from: NodeId,
+) -> Result<(), NodeError> {
+    let leader = member.known().leaders.get(&shard).copied();
+    let ((term, leader), group) =
+        leader.zip(topology.replicas(shard)).ok_or(NodeError::NoLeader)?;
+    if leader != from {
+        return Err(NodeError::Refused(format!("node {from} does not lead")));
+    }
+    let mut refusal = NodeError::Refused("no other active node has a vote".to_owned());
+    for to in group.voters.iter().copied().filter(|node| *node != leader) {
+        if topology.node(to).is_none_or(|node| node.state != NodeState::Active) {
+            continue;
+        }
+        if group.pinned.is_some() {
+            member.log(&Change::PinLeader { shard, leader: None }).await?;
+        }
+        let action = Action::Transfer { shard: shard.0, to: to.0 };
+        match reconciler::send_order(member, leader, term, None, action).await {
+            Ok(()) => return Ok(()),
+            Err(error) => refusal = error,
+        }
+    }
+    Err(refusal)
 }
 
 async fn unpin(member: &Member, topology: &Topology) -> Result<(), NodeError> {

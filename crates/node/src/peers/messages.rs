@@ -460,6 +460,8 @@ pub enum AdminRequest {
     RemoveLost(u64),
     /// Transfers the leadership of one shard, or of all shards with a replica on the node.
     Transfer { shard: Option<u16>, to: u64 },
+    /// Transfers the leadership of a shard from this node to any fit voter, and releases its pin.
+    Failover { shard: u16, from: u64 },
     /// Lets the reconciler choose the leaders again.
     Rebalance,
     /// Sets the number of copies of each shard.

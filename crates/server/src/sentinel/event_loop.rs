@@ -16,10 +16,10 @@ use mio::{Events, Poll, Token, Waker};
 
 use super::connection::{Connection, NextTurn};
 use super::events::Announcer;
+use super::failover::Failovers;
 use super::overview::Overview;
 use super::queries::Queries;
 use super::session::{Environment, Session};
-use crate::acl::FailedLogins;
 use crate::clock;
 use crate::config::Config;
 use crate::net::listener::Listener;
@@ -48,7 +48,6 @@ pub struct EventLoop {
     /// What needs a turn without a further event, and from when on.
     due: BTreeMap<Token, Duration>,
     announcer: Announcer,
-    failed_logins: FailedLogins,
 }
 
 impl EventLoop {
@@ -70,7 +69,6 @@ impl EventLoop {
             last_token: LISTENERS,
             due: BTreeMap::new(),
             announcer: Announcer::default(),
-            failed_logins: FailedLogins::default(),
         };
         Ok((event_loop, stop))
     }
@@ -82,6 +80,7 @@ impl EventLoop {
             self.server.run_id,
             self.server.config.current().sentinel_port
         );
+        let failovers = Failovers::new(Arc::clone(&self.server));
         let mut events = Events::with_capacity(256);
         let mut password = self.server.config.current().sentinel_password.clone();
         while !self.due.contains_key(&STOP) {
@@ -109,7 +108,8 @@ impl EventLoop {
             let env = Environment {
                 queries: Queries { overview: &overview, names: &config.sentinel_name },
                 password: config.sentinel_password.reveal(),
-                failed_logins: &self.failed_logins,
+                failed_logins: &self.server.acl.failed_logins,
+                failovers: Some(&failovers),
                 process: &process,
                 clients: self.connections.len(),
                 now,

@@ -31,8 +31,15 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
         connection.publish(&announcer.advance(overview, names));
         loop {
             let queries = Queries { overview, names };
-            let env =
-                Environment { queries, password, failed_logins, process: "", clients: 1, now };
+            let env = Environment {
+                queries,
+                password,
+                failed_logins,
+                failovers: None,
+                process: "",
+                clients: 1,
+                now,
+            };
             let next = connection.take_turn(&env);
             // It ends with `WouldBlock`.
             let _ = client.read_to_end(&mut output);

@@ -10,19 +10,21 @@
 //! | `overview` | the leader and the other nodes, as this node knows them |
 //! | `events` | the differences between two overviews, as messages |
 //! | `queries` | `SENTINEL`, `ROLE`, `INFO` |
+//! | `failover` | `SENTINEL FAILOVER` |
 //! | `session` | all other commands, and the login |
 //! | `subscriptions` | the channels and patterns of a client |
 //! | `connection` | the bytes of a client, and their limits |
 //! | `event_loop` | the thread: it accepts and serves connections, and publishes events |
 //!
 //! # Invariants
-//! - The port changes nothing in the cluster, and reads no data of clients.
+//! - The port changes only the leader, for a user with the permission. It reads no data of clients.
 //! - It has a thread of its own: it answers while the workers are busy, and delays none of them.
 //! - The memory of a connection is bounded, and so is the number of connections.
 
 mod connection;
 mod event_loop;
 mod events;
+mod failover;
 #[cfg(feature = "simulation")]
 pub(crate) mod fuzzing;
 mod overview;

@@ -12,6 +12,8 @@ const HELP: &[&str] = &[
     "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CKQUORUM <master-name>",
     "    Check whether enough nodes are reachable to elect a leader.",
+    "FAILOVER <master-name>",
+    "    Hand the leadership over to another node.",
     "GET-MASTER-ADDR-BY-NAME <master-name>",
     "    Return the host and the port of the leader; null if this node knows none.",
     "MASTER <master-name>",
@@ -98,15 +100,14 @@ impl<'a> Queries<'a> {
                 | "slaves"
                 | "sentinels"
                 | "ckquorum"
+                | "failover"
                 | "myid"
                 | "help",
                 _,
             ) => return Err(wrong_arity(&format!("sentinel|{subcommand}"))),
-            ("failover" | "monitor" | "remove" | "reset" | "set", _) => {
+            ("monitor" | "remove" | "reset" | "set", _) => {
                 return Err(
-                    "ERR The Sentinel port changes nothing: use `aryavarth cluster`, whose \
-                            `transfer` moves the leadership"
-                        .to_owned(),
+                    "ERR The Sentinel port changes no settings: use `aryavarth cluster`".to_owned()
                 );
             }
             _ => return Err(format!("ERR unknown subcommand '{subcommand}'. Try SENTINEL HELP.")),
@@ -165,7 +166,7 @@ impl<'a> Queries<'a> {
         text
     }
 
-    fn name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
+    pub fn name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
         let mut names = self.names.iter().map(MasterName::as_str);
         names.find(|name| name.as_bytes() == asked).ok_or("ERR No such master with that name")
     }

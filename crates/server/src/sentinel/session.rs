@@ -1,20 +1,31 @@
 //! The state of a client of the Sentinel port, and the commands that change it.
 //!
 //! Without `sentinel-password`, every login succeeds: many clients send the password of the data
-//! port here, too. It is neither checked nor kept, so the port cannot be used to guess it.
+//! port here, too. Only `SENTINEL FAILOVER` checks it, within the limits on guesses of that port.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::events::Event;
+use super::failover::{Failovers, Pending};
 use super::queries::Queries;
 use super::subscriptions::{By, Subscriptions};
 use crate::acl::{Attempt, DelayedError, FailedLogins, PasswordDigest};
+use crate::clients::ClientId;
 use crate::resp::{Args, Protocol, Reply};
+use crate::server::event_log::Change;
 use crate::version::REDIS_VERSION;
 
 /// Maximum length of a client's name, and of its words in an error.
 const MAX_TEXT: usize = 128;
+/// Maximum length of the user's name that a session keeps.
+const MAX_USER: usize = 1024;
+/// Interval between checks whether a failover has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+const NO_OPERATOR: &str = "NOPERM SENTINEL FAILOVER needs AUTH as a user of the data port with the \
+                           permission 'cluster|transfer'";
 
 /// The text of the error, if a command fails. Then it has written no reply.
 pub type Answer = Result<(), String>;
@@ -24,6 +35,8 @@ pub struct Environment<'a> {
     pub queries: Queries<'a>,
     pub password: Option<&'a str>,
     pub failed_logins: &'a FailedLogins,
+    /// `None` without a server, in tests.
+    pub failovers: Option<&'a Failovers>,
     /// The lines of `INFO server` about the process.
     pub process: &'a str,
     pub clients: usize,
@@ -36,7 +49,7 @@ pub struct Environment<'a> {
 pub enum After {
     Continue,
     Close,
-    /// The request is a login after failed ones. It must be run again at this time.
+    /// The request is a failover, or a login after failed ones. It must be run again at this time.
     RepeatAt(Duration),
 }
 
@@ -46,10 +59,13 @@ pub struct Session {
     address: IpAddr,
     protocol: Protocol,
     name: Option<Box<[u8]>>,
-    /// Whether the client has sent the right `sentinel-password`.
+    /// Whether the client has sent the right `sentinel-password`, or the login of an operator.
     pub has_logged_in: bool,
     login_error: DelayedError,
-    /// Set by a login that must wait. Its error is not sent.
+    /// The user and the password of the last login.
+    credentials: Option<(Box<[u8]>, PasswordDigest)>,
+    failover: Option<Arc<Pending>>,
+    /// Set by a request that must wait. Its error is not sent.
     repeat_at: Option<Duration>,
     pub subscriptions: Subscriptions,
 }
@@ -63,6 +79,8 @@ impl Session {
             name: None,
             has_logged_in: false,
             login_error: DelayedError::default(),
+            credentials: None,
+            failover: None,
             repeat_at: None,
             subscriptions: Subscriptions::default(),
         }
@@ -124,6 +142,13 @@ impl Session {
                      QUIT are allowed in this context"
                 ));
             }
+            // With Valkey's `COORDINATED`, the old leader takes part. Here it always does.
+            ("sentinel", 2 | 3)
+                if rest.is(0, "FAILOVER") && (rest.len() == 2 || rest.is(2, "COORDINATED")) =>
+            {
+                self.fail_over(env.queries.name(&rest[1])?, env)?;
+                reply.ok();
+            }
             ("sentinel", _) => env.queries.sentinel(args, reply)?,
             ("role", 0) => env.queries.role(reply),
             ("info", _) => env.queries.info(rest, env.process, env.clients, reply),
@@ -149,17 +174,52 @@ impl Session {
     }
 
     fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> Answer {
-        let Some(wanted) = env.password else { return Ok(()) };
-        let is_right = PasswordDigest::of(password).matches(&PasswordDigest::of(wanted.as_bytes()));
-        let is_right = bool::from(is_right) && user == b"default";
-        let attempt = Attempt { address: self.address, user, password };
+        let digest = PasswordDigest::of(password);
+        if let Some(wanted) = env.password {
+            let is_wanted = bool::from(digest.matches(&PasswordDigest::of(wanted.as_bytes())));
+            let operator = env.failovers.and_then(|it| it.operator(user, &digest));
+            let is_right = (is_wanted && user == b"default")
+                || operator.is_some_and(|it| !it.needs_no_authentication());
+            let attempt = Attempt { address: self.address, user, password };
+            self.repeat_at =
+                env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
+            if self.repeat_at.is_some() || !is_right {
+                return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
+            }
+            self.has_logged_in = true;
+        }
+        self.credentials = (user.len() <= MAX_USER).then(|| (user.into(), digest));
+        Ok(())
+    }
+
+    /// `SENTINEL FAILOVER name`. The request is repeated until the handover has ended.
+    fn fail_over(&mut self, name: &str, env: &Environment<'_>) -> Answer {
+        if self.failover.is_none() {
+            let failovers = env.failovers.ok_or(NO_OPERATOR)?;
+            self.failover = Some(failovers.begin(Change {
+                command: "sentinel|failover",
+                arguments: name.to_owned(),
+                user: self.operator(failovers, env).ok_or(NO_OPERATOR)?,
+                address: self.address.to_string(),
+                client: ClientId(self.id),
+            })?);
+        }
+        let ended = self.failover.take_if(|it| it.get().is_some());
+        self.repeat_at = ended.is_none().then_some(env.now + POLL_INTERVAL);
+        ended.and_then(|it| it.get().cloned()).unwrap_or(Err(String::new()))
+    }
+
+    /// The name of the client's user, if it may move the leadership now.
+    fn operator(&mut self, failovers: &Failovers, env: &Environment<'_>) -> Option<String> {
+        if failovers.are_open() {
+            return Some("default".to_owned());
+        }
+        let (user, digest) = self.credentials.as_ref()?;
+        let (is_right, digits) = (failovers.operator(user, digest).is_some(), digest.to_string());
+        let attempt = Attempt { address: self.address, user, password: digits.as_bytes() };
         self.repeat_at =
             env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
-        if self.repeat_at.is_some() || !is_right {
-            return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
-        }
-        self.has_logged_in = true;
-        Ok(())
+        (is_right && self.repeat_at.is_none()).then(|| printable(user))
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`

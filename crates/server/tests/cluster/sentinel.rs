@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Connection, Reply};
 use crate::nodes::{Cluster, TIMEOUT};
 use crate::ports::free_port;
+use crate::replicated::{ask, connect, expect};
 
 type Fields = BTreeMap<String, String>;
 
@@ -188,6 +189,58 @@ fn idle_connections_make_room_and_the_password_is_checked() {
     assert_eq!(known.ask(&["QUIT"]).unwrap(), Reply::Text("OK".into()));
     known.reply().unwrap_err();
     assert_eq!(watched.cluster.stop(0), Some(0));
+}
+
+#[test]
+fn a_user_with_the_permission_hands_the_leadership_over() {
+    const FAILOVER: &str = "SENTINEL FAILOVER mymaster";
+    let watched = Watched::start(3, &[]);
+    let hand_over = |client: &mut Connection| {
+        let old = watched.await_leader(&[0, 1, 2]);
+        expect(client, &[(FAILOVER, "OK")]);
+        await_that("another node leads", || watched.await_leader(&[0, 1, 2]) != old);
+    };
+    let pin = format!("CLUSTER TRANSFER ALL {}", watched.cluster.id(0));
+    expect(&mut connect(&watched.cluster, 0), &[(&pin, "OK")]);
+    await_that("the pinned node leads", || watched.await_leader(&[0, 1, 2]) == 0);
+    hand_over(&mut watched.connect(0));
+    let mut admin = connect(&watched.cluster, 0);
+    for line in [
+        "ACL SETUSER operator on >right +cluster|transfer",
+        "ACL SETUSER application on >right ~* +@all -@admin",
+        "CONFIG SET requirepass secret",
+    ] {
+        expect(&mut admin, &[(line, "OK")]);
+    }
+    for login in ["PING", "AUTH operator wrong", "AUTH application right"] {
+        let mut client = watched.connect(1);
+        ask(&mut client, login);
+        assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"), "{login}");
+    }
+    expect(&mut admin, &[("CONFIG SET sentinel-password look", "OK")]);
+    let mut client = watched.connect(2);
+    assert!(ask(&mut client, "AUTH application right").starts_with("WRONGPASS"));
+    expect(&mut client, &[("AUTH look", "OK")]);
+    assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"));
+    expect(&mut client, &[("AUTH operator right", "OK")]);
+    expect(&mut admin, &[("ACL SETUSER operator off", "OK")]);
+    assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"));
+    expect(
+        &mut admin,
+        &[("ACL SETUSER operator on", "OK"), ("CONFIG SET sentinel-password ", "OK")],
+    );
+    assert_ne!(watched.await_leader(&[0, 1, 2]), 0, "the pin is released");
+    let mut client = watched.connect(1);
+    expect(&mut client, &[("AUTH operator right", "OK")]);
+    hand_over(&mut client);
+}
+
+#[test]
+fn a_lone_node_refuses_a_failover() {
+    let watched = Watched::start(1, &[]);
+    watched.await_leader(&[0]);
+    let reply = ask(&mut watched.connect(0), "SENTINEL FAILOVER mymaster");
+    assert!(reply.starts_with("NOGOODSLAVE"), "{reply}");
 }
 
 #[test]
