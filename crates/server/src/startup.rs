@@ -89,6 +89,7 @@ impl Running {
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);
         self.server.begin_closing();
+        drain::recall_forwarded(&self.server);
         for worker in self.server.workers() {
             worker.send(Message::Stop);
         }
@@ -106,6 +107,7 @@ impl Running {
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
+            drain::await_last_replies(&self.server);
             node.stop();
         }
         if let Err(error) = self.server.store.checkpoint() {

@@ -24,6 +24,9 @@ use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
 const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
+/// The same while this node has its lease: the writes are only slow, and a transfer would leave
+/// their outcome unknown.
+const SETTLE_TIMEOUT_WITH_LEASE: Timeout = Timeout::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a node that stops may take to transfer all its leaderships.
 const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
@@ -91,8 +94,9 @@ pub(crate) async fn transfer_leadership(
     // Checked again: waiting may have taken a second.
     fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
     let _closed = ClosedShard::new(Arc::clone(&member.context.shards), shard);
-    let deadline = Instant::now() + member.timing().of(SETTLE_TIMEOUT);
-    while !member.context.host.is_quiet(shard) && Instant::now() < deadline {
+    let (begun, local) = (Instant::now(), member.context.shards.of(shard));
+    let timeout = || local.lease().map_or(SETTLE_TIMEOUT, |_| SETTLE_TIMEOUT_WITH_LEASE);
+    while !member.context.host.is_quiet(shard) && begun.elapsed() < member.timing().of(timeout()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let transferred = group.transfer(to).await;

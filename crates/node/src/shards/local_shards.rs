@@ -36,7 +36,8 @@ pub enum Authority {
 #[derive(Debug, Default)]
 pub struct LocalShard {
     group: RwLock<Option<Group>>,
-    closed: AtomicBool,
+    /// Number of transfers and splits for which writes wait.
+    closed: AtomicU64,
     barred: AtomicBool,
     fresh: RwLock<Option<Fresh>>,
     /// The term in which this node has taken over the shard (`clock/time_marks.rs`).
@@ -82,6 +83,15 @@ impl LocalShard {
                 Authority::Elsewhere(leader.node)
             }
             _ => Authority::Unsure,
+        }
+    }
+
+    /// Whether this node's leadership in `term` has certainly ended.
+    pub fn has_lost(&self, term: aryavarth::Term) -> bool {
+        match self.authority() {
+            Authority::Leads(lease) => lease.term != term,
+            Authority::Unsure => false,
+            Authority::Elsewhere(_) | Authority::Absent => true,
         }
     }
 
@@ -161,16 +171,16 @@ impl LocalShard {
     /// Whether new writes must wait.
     #[inline]
     pub fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
+        self.closed.load(Ordering::Acquire) > 0
     }
 
     /// Makes new writes wait until [`open`](LocalShard::open).
     pub fn close(&self) {
-        self.closed.store(true, Ordering::Release);
+        self.closed.fetch_add(1, Ordering::Release);
     }
 
     pub fn open(&self) {
-        self.closed.store(false, Ordering::Release);
+        self.closed.fetch_sub(1, Ordering::Release);
     }
 
     /// Whether nothing may be answered or proposed.

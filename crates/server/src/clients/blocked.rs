@@ -35,4 +35,6 @@ pub enum UnblockReply {
     Error,
     /// The server has become a replica, or replaces its data.
     StateChanged,
+    /// This node stops, or the one that has forwarded the command.
+    Stopping,
 }

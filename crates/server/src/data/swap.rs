@@ -63,13 +63,13 @@ fn swap_keys(
         }
     }
     check_size(&batch)?;
-    if batch.is_empty() {
-        return Ok(());
-    }
     let mut state = queue.lock();
     // Another leader may have written since the scan began.
     if led_in(&mut state) != Some(term) {
         return Err(LOST);
+    }
+    if batch.is_empty() {
+        return Ok(());
     }
     server.feed.described_as(std::slice::from_ref(description), || {
         let notes =

@@ -3,9 +3,8 @@
 
 use super::evaluate::Wait;
 use super::route::{Route, RoutedRequest, wait};
-use crate::cluster::Authority;
 use crate::config::Reads;
-use crate::error::{CommandError, LOST};
+use crate::error::LOST;
 use crate::server::Server;
 use crate::server::jobs::Job;
 use crate::session::Session;
@@ -67,16 +66,13 @@ impl RoutedRequest<'_, '_> {
     }
 }
 
-/// Wraps a job so that its reply is sent only if this node still leads when the job ends.
-pub(crate) fn still_leading(needed: NeededLeadership, writes: bool, job: Job) -> Job {
+/// Wraps a job that only reads, so that its reply is sent only if this node still leads at its end.
+/// A job that writes checks that before it proposes: a commit stands, whichever node leads later.
+pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
     let NeededLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {
         job(server, reply)?;
-        match leads(server, leading) {
-            true => Ok(()),
-            false if writes => Err(UNDECIDED),
-            false => Err(LOST),
-        }
+        if leads(server, leading) { Ok(()) } else { Err(LOST) }
     })
 }
 
@@ -96,13 +92,8 @@ pub(crate) fn has_lost_keys(server: &Server, needed: NeededLeadership) -> bool {
     let (NeededLeadership::Of(leading), Some(cluster)) = (needed, &server.cluster) else {
         return false;
     };
-    let has_moved = match cluster.shards.of(leading.shard).authority() {
-        Authority::Leads(lease) => lease.term != leading.term,
-        // This node may still lead.
-        Authority::Unsure => false,
-        Authority::Elsewhere(_) | Authority::Absent => true,
-    };
-    has_moved || cluster.shards.slots().splits() != leading.splits
+    cluster.shards.of(leading.shard).has_lost(leading.term)
+        || cluster.shards.slots().splits() != leading.splits
 }
 
 /// As `wait`, for a command that was evaluated and has changed nothing.
@@ -112,7 +103,3 @@ fn again(server: &Server, session: &mut Session) -> Confirmed {
         _ => Confirmed::No,
     }
 }
-
-const UNDECIDED: CommandError = CommandError::text(
-    "UNKNOWN Outcome unknown: the leadership of the shard changed meanwhile; read before doing it again",
-);

@@ -430,12 +430,11 @@ impl Turn<'_> {
             }
             After::Task => Flow::Blocked(Wait::Job),
             After::Job(job) => {
-                let writes = spec.may_write() || kind == Some(Kind::Write);
-                let job = still_leading(needed, writes, job);
+                let writes = spec.may_write() || has_script || kind == Some(Kind::Write);
                 let unfinished = self.unfinished(session, spec, args, outcome, kind);
                 let job = match writes {
                     true => self.server.jobs.writer(job),
-                    false => job,
+                    false => still_leading(needed, job),
                 };
                 if spec.is_script() || has_script {
                     self.server.jobs.run_script(self.server, self.worker, session, job, unfinished);

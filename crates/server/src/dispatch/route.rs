@@ -271,9 +271,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 if self.spec.needs_lock() {
                     let queue_id = QueueId::of(shard);
-                    if local.is_closed()
-                        || self.turn.queue(queue_id).lead(lease.term) == Readiness::Pending
-                    {
+                    // Locked first, so that a transfer cannot find the queue quiet before this write.
+                    let state = self.turn.queue(queue_id);
+                    if local.is_closed() || state.lead(lease.term) == Readiness::Pending {
                         self.turn.guard.release();
                         return wait(self.server, self.session);
                     }

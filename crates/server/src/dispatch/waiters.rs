@@ -122,6 +122,11 @@ impl Turn<'_> {
         if self.queue(queue_id).locks().cover_all() {
             return;
         }
+        // A handover would leave the outcome of a pop unknown. If it fails, the next tick serves.
+        if self.server.cluster.as_ref().is_some_and(|it| it.shards.of(queue_id.shard()).is_closed())
+        {
+            return;
+        }
         // The current command may read a follower of another shard. The waiting ones write here, so
         // they must see uncommitted effects.
         let source = std::mem::replace(&mut self.source, Source::Single);

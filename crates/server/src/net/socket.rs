@@ -118,6 +118,18 @@ impl Socket {
         }
     }
 
+    /// Whether the operating system has accepted bytes that it has not sent yet. Only Linux says so.
+    pub fn has_unsent_bytes(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        if matches!(self, Socket::Tcp(_) | Socket::Tls(_)) {
+            let mut bytes: libc::c_int = 0;
+            // SAFETY: this request writes one `c_int`, and the pointer is valid for that.
+            unsafe { libc::ioctl(self.fd(), libc::SIOCOUTQNSD as _, &raw mut bytes) };
+            return bytes > 0;
+        }
+        false
+    }
+
     /// Whether another node has forwarded the requests, and waits for no replies any more.
     pub fn is_abandoned(&self) -> bool {
         matches!(self, Socket::PeerRequests(peer_requests) if peer_requests.is_abandoned())

@@ -161,6 +161,11 @@ impl Link {
         state.tunnels.values().filter_map(|tunnel| tunnel.owner).collect()
     }
 
+    /// Whether the other node may still write to one of the tunnels.
+    pub fn expects_bytes(&self) -> bool {
+        self.state.lock().tunnels.values().any(|tunnel| tunnel.other_end == OtherEnd::Open)
+    }
+
     pub fn is_closed(&self) -> bool {
         self.state.lock().is_closed
     }

@@ -41,6 +41,8 @@ pub(crate) struct Detached {
     /// The term in which this node leads the shard.
     pub term: Term,
     source: Source,
+    /// The number of splits of shards when the commands began.
+    splits: u32,
     client: Arc<Client>,
     login: Login,
     sender: Sender,
@@ -74,6 +76,7 @@ impl Detached {
             queue_id: cx.queue_id,
             term: cx.queue().term(),
             source: cx.turn.source,
+            splits: cx.server().cluster.as_ref().map_or(0, |it| it.shards.slots().splits()),
             client: Arc::clone(&cx.session.client),
             login: cx.session.login.clone(),
             sender: cx.session.sender,
@@ -142,6 +145,16 @@ impl Detached {
         (outcome, Effects { ahead: log.take(), batch, notes, messages, _memory })
     }
 
+    /// Fails if the commands began on the leader, and another leader may have written their keys.
+    pub fn confirm(&self, server: &Server) -> CommandResult {
+        let (Source::Leader(term), Some(cluster)) = (self.source, &server.cluster) else {
+            return Ok(());
+        };
+        let leads =
+            cluster.shards.of(self.queue_id.shard()).lease().is_some_and(|it| it.term == term);
+        if leads && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
+    }
+
     /// Proposes effects, if there are any. `keys` are those that the caller has locked.
     ///
     /// # Errors
@@ -158,6 +171,7 @@ impl Detached {
         if server.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
             return Err(LOST);
         }
+        self.confirm(server)?;
         if batch.is_empty() {
             return Ok(None);
         }

@@ -88,6 +88,9 @@ impl LongCommand {
             evaluated = self.evaluate(server, reply);
         }
         let (job, effects) = (evaluated.0?, evaluated.1);
+        if lock.is_none() {
+            self.detached.confirm(server)?;
+        }
         if let Some(lock) = lock
             && let Some(batch) = self.write(server, lock, effects)?
         {

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Server, peer_replies};
+use crate::clients::{Origin, UnblockReply};
 use crate::cluster::{
     CLIENT_REQUESTS, Member, NodeError, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
 };
@@ -93,6 +94,7 @@ async fn forward_within(
                     None if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
                     None => {}
                 },
+                Answer::Retry(_) if server.is_closing() => return PeerReplies::unread().bytes,
                 Answer::Retry(why) => hint = named(&member, &why),
                 Answer::Missing if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
                 Answer::Missing | Answer::NotReached => {}
@@ -116,6 +118,14 @@ pub(crate) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -
         skipped: 0,
     };
     member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
+}
+
+/// Asks a node to end the waits of the commands that this node has forwarded. Each gets its reply,
+/// whereas a dropped request could lose an element that was just popped.
+pub(super) async fn recall_waiting(member: &Member, node: NodeId) {
+    // The caller repeats it.
+    let _ =
+        member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
 }
 
 /// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
@@ -162,6 +172,8 @@ fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
 
 const HAS_USER: u8 = 1;
 const HAS_DATABASE: u8 = 2;
+/// The body for [`recall_waiting`]: a protocol, a flag of its own, and no requests.
+const RECALL: &[u8] = &[2, 8];
 
 #[derive(Debug, PartialEq, Eq)]
 struct Received<'b> {
@@ -277,6 +289,14 @@ fn named(member: &Member, replies: &str) -> Option<NodeId> {
 /// Executes requests that another node forwarded, on the least busy worker. Returns nothing if that
 /// was interrupted.
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
+    if body == RECALL {
+        for client in server.clients.all() {
+            if matches!(client.origin, Origin::Node(node) if node == from) {
+                server.unblock(&client, UnblockReply::Stopping);
+            }
+        }
+        return Bytes::new();
+    }
     let Some(received) = decode(body) else { return Bytes::new() };
     let Received { protocol, database, user, requests, understands_retry } = received;
     let selected = if user.is_none() { database.unstaged() } else { database };

@@ -42,6 +42,8 @@ const ISOLATED_AFTER: Timeout = Timeout::from_secs(1);
 pub(crate) struct Replicated {
     pub leadership: Arc<Leadership>,
     pub to_leader: ToLeader,
+    /// Each open link from a follower has a clone.
+    links: Arc<()>,
 }
 
 /// Which node leads the first shard, as far as this one knows.
@@ -66,7 +68,13 @@ impl Replicated {
         Replicated {
             leadership: Arc::new(Leadership::new(cluster)),
             to_leader: ToLeader::default(),
+            links: Arc::default(),
         }
+    }
+
+    /// Whether a follower still has a link to this node.
+    pub fn has_followers(&self) -> bool {
+        Arc::strong_count(&self.links) > 1
     }
 
     /// Number of nodes that vote on writes, besides the leader.

@@ -25,6 +25,10 @@ impl Connections {
                 self.slab[token].leave_leader();
                 self.list(token);
             }
+            // No event reports that a socket has sent its last bytes.
+            if self.slab[token].is_finished() {
+                self.list(token);
+            }
             self.slab[token].output.shrink_if_idle();
             self.slab[token].shrink_decoder();
             self.update_memory(token);
@@ -47,9 +51,7 @@ impl Connections {
                 && connection.blocked_on != BlockedOn::Output
                 && connection.client().idle() >= patience;
             let killed = connection.client().killed.load(Ordering::Relaxed);
-            let stuck = self.stopping.is_some_and(|since| {
-                connection.is_finished() || now.saturating_sub(since) >= GRACE
-            });
+            let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much
                 && !connection.ended
             {

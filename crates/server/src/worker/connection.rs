@@ -452,11 +452,18 @@ impl Connection {
         self.end_reason.get_or_insert("leader deposed");
     }
 
+    /// Whether closing the socket could lose replies: if a further request arrives, the operating
+    /// system resets the connection, and discards the bytes that it has not sent.
+    pub fn must_linger(&self) -> bool {
+        !self.peer_closed && !self.is_unknown() && self.socket.has_unsent_bytes()
+    }
+
     /// Whether all replies were sent and no more requests will follow.
     pub fn is_finished(&self) -> bool {
         let all_answered =
             self.half_closed && self.blocked_on == BlockedOn::Nothing && !self.listed;
-        let is_awaited = matches!(self.blocked_on, BlockedOn::Job | BlockedOn::Keys(_));
+        let is_awaited =
+            matches!(self.blocked_on, BlockedOn::Job | BlockedOn::Keys(_) | BlockedOn::Leader);
         let closes = self.session.closing && !is_awaited;
         (closes || all_answered)
             && self.session.transfer.is_none()

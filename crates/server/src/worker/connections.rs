@@ -158,7 +158,9 @@ impl Connections {
             self.list(token);
         }
         let connection = &mut self.slab[token];
-        let finished = connection.is_finished();
+        // A node closes the connections of busy clients at each handover.
+        let finished = connection.is_finished()
+            && !(self.server.cluster.is_some() && connection.must_linger());
         if finished {
             connection.socket.finish(connection.output.may_retry());
         }

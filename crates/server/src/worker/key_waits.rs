@@ -20,6 +20,7 @@ use crate::write_path::QueueId;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or replaces its data";
+const STOPPING: &str = "TRYAGAIN The node is stopping; nothing was written";
 
 impl Worker {
     /// Answers the clients whose time has passed, or runs their commands again, for about a [`STEP`].
@@ -43,13 +44,15 @@ impl Worker {
         }
     }
 
-    /// Ends the waits of consumers whose stream has expired.
+    /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
     pub(super) fn check_awaited_streams(&mut self) {
         let (server, now) = (Arc::clone(&self.server), self.server.store.now());
         for queue_id in server.write_queues.queue_ids() {
             // A busy queue is checked next time.
             let state = server.write_queues.of(queue_id).try_lock();
-            if state.is_some_and(|mut state| state.waiters().touch_expired(now)) {
+            if state.is_some_and(|mut state| {
+                state.waiters().touch_expired(now) || state.waiters().has_written()
+            }) {
                 self.serve_waiters(queue_id);
             }
         }
@@ -61,6 +64,10 @@ impl Worker {
         match reply {
             UnblockReply::Timeout => self.answer_key_wait(token, |reply| reply.null_array()),
             UnblockReply::Error => self.answer_key_wait(token, |reply| reply.error(UNBLOCKED)),
+            UnblockReply::Stopping => {
+                self.connections.slab[token].output.note_retry();
+                self.answer_key_wait(token, |reply| reply.error(STOPPING));
+            }
             UnblockReply::StateChanged => {
                 self.answer_key_wait(token, |reply| reply.error(STATE_CHANGED))
             }

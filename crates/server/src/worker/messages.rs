@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{STEP, Worker};
-use crate::clients::Origin;
+use crate::clients::{Origin, UnblockReply};
 use crate::clock;
 use crate::error::WRONG_LENGTH;
 use crate::net::handle::{JobDone, Message};
@@ -115,6 +115,10 @@ impl Worker {
         self.acceptor.stop(self.connections.poll.registry());
         let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {
+            let client = self.connections.slab[token].client();
+            if self.server.is_sharded() && client.blocked.end() {
+                self.unblock(client.id, UnblockReply::Stopping);
+            }
             // Requests of other nodes end by themselves, with an answer.
             if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
                 self.connections.slab[token].stop_waiting();

@@ -23,6 +23,7 @@ mod corrupt_disks;
 mod following;
 mod full_and_slow_disks;
 mod growth;
+mod handovers;
 mod killed_and_frozen_nodes;
 mod large_entries;
 mod lasting_faults;

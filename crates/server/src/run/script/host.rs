@@ -199,6 +199,16 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         Err(CommandError::because(format!("ACL failure in script: {why}")))
     }
 
+    /// Whether the script began on a leader that has a successor now. It cannot commit then.
+    fn is_deposed(&self) -> bool {
+        let (Source::Leader(term), Some(cluster)) =
+            (self.cx.turn.source, &self.cx.server().cluster)
+        else {
+            return false;
+        };
+        cluster.shards.of(self.cx.queue_id.shard()).has_lost(term)
+    }
+
     /// Whether a command may write a locked key.
     fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
         let locks = self.cx.queue().locks();
@@ -313,8 +323,10 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn check_time(&mut self) -> Verdict {
         let took = |since: Duration| clock::monotonic().saturating_sub(since);
-        // Nothing is written before the end, so a shutdown need not wait for it.
-        let must_end = |running: &Running| running.is_killed() || self.cx.turn.server.is_closing();
+        // Nothing is written before the end, so a shutdown or a handover need not wait for it.
+        let must_end = |running: &Running| {
+            running.is_killed() || self.cx.turn.server.is_closing() || self.is_deposed()
+        };
         let is_over = match &self.place {
             Place::Worker { since, .. } => took(*since) > TIME_ON_WORKER,
             Place::OwnThread(running) => must_end(running),

@@ -15,7 +15,7 @@ use aryavarth_scripting::RunError;
 use super::host::{Place, Rights, ScriptHost};
 use super::{BEFORE_KEYS, Program};
 use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
+use crate::error::{CommandError, CommandResult, LOST, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
 use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::Resolver;
 use crate::run::detached::{Detached, Effects, publish_after_commit};
@@ -62,7 +62,10 @@ impl Long {
         drop(listed);
         let outcome = outcome?;
         match outcome {
-            Err(RunError::Stopped) => return Err(running.killed().unwrap_or(ENDING)),
+            Err(RunError::Stopped) => {
+                let why = if server.is_closing() { ENDING } else { LOST };
+                return Err(running.killed().unwrap_or(why));
+            }
             Err(RunError::Raised { text, .. }) if text.starts_with(NO_MEMORY_TEXT) => {
                 return Err(CommandError::new(text));
             }

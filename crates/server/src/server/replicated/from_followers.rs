@@ -14,12 +14,15 @@ use crate::server::Server;
 /// Serves the link of a follower, and returns the messages for it. `None` unless this node leads a
 /// replicated server.
 pub(crate) fn accept_link(server: &Server, incoming: Messages) -> Option<Messages> {
-    server.replicated.as_ref()?.leadership.term()?;
+    let replicated = server.replicated.as_ref()?;
+    replicated.leadership.term()?;
+    let counted = Arc::clone(&replicated.links);
     let (link, workers) = (Arc::<Link>::default(), server.workers().to_vec());
     let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), server.timing());
     tasks::begin(&server.cluster.as_ref()?.runtime, async move {
         serve(&link, incoming, &workers, timing).await;
         wake(&workers, link.close());
+        drop(counted);
     });
     Some(outgoing)
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::net::tunnel::{Link, Received};
 
 /// Time without frames after which a heartbeat is sent.
-const HEARTBEAT: Duration = Duration::from_millis(500);
+const HEARTBEAT: Duration = Duration::from_millis(200);
 /// Time without a message after which a link has failed.
 pub(super) const LINK_TIMEOUT: Timeout = Timeout::from_secs(3);
 

@@ -1,0 +1,214 @@
+//! A planned handover leaves no outcome unknown: a request has an effect only if its reply says so.
+//!
+//! Each request of a client adds one item to that client's list. In the end, the list has as many
+//! items as the client has got successful replies.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread::{JoinHandle, sleep};
+use std::time::Duration;
+
+use crate::client::{Client, Connection, Outcome, Reply};
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::replicated::{self, ask, await_that, connect, expect, roles, shown};
+
+const FORWARDING: &[&str] = &["--routing", "forward"];
+/// Errors that say that the request had no effect.
+const REFUSALS: [&str; 6] =
+    ["TRYAGAIN", "MOVED", "CLUSTERDOWN", "MASTERDOWN", "LOADING", "EXECABORT"];
+/// It has a string that is too long for a worker.
+const LONG_PUSH: &str = "string.rep('x', 1100000) return redis.call('RPUSH', KEYS[1], 'item')";
+const LONG_READ: &str = "string.rep('x', 1100000) return redis.status_reply('read')";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Pipeline,
+    LongScript,
+    LongTransaction,
+    Blocked,
+}
+
+impl Kind {
+    const ALL: [Kind; 4] = [Kind::Pipeline, Kind::LongScript, Kind::LongTransaction, Kind::Blocked];
+
+    fn requests(self, list: &str) -> Vec<Vec<&str>> {
+        let script = |text| vec!["EVAL", text, "1", list];
+        match self {
+            Kind::Pipeline => {
+                let feed = "redis.call('RPUSH', KEYS[1], 'item') return redis.status_reply('fed')";
+                let feed = vec!["EVAL", feed, "1", "{a}jobs"];
+                [vec![vec!["RPUSH", list, "item"]; 20], vec![feed]].concat()
+            }
+            Kind::LongScript => vec![script(LONG_READ), script(LONG_PUSH)],
+            Kind::LongTransaction => vec![vec!["MULTI"], script(LONG_PUSH), vec!["EXEC"]],
+            Kind::Blocked => vec![vec!["BLMOVE", "{a}jobs", list, "LEFT", "RIGHT", "1"]],
+        }
+    }
+}
+
+/// A client that stays with one node.
+struct Writer {
+    kind: Kind,
+    address: String,
+    list: String,
+    acknowledged: AtomicU64,
+    stops: AtomicBool,
+}
+
+impl Writer {
+    /// Returns when the connection ends, or the client stops.
+    fn converse(&self, surprises: &mut Vec<String>) -> std::io::Result<()> {
+        let mut connection = Connection::open(&self.address)?.patient(TIMEOUT)?;
+        let requests = self.kind.requests(&self.list);
+        while !self.stops.load(SeqCst) {
+            connection.send_all(&requests)?;
+            for _ in &requests {
+                match connection.reply()? {
+                    Reply::Error(error) if REFUSALS.iter().any(|it| error.starts_with(it)) => {}
+                    Reply::Error(error) => surprises.push(error),
+                    Reply::Text(_) | Reply::None => {}
+                    _ => _ = self.acknowledged.fetch_add(1, SeqCst),
+                }
+            }
+            sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    fn run(&self) -> Vec<String> {
+        let mut surprises = Vec::new();
+        while self.converse(&mut surprises).is_err() && !self.stops.load(SeqCst) {
+            sleep(Duration::from_millis(20));
+        }
+        surprises
+    }
+}
+
+/// A client of each kind at each node.
+struct Writers(Vec<(Arc<Writer>, JoinHandle<Vec<String>>)>);
+
+impl Writers {
+    fn start(cluster: &Cluster) -> Writers {
+        let start = |kind, address: &str| {
+            let (address, list) = (address.to_owned(), format!("{{a}}{kind:?}@{address}"));
+            let (acknowledged, stops) = Default::default();
+            let writer = Arc::new(Writer { kind, address, list, acknowledged, stops });
+            (Arc::clone(&writer), std::thread::spawn(move || writer.run()))
+        };
+        let at_node = |node| Kind::ALL.map(|kind| start(kind, cluster.address(node)));
+        Writers((0..3).flat_map(at_node).collect())
+    }
+
+    fn await_progress(&self) {
+        for (writer, _) in &self.0 {
+            let before = writer.acknowledged.load(SeqCst);
+            await_that(&writer.list, || writer.acknowledged.load(SeqCst) > before);
+        }
+    }
+
+    fn check(mut self, cluster: &Cluster) {
+        self.0.iter().for_each(|(writer, _)| writer.stops.store(true, SeqCst));
+        for (writer, thread) in self.0.drain(..) {
+            assert_eq!(thread.join().unwrap(), [""; 0], "{}", writer.list);
+            let length = Client::new(cluster.addresses()).ask(&["LLEN", &writer.list]);
+            let Outcome::Answered(length) = length else { panic!("{length:?}") };
+            assert_eq!(length.value(), Some(writer.acknowledged.load(SeqCst)), "{}", writer.list);
+        }
+    }
+}
+
+impl Drop for Writers {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(writer, _)| writer.stops.store(true, SeqCst));
+    }
+}
+
+fn transfer(cluster: &Cluster, to: usize) {
+    let order = format!("CLUSTER TRANSFER ALL {}", cluster.id(to));
+    await_that(&order, || ask(&mut connect(cluster, to), &order) == "OK");
+}
+
+/// Restarts each node as the leader, and as a follower.
+fn restart_all(mut cluster: Cluster) {
+    let writers = Writers::start(&cluster);
+    for (leader, stopped) in [(0, 0), (1, 1), (2, 2), (1, 0), (2, 1), (0, 2)] {
+        transfer(&cluster, leader);
+        writers.await_progress();
+        assert_eq!(cluster.stop(stopped), Some(0));
+        cluster.run(stopped);
+        cluster.await_whole();
+        writers.await_progress();
+    }
+    writers.check(&cluster);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
+    restart_all(replicated::start());
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
+    restart_all(Cluster::plan(3, 2).with(FORWARDING).begun());
+}
+
+#[test]
+fn running_scripts_are_refused_also_through_a_follower() {
+    let cluster = replicated::start();
+    let [leader, follower, next] = roles(&cluster);
+    let endless = vec!["EVAL", "redis.call('INCR', 'n') while true do end", "1", "n"];
+    let mut client = connect(&cluster, follower);
+    client.send(&endless).unwrap();
+    let runs = |node| ask(&mut connect(&cluster, node), "FUNCTION STATS").contains("duration_ms");
+    await_that("no script runs", || runs(leader));
+    transfer(&cluster, next);
+    assert_refused(&mut client);
+
+    let mut client = connect(&cluster, follower);
+    expect(&mut client, &[("MULTI", "OK"), ("INCR n", "QUEUED")]);
+    client.ask(&endless).unwrap();
+    client.send(&["EXEC"]).unwrap();
+    await_that("no script runs", || runs(next));
+    cluster.signal(next, "-TERM");
+    assert_refused(&mut client);
+    expect(&mut connect(&cluster, follower), &[("GET n", "nil")]);
+}
+
+#[test]
+fn a_node_that_stops_answers_the_blocked_commands_that_it_has_forwarded() {
+    let mut cluster = Cluster::plan(3, 1).with(FORWARDING).begun();
+    transfer(&cluster, 0);
+    let (mut blocked, mut other) = (connect(&cluster, 1), connect(&cluster, 0));
+    blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
+    await_that("no client waits", || ask(&mut other, "INFO clients").contains("blocked_clients:1"));
+    assert_eq!(cluster.stop(1), Some(0));
+    assert_refused(&mut blocked);
+    expect(&mut other, &[("RPUSH jobs a", "1"), ("LLEN jobs", "1")]);
+}
+
+#[test]
+fn a_slow_reader_gets_all_replies_of_the_old_leader() {
+    let cluster = replicated::start();
+    let [leader, _, next] = roles(&cluster);
+    let (mut slow, mut other) = (connect(&cluster, leader), connect(&cluster, leader));
+    expect(&mut slow, &[("SETRANGE long 999999 x", "1000000")]);
+    slow.send_all(&[vec!["GET", "long"], vec!["INCR", "n"]]).unwrap();
+    await_that("no write", || ask(&mut other, "GET n") == "1");
+    transfer(&cluster, next);
+    other.reply().unwrap_err();
+    sleep(Duration::from_millis(300));
+    // A closed socket would answer this by a reset, and discard its unsent bytes.
+    slow.send(&["PING"]).unwrap();
+    slow.reply().unwrap();
+    assert_eq!(slow.reply().unwrap(), Reply::Number(1));
+    slow.reply().unwrap_err();
+}
+
+#[track_caller]
+fn assert_refused(client: &mut Connection) {
+    let reply = shown(&client.reply().unwrap());
+    assert!(reply.starts_with("TRYAGAIN"), "{reply}");
+}
