@@ -10,6 +10,8 @@
 //!
 //! Each key is checked separately, since a history is linearizable if that of each key is. A call
 //! without a reply may take effect at any time after it was sent, or never.
+//!
+//! [`transactions`] checks transactions over several keys.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
@@ -17,6 +19,7 @@ mod call;
 mod search;
 #[cfg(test)]
 mod tests;
+pub mod transactions;
 mod unknown;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,120 @@
+//! Which transaction must precede which, and the search for a cycle in that order.
+//!
+//! ```text
+//!  a ─▶ reply 1 ─▶ reply 2 ─▶ reply 3       Each reply is a node, so the order in time needs
+//!           b ───────┘  └─▶ c               three edges for a transaction, not one for each pair.
+//! ```
+
+use std::collections::VecDeque;
+
+use super::{Found, Kind, Outcome, Transaction};
+
+/// Why one transaction precedes another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dependency {
+    /// The second has appended behind the first.
+    WriteWrite,
+    /// The second has read an append of the first.
+    WriteRead,
+    /// The first has missed an append of the second.
+    ReadWrite,
+    /// The first was answered before the second began.
+    RealTime,
+}
+
+pub struct Graph {
+    /// The successors of each transaction, and then those of each reply.
+    edges: Vec<Vec<(usize, Dependency)>>,
+    transactions: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visit {
+    New,
+    OnPath,
+    Done,
+}
+
+impl Graph {
+    pub fn of_times<Key>(history: &[Transaction<Key>]) -> Graph {
+        let reply = |(place, it): (usize, &Transaction<Key>)| match it.outcome {
+            Outcome::Committed(time) => Some((time, place)),
+            Outcome::Aborted | Outcome::Unknown => None,
+        };
+        let mut replies: Vec<_> = history.iter().enumerate().filter_map(reply).collect();
+        replies.sort_unstable();
+        // The first node after the transactions stands for the time before all replies.
+        let start = history.len();
+        let edges = vec![Vec::new(); start + 1 + replies.len()];
+        let mut graph = Graph { edges, transactions: start };
+        for (node, (_, place)) in (start + 1..).zip(&replies) {
+            graph.add(*place, &[node], Dependency::RealTime);
+            graph.add(node - 1, &[node], Dependency::RealTime);
+        }
+        for (place, transaction) in history.iter().enumerate() {
+            let earlier = replies.partition_point(|(time, _)| *time < transaction.begun);
+            graph.add(start + earlier, &[place], Dependency::RealTime);
+        }
+        graph
+    }
+
+    pub fn add(&mut self, from: usize, to: &[usize], why: Dependency) {
+        self.edges[from].extend(to.iter().filter(|to| **to != from).map(|to| (*to, why)));
+    }
+
+    /// Fails with a cycle that needs the fewest kinds of dependencies.
+    pub fn check(&self) -> Result<(), Found> {
+        for (most, kind) in [
+            (Dependency::WriteWrite, Kind::WriteCycle),
+            (Dependency::WriteRead, Kind::ReadCycle),
+            (Dependency::ReadWrite, Kind::AntiDependencyCycle),
+            (Dependency::RealTime, Kind::RealTimeCycle),
+        ] {
+            if let Some(node) = self.node_in_cycle(most) {
+                return Err((kind, self.shortest_cycle(node, most)));
+            }
+        }
+        Ok(())
+    }
+
+    fn successors(&self, node: usize, most: Dependency) -> impl Iterator<Item = usize> {
+        self.edges[node].iter().filter(move |(_, why)| *why <= most).map(|(to, _)| *to)
+    }
+
+    /// A depth-first search. It has no recursion, as a path can be as long as the history.
+    fn node_in_cycle(&self, most: Dependency) -> Option<usize> {
+        let mut visits = vec![Visit::New; self.edges.len()];
+        for root in 0..self.transactions {
+            let mut path = vec![(root, self.successors(root, most))];
+            while let Some((node, successors)) = path.last_mut() {
+                visits[*node] = Visit::OnPath;
+                match successors.find(|next| visits[*next] != Visit::Done) {
+                    Some(next) if visits[next] == Visit::OnPath => return Some(next),
+                    Some(next) => path.push((next, self.successors(next, most))),
+                    None => {
+                        visits[*node] = Visit::Done;
+                        path.pop();
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// The transactions on the shortest cycle through `start`.
+    fn shortest_cycle(&self, start: usize, most: Dependency) -> Vec<usize> {
+        let (mut previous, mut queue) = (vec![None; self.edges.len()], VecDeque::from([start]));
+        while let Some(node) = queue.pop_front() {
+            for next in self.successors(node, most) {
+                if previous[next].is_none() {
+                    previous[next] = Some(node);
+                    queue.push_back(next);
+                }
+            }
+        }
+        let back = std::iter::successors(previous[start].take(), |node| previous[*node]);
+        let mut cycle: Vec<usize> = back.filter(|node| *node < self.transactions).collect();
+        cycle.reverse();
+        cycle
+    }
+}

@@ -1,0 +1,83 @@
+//! The appends and reads of one list, and the order of transactions that follows from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::graph::{Dependency, Graph};
+use super::{Found, Kind, Outcome};
+
+/// Transactions are named by their places in the history.
+#[derive(Default)]
+pub struct List<'h> {
+    /// The transaction that appends each value.
+    writers: BTreeMap<u64, usize>,
+    /// The values that each transaction appends.
+    appends: BTreeMap<usize, Vec<u64>>,
+    /// Readers with what they saw, without their own appends.
+    reads: Vec<(usize, &'h [u64])>,
+    longest: (usize, &'h [u64]),
+}
+
+impl<'h> List<'h> {
+    pub fn append(&mut self, writer: usize, value: u64) {
+        assert!(self.writers.insert(value, writer).is_none(), "{value} is appended twice");
+        self.appends.entry(writer).or_default().push(value);
+    }
+
+    /// Called after the reader's earlier appends, and before its later ones.
+    pub fn read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), Found> {
+        let own = self.appends.get(&reader).map_or(&[][..], Vec::as_slice);
+        let seen = values.strip_suffix(own).ok_or_else(|| (Kind::InternalRead, vec![reader]))?;
+        self.reads.push((reader, seen));
+        if seen.len() > self.longest.1.len() {
+            self.longest = (reader, seen);
+        }
+        Ok(())
+    }
+
+    /// Finds the anomalies that are no cycles. The other methods rely on that.
+    pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), Found> {
+        for &(reader, seen) in &self.reads {
+            let (mut rest, mut earlier) = (seen, BTreeSet::new());
+            while let Some(value) = rest.first() {
+                let Some(&writer) = self.writers.get(value) else {
+                    return Err((Kind::UnwrittenValue, vec![reader]));
+                };
+                let found = |kind| Err((kind, vec![writer, reader]));
+                rest = match rest.strip_prefix(self.appends[&writer].as_slice()) {
+                    _ if writer == reader => return Err((Kind::InternalRead, vec![reader])),
+                    _ if outcomes[writer] == Outcome::Aborted => return found(Kind::AbortedRead),
+                    _ if !earlier.insert(writer) => return found(Kind::DuplicateValue),
+                    None => return found(Kind::IntermediateRead),
+                    Some(rest) => rest,
+                };
+            }
+            if !self.longest.1.starts_with(seen) {
+                return Err((Kind::IncompatibleOrder, vec![self.longest.0, reader]));
+            }
+        }
+        Ok(())
+    }
+
+    /// The writer of each value of the longest read.
+    pub fn seen_writers(&self) -> Vec<usize> {
+        self.longest.1.iter().map(|value| self.writers[value]).collect()
+    }
+
+    pub fn add_dependencies(&self, outcomes: &[Outcome], graph: &mut Graph) {
+        let order = self.seen_writers();
+        let is_unseen =
+            |it: &usize| matches!(outcomes[*it], Outcome::Committed(_)) && !order.contains(it);
+        // These follow all that was read, in an unknown order.
+        let unseen: Vec<usize> = self.appends.keys().copied().filter(is_unseen).collect();
+        let writers_after = |length: usize| order.get(length..=length).unwrap_or(&unseen);
+        for (length, writer) in (1..).zip(&order) {
+            graph.add(*writer, writers_after(length), Dependency::WriteWrite);
+        }
+        for &(reader, seen) in &self.reads {
+            if let Some(last) = seen.last() {
+                graph.add(self.writers[last], &[reader], Dependency::WriteRead);
+            }
+            graph.add(reader, writers_after(seen.len()), Dependency::ReadWrite);
+        }
+    }
+}
