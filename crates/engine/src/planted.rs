@@ -22,6 +22,8 @@ pub enum Planted {
     ReadBeforeReady,
     /// Writes that were in flight in an earlier term, and failed, are still expected to be applied.
     StaleOverlay,
+    /// `WATCH` watches only its first key.
+    LaterKeysNotWatched,
     /// The last records of a snapshot are not sent.
     SnapshotWithoutTail,
     /// The whole log is purged, including entries that are not applied.
@@ -56,7 +58,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Planted; 22] = [
+    pub const ALL: [Planted; 23] = [
         Planted::AckBeforeSync,
         Planted::CommitMiscounted,
         Planted::AppliedBeforeCommitted,
@@ -64,6 +66,7 @@ impl Planted {
         Planted::LeaseOnStoppingClock,
         Planted::ReadBeforeReady,
         Planted::StaleOverlay,
+        Planted::LaterKeysNotWatched,
         Planted::SnapshotWithoutTail,
         Planted::PurgeTooEarly,
         Planted::CheckpointPanics,

@@ -59,6 +59,7 @@ fn bound(bug: Planted) -> u64 {
         Planted::AckBeforeSync | Planted::AppliedBeforeCommitted | Planted::EvictionNotLogged => 3,
         Planted::CheckpointPanics | Planted::CommitMiscounted | Planted::PurgeTooEarly => 10,
         Planted::FollowerDoesNotWait
+        | Planted::LaterKeysNotWatched
         | Planted::ReadBeforeReady
         | Planted::SnapshotWithoutTail
         | Planted::SplitKeysNotCopied
@@ -218,6 +219,15 @@ fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_evicted_key_that_returns_is_found() {
     find(Planted::EvictionNotLogged, 0);
+}
+
+/// Each key by itself stays linearizable, so only the check of transactions finds this.
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
+    let bug = Planted::LaterKeysNotWatched;
+    let found = (1..bound(bug)).find_map(|seed| run(seed, Some(bug), Events::Hashed).violation);
+    assert!(found.as_ref().is_some_and(|it| it.contains("not strictly serializable")), "{found:?}");
 }
 
 /// A panic on the simulation's own thread is a seed that failed, like any other.

@@ -32,7 +32,7 @@ use crate::session::{Session, Transaction};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandId, Spec};
 use crate::value::integer;
-use crate::write_path::{QueueGuard, State, WatchFlag};
+use crate::write_path::{QueueGuard, State, WatchFlag, planted};
 
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =
@@ -56,7 +56,9 @@ pub(crate) fn watch(
             cx.after = After::Turn;
             return Ok(());
         }
-        if cx.session.watched.contains(database, key) {
+        if cx.session.watched.contains(database, key)
+            || (number > 0 && planted::later_keys_are_not_watched())
+        {
             continue;
         }
         let flag = cx.session.watch_flag.clone();

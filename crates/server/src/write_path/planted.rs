@@ -4,6 +4,8 @@
 aryavarth_node::planted_bugs! {
     /// The effects of failed batches stay visible.
     overlay_is_stale = StaleOverlay;
+    /// `WATCH` watches only its first key.
+    later_keys_are_not_watched = LaterKeysNotWatched;
     /// `XADD` does not write the entry to a large stream.
     stream_entry_is_lost = StreamEntryLost;
     /// `XREADGROUP` does not store which entries the group has read.

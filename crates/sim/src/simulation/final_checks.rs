@@ -35,6 +35,7 @@ impl World {
             self.judge().serve_each(shard).await?;
         }
         self.collections.judge(&self.judge()).await?;
+        self.transactions.judge(&self.judge()).await?;
         self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
         self.supervisor.await_none(&mut self.cluster, cluster::LONG, Cluster::unfinished).await?;
         agree(&self.cluster).await?;

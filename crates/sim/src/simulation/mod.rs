@@ -19,6 +19,7 @@
 //! | `machine.rs`, `clients.rs` | a machine with its node; clients |
 //! | `client_protocol.rs`, `expiry.rs`, `history.rs` | requests and replies; keys that expire; what clients saw |
 //! | `collections.rs`, `queues.rs`, `streams.rs` | clients of large collections, and what must hold for them |
+//! | `transactions.rs` | clients of transactions over several keys, and their check |
 //! | `stream_history.rs` | what clients saw of streams |
 //! | `nemesis.rs`, `network_faults.rs`, `disk_corruption.rs`, `recovery.rs` | faults, and their ends |
 //! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
@@ -50,6 +51,7 @@ mod stream_history;
 mod streams;
 mod supervisor;
 mod trace;
+mod transactions;
 mod watched_store;
 mod world;
 

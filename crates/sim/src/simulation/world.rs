@@ -21,6 +21,7 @@ use super::network_faults::NetworkQuality;
 use super::operator::Operator;
 use super::supervisor::Supervisor;
 use super::trace::Events;
+use super::transactions::Transactions;
 
 /// A cluster, with its clients, its supervisor and its operator.
 pub struct World {
@@ -30,6 +31,7 @@ pub struct World {
     pub(super) history: History,
     pub(super) background_work: BackgroundWork,
     pub(super) collections: Collections,
+    pub(super) transactions: Transactions,
     /// Stops the clients.
     stop: Arc<AtomicBool>,
 }
@@ -44,6 +46,7 @@ impl World {
             history: History::default(),
             background_work: BackgroundWork::new(seed),
             collections: Collections::new(seed),
+            transactions: Transactions::new(seed),
             stop: Arc::default(),
         }
     }
@@ -111,6 +114,9 @@ impl World {
             for number in clients..clients + collections::CLIENTS {
                 sent.push(tokio::spawn(client(number, &habits, random.fork()).run()));
             }
+        }
+        for (number, random) in (sent.len() as u64..).zip(self.transactions.generators()) {
+            sent.push(tokio::spawn(self.transactions.clone().run(client(number, &habits, random))));
         }
         sent
     }

@@ -1,0 +1,227 @@
+//! Clients whose transactions read and append to several lists. They must be strictly serializable.
+//!
+//! ```text
+//!  MULTI, LRANGE a 0 -1, RPUSH b 7, EXEC
+//!  EVAL … 2 a b read 7
+//!  WATCH a, LRANGE a 0 -1 ─ later ─▶ MULTI, RPUSH b 7, EXEC
+//! ```
+//!
+//! Two seeds in five have such clients. They move on to new lists, so that reads stay short.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::disk::sim::Random;
+use aryavarth_check::Request;
+use aryavarth_check::transactions::{self, Outcome, Transaction};
+use aryavarth_replication::ShardId;
+use aryavarth_script::Reply;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::client_protocol::{
+    Command, Connection, Refused, command, in_one_transaction, refusal, tag_of,
+};
+use super::clients::{ATTEMPTS, Client, TIMEOUT};
+use super::judge::Judge;
+use super::machine::MachineId;
+
+type Step = transactions::Step<String>;
+
+const CLIENTS: usize = 3;
+/// Number of lists of a shard that are in use at a time.
+const LISTS: u64 = 3;
+/// Number of values after which a new list replaces the oldest one.
+const VALUES_OF_LIST: u64 = 40;
+/// An error does not undo a script, so it must meet a corrupt record before its first write.
+const SCRIPT: &str = "
+    for _, key in ipairs(KEYS) do redis.call('LLEN', key) end
+    local replies = {}
+    for i, key in ipairs(KEYS) do
+        replies[i] = ARGV[i] == 'read' and redis.call('LRANGE', key, 0, -1)
+            or redis.call('RPUSH', key, ARGV[i])
+    end
+    return replies";
+
+#[derive(Clone, Copy, Debug)]
+enum Form {
+    Multi,
+    Script,
+    /// The reads precede `MULTI` by this time.
+    Watched(Duration),
+}
+
+/// All transactions of a run. Clones share them.
+#[derive(Clone)]
+pub struct Transactions {
+    seed: u64,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    history: Vec<Transaction<String>>,
+    lists: BTreeMap<ShardId, BTreeSet<String>>,
+    newest_value: u64,
+}
+
+impl Transactions {
+    pub fn new(seed: u64) -> Transactions {
+        Transactions { seed, state: Arc::default() }
+    }
+
+    /// A generator for each client of this seed. Other random decisions do not depend on them.
+    pub fn generators(&self) -> Vec<Random> {
+        let mut random = Random::new(!self.seed ^ 0xE11E);
+        let clients = if matches!(self.seed % 5, 1 | 3) { CLIENTS } else { 0 };
+        (0..clients).map(|_| random.fork()).collect()
+    }
+
+    /// Sends transactions until the client is stopped.
+    pub async fn run(self, mut client: Client) {
+        let shards: Vec<ShardId> = client.habits.shards.shards().collect();
+        while !client.stop.load(Ordering::SeqCst) {
+            let (shard, mut hint) = (*client.random.pick(&shards), None);
+            for _ in 0..ATTEMPTS {
+                sleep(client.random.millis(1..=80)).await;
+                if let Some(machine) = hint.or_else(|| client.directory.any(&mut client.random)) {
+                    hint = self.attempt(&mut client, machine, shard).await;
+                }
+            }
+        }
+    }
+
+    fn new_steps(&self, client: &mut Client, shard: ShardId) -> Vec<Step> {
+        let (tag, mut state) = (tag_of(client.habits.shards, shard), self.state.lock());
+        let steps = (0..2 + client.random.below(4)).map(|_| {
+            let number = state.newest_value / VALUES_OF_LIST + client.random.below(LISTS);
+            let key = format!("{{{tag}}}list{number}");
+            if client.random.chance(550) {
+                return Step::Read(key, Vec::new());
+            }
+            state.lists.entry(shard).or_default().insert(key.clone());
+            state.newest_value += 1;
+            Step::Append(key, state.newest_value)
+        });
+        steps.collect()
+    }
+
+    /// Sends a new transaction, and records it. Returns the next machine to ask.
+    async fn attempt(
+        &self,
+        client: &mut Client,
+        machine: MachineId,
+        shard: ShardId,
+    ) -> Option<MachineId> {
+        let mut connection = client.connection(machine).ok()?;
+        let forms = [Form::Multi, Form::Script, Form::Watched(client.random.millis(0..=100))];
+        let (form, begun) = (*client.random.pick(&forms), client.trace.now());
+        let mut steps = self.new_steps(client, shard);
+        let sent = timeout(client.random.millis(TIMEOUT), send(&mut connection, form, &mut steps));
+        let answer = sent.await.unwrap_or(Err(Refused::Unknown));
+        client
+            .trace
+            .note(format_args!("c{} m{machine} {form:?} {steps:?}: {answer:?}", client.number));
+        let (outcome, next) = match answer {
+            Ok(()) => {
+                client.connections.insert(machine, connection);
+                (Outcome::Committed(client.trace.now()), Some(machine))
+            }
+            Err(Refused::Elsewhere(leader)) => (Outcome::Aborted, Some(leader)),
+            Err(Refused::NotNow) => (Outcome::Aborted, None),
+            Err(Refused::Unknown) => (Outcome::Unknown, None),
+            Err(Refused::Wrong(why)) => {
+                client.trace.violation(format_args!("wrong answer to a transaction: {why}"));
+                return None;
+            }
+        };
+        self.state.lock().history.push(Transaction { steps, begun, outcome });
+        next
+    }
+
+    /// Reads all lists after the last transaction, and checks the history.
+    pub async fn judge(&self, judge: &Judge<'_>) -> Result<(), String> {
+        let State { mut history, lists, .. } = std::mem::take(&mut *self.state.lock());
+        for (shard, keys) in lists {
+            let mut steps: Vec<_> = keys.into_iter().map(|it| Step::Read(it, Vec::new())).collect();
+            let begun = judge.cluster.trace.now();
+            let replies = judge.read_together(shard, steps.iter().map(words).collect()).await?;
+            fill(&mut steps, &replies).map_err(|why| format!("wrong lists: {why:?}"))?;
+            let outcome = Outcome::Committed(judge.cluster.trace.now());
+            history.push(Transaction { steps, begun, outcome });
+        }
+        transactions::check(&history).map_err(|anomaly| anomaly.to_string())
+    }
+}
+
+/// Runs a transaction, and fills in its reads.
+async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Result<(), Refused> {
+    let mut replies = Vec::new();
+    if let Form::Watched(pause) = form {
+        steps.sort_by_key(|step| matches!(step, Step::Append(..)));
+        let reads = steps.iter().filter(|step| matches!(step, Step::Read(..)));
+        let watch: Command =
+            [b"WATCH".to_vec()].into_iter().chain(reads.clone().map(key)).collect();
+        let mut watch = Some(watch);
+        for read in reads {
+            let commands: Vec<Command> = watch.take().into_iter().chain([words(read)]).collect();
+            replies.push(connection.decide(Request::Read, &commands).await?);
+        }
+        sleep(pause).await;
+    }
+    let commands = match form {
+        Form::Script => vec![script(steps)],
+        _ => in_one_transaction(steps[replies.len()..].iter().map(words).collect()),
+    };
+    // Any request that writes has an unknown outcome without a reply.
+    match connection.decide(Request::Remove, &commands).await? {
+        Reply::Array(more) => replies.extend(more),
+        Reply::Null if !replies.is_empty() => return Err(Refused::NotNow),
+        reply => return Err(Refused::Wrong(format!("{reply:?}"))),
+    }
+    fill(steps, &replies)
+}
+
+fn key((Step::Append(key, _) | Step::Read(key, _)): &Step) -> Vec<u8> {
+    key.clone().into_bytes()
+}
+
+fn words(step: &Step) -> Command {
+    match step {
+        Step::Append(_, value) => command(&[b"RPUSH", &key(step), value.to_string().as_bytes()]),
+        Step::Read(..) => command(&[b"LRANGE", &key(step), b"0", b"-1"]),
+    }
+}
+
+fn script(steps: &[Step]) -> Command {
+    let mut words = command(&[b"EVAL", SCRIPT.as_bytes(), steps.len().to_string().as_bytes()]);
+    words.extend(steps.iter().map(key));
+    words.extend(steps.iter().map(|step| match step {
+        Step::Append(_, value) => value.to_string().into_bytes(),
+        Step::Read(..) => b"read".to_vec(),
+    }));
+    words
+}
+
+/// Puts the values of the replies into the reads.
+fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), Refused> {
+    let wrong = || Refused::Wrong(format!("{replies:?}"));
+    let number = |item: &Reply| match item {
+        Reply::Bulk(digits) => std::str::from_utf8(digits).ok()?.parse().ok(),
+        _ => None,
+    };
+    for pair in steps.iter_mut().zip(replies) {
+        match pair {
+            (Step::Append(..), Reply::Integer(_)) => {}
+            (Step::Read(_, values), Reply::Array(items)) => {
+                *values = items.iter().map(number).collect::<Option<_>>().ok_or_else(wrong)?;
+            }
+            // A record is corrupt. The checker finds out if the transaction has written anyway.
+            (_, Reply::Error(text)) => return Err(refusal(text)),
+            _ => return Err(wrong()),
+        }
+    }
+    if steps.len() == replies.len() { Ok(()) } else { Err(wrong()) }
+}
