@@ -17,7 +17,7 @@ use crate::clock;
 /// Maximum number of effects in a batch while more commands are waiting.
 const MAX_GATHERED: usize = 8192;
 /// Maximum bytes of effects in such a batch.
-const MAX_GATHERED_BYTES: u64 = 4 << 20;
+const MAX_GATHERED_BYTES: u64 = 2 << 20;
 /// A description is in its note, in a record of the change stream, and in the batch.
 const DESCRIPTION_COPIES: u64 = 3;
 /// Bytes in flight above which a queue accepts no writes for the moment: effects stay in memory
