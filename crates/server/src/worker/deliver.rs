@@ -125,11 +125,9 @@ pub(crate) struct HeldMessages {
     pub bytes: usize,
 }
 
-impl Connections {
-    pub(super) fn release_messages(&mut self, token: usize) {
-        for content in std::mem::take(&mut self.slab[token].held_messages).contents {
-            self.append(token, |server, it| deliver_to(server, it, &content, 1));
-        }
+pub(super) fn release_messages(connections: &mut Connections, token: usize) {
+    for content in std::mem::take(&mut connections.slab[token].held_messages).contents {
+        connections.append(token, |server, it| deliver_to(server, it, &content, 1));
     }
 }
 

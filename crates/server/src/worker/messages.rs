@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::deliver::release_messages;
 use super::{STEP, Worker};
 use crate::clients::{Origin, UnblockReply};
 use crate::clock;
@@ -106,7 +107,7 @@ impl Worker {
             connection.output.replied(start, done.depends);
         }
         self.connections.resume(token);
-        self.connections.release_messages(token);
+        release_messages(&mut self.connections, token);
     }
 
     /// Accepts no more connections. Existing ones end after their last reply.
