@@ -7,8 +7,8 @@ use aryavarth::Removal;
 use super::lifecycle;
 use crate::command::definition::Command;
 use crate::command::help;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, clipped};
+use crate::data::context::{Context, Mode};
+use crate::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
 use crate::resp::{Args, Protocol, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
@@ -48,6 +48,8 @@ fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             reply.ok();
             Ok(())
         }
+        // As `SAVE`, it waits for writes, which wait for the transaction.
+        (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
         (b"help", 2) => help::show(cx, HELP, reply),
         (subcommand, _) => Err(refusal(subcommand, &args[1])),
