@@ -121,7 +121,8 @@ fn change_in_transactions(cluster: &Cluster, node: usize) {
     assert_eq!(transaction(&mut client, &lines), "[OK 1 OK [timeout 400] OK 2 [a]]");
     expect(&mut client, &[("GET old", "nil"), ("WATCH a", "OK"), ("INCR a", "3")]);
     assert_eq!(transaction(&mut client, &["ACL DELUSER ann"]), "nil");
-    assert!(transaction(&mut client, &["ACL DELUSER ann", "HELLO 2"]).contains("run 'hello'"));
+    let lines = ["CONFIG SET timeout 400", "HELLO 2"];
+    assert!(transaction(&mut client, &lines).starts_with("[OK [server redis"));
     let lines = ["SELECT 1", "CONFIG SET timeout 400", "INCR a", "UNWATCH", "SELECT 0"];
     assert_eq!(transaction(&mut client, &lines), "[OK OK 1 OK OK]");
     expect_at_each_node(cluster, "ACL USERS", "[ann default]");
