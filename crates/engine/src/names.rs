@@ -16,6 +16,8 @@ const CHECKPOINT: &str = "checkpoint";
 const RESERVE: &str = "reserve";
 /// Locked while a process has the store open. Contains the process id.
 const LOCK: &str = "lock";
+/// Suffix of the section index of a segment.
+const SECTION_INDEX_SUFFIX: &str = ".idx";
 /// Suffix of a file that is being written. It is renamed when it is complete.
 const TEMPORARY_SUFFIX: &str = ".tmp";
 /// Directory for the files of a converted KVS1 store, inside the store's directory.
@@ -29,6 +31,8 @@ pub const SEGMENT_MAGIC: [u8; 8] = *b"ARYALOG\0";
 pub const MANIFEST_MAGIC: [u8; 8] = *b"ARYAMAN\0";
 /// First bytes of a checkpoint.
 pub const CHECKPOINT_MAGIC: [u8; 8] = *b"ARYACKP\0";
+/// First bytes of a section index. The last one is its version; files of other versions are rebuilt.
+pub const SECTION_INDEX_MAGIC: [u8; 8] = *b"ARYAIDX\x01";
 /// Format version of segments, manifests and checkpoints.
 pub const FORMAT_VERSION: u32 = 1;
 /// Version of a checkpoint with several keyspaces.
@@ -120,6 +124,16 @@ impl Names {
 
     pub fn segment(&self, id: SegmentId) -> PathBuf {
         self.folder.join(format!("{:010}{}", id.0, self.layout.suffix()))
+    }
+
+    pub fn section_index(&self, id: SegmentId) -> PathBuf {
+        self.folder.join(format!("{:010}{SECTION_INDEX_SUFFIX}", id.0))
+    }
+
+    /// The segment whose section index has this name.
+    pub fn indexed_segment(&self, name: &str) -> Option<SegmentId> {
+        let id = SegmentId(name.strip_suffix(SECTION_INDEX_SUFFIX)?.parse().ok()?);
+        self.section_index(id).ends_with(name).then_some(id)
     }
 
     pub fn manifest(&self) -> PathBuf {

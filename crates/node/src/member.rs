@@ -230,6 +230,7 @@ impl Member {
             context.store.clone(),
             reserved::owner(Arc::clone(context.shards.slots())),
         )
+        .with_sections(reserved::section_of, reserved::sections(Arc::clone(context.shards.slots())))
         .with_alarm(Arc::new(move |error, by| alarm.note_met(error, by)))
         .with_observer(Arc::new(move |took, outcome| {
             measured.note(Instant::now(), took);

@@ -14,13 +14,14 @@
 use std::sync::Arc;
 
 use aryavarth::KvStore;
-use aryavarth_replication::{Owner, split};
+use aryavarth_replication::{Owner, Sections, split};
 use aryavarth_topology::reserved::{changes_head, shard_of_changes};
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Slot};
 
 pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
 
 use crate::Slots;
+use crate::shards::splitting;
 
 /// The topology, encoded by [`Topology::encode`](aryavarth_topology::Topology::encode).
 pub const TOPOLOGY: &[u8] = b"\0aryavarth\0topology";
@@ -33,9 +34,10 @@ pub fn clock_key(shard: ShardId) -> Vec<u8> {
 
 /// The group that a key belongs to: by its slot, unless the key is reserved.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
-    if !is_reserved(key) {
-        return slots.owner_of(Slot::of(key));
-    }
+    if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::of(key)) }
+}
+
+fn group_of_reserved(key: &[u8]) -> ShardId {
     if let Some(shard) = shard_of_changes(key).or_else(|| split::shard_of(key)) {
         return shard;
     }
@@ -46,6 +48,25 @@ pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
 /// As [`group_of`], for the store of a node.
 pub fn owner(slots: Arc<Slots>) -> Owner {
     Arc::new(move |key| group_of(&slots, key))
+}
+
+/// The section of a key in the store: its slot, or one for the reserved keys of each group. A change
+/// for existing keys needs a new version of the engine's section indexes.
+pub(crate) fn section_of(key: &[u8]) -> u16 {
+    if is_reserved(key) { reserved_section(group_of_reserved(key)) } else { Slot::of(key).number() }
+}
+
+fn reserved_section(group: ShardId) -> u16 {
+    Slot::COUNT.saturating_add(group.0)
+}
+
+/// The sections of each group.
+pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
+    Arc::new(move |shard, split_off| {
+        let reserved = reserved_section(shard)..=reserved_section(shard);
+        let all = splitting::slots_of(&slots, shard, split_off).into_iter().chain([reserved]);
+        all.map(|sections| *sections.start()..sections.end() + 1).collect()
+    })
 }
 
 /// Whether a shard has a change stream that consumers can continue.

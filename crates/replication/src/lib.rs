@@ -53,7 +53,7 @@ use aryavarth_topology::effects;
 
 pub use self::log::entry_log;
 
-pub use engine::{Alarm, EngineStore, FoundBy, Owner};
+pub use engine::{Alarm, EngineStore, FoundBy, Owner, Sections};
 pub use entry_log::{EntryId, EntryIndex, EntryLog, ShardId, Term};
 pub use error::{Error, Leader, Result};
 pub use network::join_request::{JoinRequest, send_join_request};

@@ -1,4 +1,5 @@
 //! The live records of ordered keyspaces, which a rewrite copies last and in the order of their keys.
+//! In a store with sections, those of all keyspaces are sorted by their section first.
 //!
 //! ```text
 //!  victim      [ m x c H x t a ]     x: stale; H: of a hashed keyspace
@@ -10,7 +11,7 @@
 //!
 //! ```text
 //!  memory   │ item │ item │ … ─▶      ◀─ … │ start │ start │     only the starts are sorted
-//!  item     │ offset u32 │ origin u8 │ key length u16 │ keyspace u16 │ key │
+//!  item     │ offset u32 │ origin u8 │ key length u16 │ section u16 │ keyspace u16 │ key │
 //! ```
 
 use memmap2::MmapMut;
@@ -30,8 +31,9 @@ const PART_OF_SEGMENT: u64 = 4;
 /// Positions of the fields of an item.
 const ORIGIN: usize = 4;
 const KEY_LENGTH: usize = 5;
-const KEYSPACE: usize = 7;
-const KEY: usize = 9;
+const SECTION: usize = 7;
+const KEYSPACE: usize = 9;
+const KEY: usize = 11;
 /// Bytes of the start of an item.
 const START: usize = 4;
 
@@ -51,17 +53,24 @@ impl Deferred {
         Deferred { memory: None, limit, items_end: 0, count: 0 }
     }
 
-    /// Whether a live record should be stored beside its neighbours.
-    pub(super) fn suits(contents: &Contents, record: &Record<'_>) -> bool {
-        record.kind == Kind::Set
-            && record.key.len() + record.value.len() <= LONGEST
-            && (contents.keyspaces.get(record.keyspace, &pin()))
-                .is_some_and(|keyspace| keyspace.kind == KeyspaceKind::Ordered)
-    }
-
-    /// Adds a record that [suits](Deferred::suits), while the memory is not full. Returns `false` if
-    /// the operating system provides no memory.
-    pub(super) fn add(&mut self, record: &Record<'_>, offset: u64, origin: Origin) -> bool {
+    /// Adds a live record, while the memory is not full. Returns `false` if the record gains nothing
+    /// from neighbours, or if the operating system provides no memory.
+    pub(super) fn add(
+        &mut self,
+        contents: &Contents,
+        record: &Record<'_>,
+        offset: u64,
+        origin: Origin,
+    ) -> bool {
+        if record.kind != Kind::Set || record.key.len() + record.value.len() > LONGEST {
+            return false;
+        }
+        let section = contents.segments.section_of.get().map(|of| of(record.key));
+        let key = match contents.keyspaces.get(record.keyspace, &pin()).map(|it| it.kind) {
+            Some(KeyspaceKind::Ordered) => record.key,
+            Some(KeyspaceKind::Hashed) if section.is_some() => &[],
+            _ => return false,
+        };
         if self.memory.is_none() {
             self.memory = MmapMut::map_anon(self.limit + KEY + LONGEST + START).ok();
         }
@@ -70,12 +79,13 @@ impl Deferred {
         let starts = memory.len() - self.count * START;
         let (items, starts) = memory.split_at_mut(starts);
         starts[..START].copy_from_slice(&(self.items_end as u32).to_le_bytes());
-        let item = &mut items[self.items_end..][..KEY + record.key.len()];
+        let item = &mut items[self.items_end..][..KEY + key.len()];
         item[..ORIGIN].copy_from_slice(&(offset as u32).to_le_bytes());
         item[ORIGIN] = u8::from(origin == Origin::Entry);
-        item[KEY_LENGTH..KEYSPACE].copy_from_slice(&(record.key.len() as u16).to_le_bytes());
+        item[KEY_LENGTH..SECTION].copy_from_slice(&(key.len() as u16).to_le_bytes());
+ item[SECTION..KEYSPACE].copy_from_slice(&section.unwrap_or(0).to_be_bytes());
         item[KEYSPACE..KEY].copy_from_slice(&record.keyspace.0.to_be_bytes());
-        item[KEY..].copy_from_slice(record.key);
+        item[KEY..].copy_from_slice(key);
         self.items_end += item.len();
         true
     }
@@ -84,7 +94,7 @@ impl Deferred {
         self.items_end + self.count * START >= self.limit
     }
 
-    /// Removes all records. Returns their offsets and origins, ordered by keyspace and key.
+    /// Removes all records. Returns their offsets and origins, ordered by section, keyspace and key.
     pub(super) fn take_sorted(&mut self) -> impl Iterator<Item = (u64, Origin)> {
         let count = std::mem::take(&mut self.count);
         self.items_end = 0;
@@ -92,7 +102,7 @@ impl Deferred {
         let (items, starts) = memory.split_at_mut(memory.len() - count * START);
         let (items, starts) = (&*items, starts.as_chunks_mut::<START>().0);
         let item = move |start: &[u8; START]| &items[u32::from_le_bytes(*start) as usize..];
-        starts.sort_unstable_by_key(|start| keyspace_and_key(item(start)));
+        starts.sort_unstable_by_key(|start| sort_key(item(start)));
         starts.iter().map(item).map(|item| {
             let origin = if item[ORIGIN] == 0 { Origin::Write } else { Origin::Entry };
             (u64::from(u32_at(item, 0)), origin)
@@ -100,7 +110,7 @@ impl Deferred {
     }
 }
 
-fn keyspace_and_key(item: &[u8]) -> &[u8] {
+fn sort_key(item: &[u8]) -> &[u8] {
     let key_length = u16::from_le_bytes([item[KEY_LENGTH], item[KEY_LENGTH + 1]]);
-    &item[KEYSPACE..KEY + usize::from(key_length)]
+    &item[SECTION..KEY + usize::from(key_length)]
 }

@@ -121,8 +121,7 @@ impl Rewrite<'_> {
                     let (from, origin) = (victim.location(offset), origins.next(&record));
                     let decision = Decision::about(compactor, &record, origin, from, floor)?;
                     let is_deferred = decision.fate == Fate::Keep
-                        && Deferred::suits(&compactor.contents, &record)
-                        && deferred.add(&record, offset, origin);
+                        && deferred.add(&compactor.contents, &record, offset, origin);
                     if !is_deferred {
                         self.copy(&record, decision)?;
                     }

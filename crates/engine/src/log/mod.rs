@@ -14,7 +14,8 @@
 //! log's [`end`], and [`commit`] makes them durable with one sync for all waiting writers.
 //! [`in_flight`] has the effects that readers do not see until then. [`read_ahead`] starts reading
 //! records before they are needed. [`keys`] compares keys for ordered indexes. [`reserve`] keeps
-//! free space for operations that must work on a full disk.
+//! free space for operations that must work on a full disk. [`sections`] knows where the records of
+//! some keys are.
 //!
 //! # Invariants
 //! - Bytes below `end` of a segment never change.
@@ -31,6 +32,7 @@ pub mod pinned;
 pub mod read_ahead;
 pub mod reserve;
 pub mod scan;
+pub mod sections;
 pub mod segment;
 pub mod segments;
 

@@ -1,7 +1,7 @@
 //! Reads the records of a segment in order. It copies large blocks instead of using the mapping: a
 //! scan reads each byte once, so a mapping would gain nothing and could fault.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
@@ -50,6 +50,8 @@ pub struct Scanner<'a> {
     end: u64,
     window: Vec<u8>,
     window_start: u64,
+    /// The end of the part that is being read.
+    part_end: u64,
     proven: u64,
     /// The sequences that records after an invalid place can have, if known.
     plausible: Option<RangeInclusive<Sequence>>,
@@ -76,6 +78,7 @@ impl<'a> Scanner<'a> {
             end,
             window: Vec::new(),
             window_start: 0,
+            part_end: 0,
             proven: 0,
             plausible: None,
             on_unreadable: OnUnreadable::Fail,
@@ -120,6 +123,11 @@ impl<'a> Scanner<'a> {
 
     pub fn seek(&mut self, offset: u64) {
         self.offset = offset;
+    }
+
+    /// Moves to a part, and reads no further ahead than to its end.
+    pub fn seek_part(&mut self, part: Range<u64>) {
+        (self.offset, self.part_end) = (part.start, part.end);
     }
 
     /// Reads the record at the current position and moves to its end.
@@ -232,7 +240,8 @@ impl<'a> Scanner<'a> {
     fn bytes(&mut self, offset: u64, length: usize) -> Result<&[u8]> {
         let have = self.window_start..self.window_start + self.window.len() as u64;
         if !(have.contains(&offset) && offset + length as u64 <= have.end) {
-            let wanted = (WINDOW.max(length) as u64).min(self.end - offset) as usize;
+            let ahead = if offset < self.part_end { self.part_end - offset } else { u64::MAX };
+            let wanted = ahead.min(WINDOW as u64).max(length as u64).min(self.end - offset) as usize;
             self.window = match self.fetch(offset, wanted) {
                 Err(error) if error.is_unreadable() => self.fetch_around(offset, wanted, error)?,
                 fetched => fetched?,
@@ -244,6 +253,14 @@ impl<'a> Scanner<'a> {
     }
 
     fn fetch(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        // A system call for each short part would be slow, and the operating system would read ahead.
+        if offset < self.part_end
+            && length < WINDOW
+            && let Ok(bytes) = self.file.read(offset, length).map(Vec::from)
+            && !self.file.has_faulted()
+        {
+            return Ok(bytes);
+        }
         let read = self.file.read_copy(offset, length);
         read.map_err(|error| self.segment.read_error(offset, error))
     }

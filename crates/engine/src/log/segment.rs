@@ -22,6 +22,7 @@ use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::fence::Fence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
+use crate::log::sections::SectionIndex;
 use crate::manifest::{Role, SegmentEntry, State};
 use crate::reclaim::{Published, pin};
 use crate::record::Salt;
@@ -41,6 +42,7 @@ pub struct Segment {
     pub capacity: u64,
     /// Until when the change stream needs the sealed segment, by the monotonic clock.
     pub kept_until: OnceLock<Duration>,
+    pub sections: SectionIndex,
     file: Published<Arc<dyn DiskFile>>,
     /// Held during a sync while the segment is open.
     syncing: Mutex<()>,
@@ -107,6 +109,7 @@ impl Segment {
             path,
             capacity,
             kept_until: OnceLock::new(),
+            sections: SectionIndex::default(),
             file: Published::new(file),
             syncing: Mutex::default(),
             end: AtomicU64::new(entry.synced),

@@ -14,7 +14,7 @@ mod slots;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use self::registry::Registry;
 use self::slots::{FreeSlots, Table};
@@ -26,6 +26,7 @@ use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::index::HashSeed;
 use crate::limits::MAX_LIVE_SEGMENTS;
 use crate::log::reserve::Reserve;
+use crate::log::sections::{self, SectionOf};
 use crate::log::segment::Segment;
 use crate::manifest::{Manifest, SegmentEntry, State};
 use crate::names::Names;
@@ -64,6 +65,8 @@ pub struct Segments {
     /// Disk space for operations that must work on a full disk.
     pub reserve: Reserve,
     pub snapshots: Snapshots,
+    /// Set if the segments get section indexes.
+    pub section_of: OnceLock<SectionOf>,
     segment_size: u64,
     table: Arc<Table>,
     /// Segments that `Deadline` records may refer to. Read without a lock.
@@ -90,6 +93,7 @@ impl Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
             reserve: Reserve::new(Arc::clone(&disk), names),
             snapshots: Snapshots::new(options),
+            section_of: OnceLock::new(),
             segment_size: options.segment_size,
             disk,
             names: names.clone(),
@@ -345,6 +349,7 @@ impl Segments {
     }
 
     fn delete(&self, segment: &Segment) {
+        sections::delete(self, segment);
         // If this fails, the next opening deletes the file.
         let _ = self.disk.remove(&segment.path);
         let (free, slot) = (Arc::clone(&self.free), segment.slot);

@@ -20,7 +20,7 @@ use crate::compaction::Effort;
 use crate::disk::return_free_memory;
 use crate::error::Error;
 use crate::expiry;
-use crate::log::Segment;
+use crate::log::{Segment, sections};
 use crate::options::Durability;
 use crate::reclaim;
 use crate::store::core::Core;
@@ -215,6 +215,7 @@ impl Work {
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
             }
+            sections::extend_all(&core.contents.segments);
             match core.compactor.run_background(effort) {
                 Ok(done) if done.segments > 0 && !core.signals.is_stopping() => {}
                 _ => return,

@@ -14,6 +14,7 @@ use crate::ids::{Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::reserve::Fullness;
+use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
 use crate::recovery::{self, RecoveryReport};
@@ -227,6 +228,12 @@ impl KvStore {
 
 /// Scans in the order of the log.
 impl KvStore {
+    /// From now on, indexes the log by the sections of its keys, and lets compaction store the records
+    /// of a section together. A store must get the same function each time it is opened.
+    pub fn index_sections(&self, section_of: SectionOf) {
+        self.contents().segments.section_of.get_or_init(|| section_of);
+    }
+
     /// Starts a scan of the live records written through the logs of `shards`, or outside any
     /// replicated log, before version `older_than`.
     ///

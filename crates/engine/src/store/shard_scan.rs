@@ -11,20 +11,20 @@
 //!
 //! The log is read sequentially and once. Records whose header has another shard are skipped
 //! without a lookup of their key. A scan of the index would instead read each record at a random
-//! place.
+//! place. A scan [within](ShardScan::within) some sections reads only the parts with their records.
 //!
 //! A record is shown if the index refers to it at that moment. If compaction moves records from a
 //! segment that was not read yet, they are found at their new place, as the scan ends only when all
 //! output segments were read. There, a record is also shown if the index is just about to be
 //! updated to it.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence, ShardId};
-use crate::log::Segment;
+use crate::log::{Segment, sections};
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
 use crate::manifest::Role;
@@ -32,6 +32,11 @@ use crate::reclaim::{Guard, pin};
 use crate::record::{Malformed, Record};
 use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
+
+/// A shorter part counts as this many bytes of a step, as it may need a page from the device.
+const MIN_COST: u64 = 1 << 10;
+/// Parts that are closer than this are requested from the device together.
+const PAGE: u64 = 4 << 10;
 
 /// The state of a scan. Created by [`KvStore::begin_shard_scan`](crate::KvStore::begin_shard_scan).
 #[derive(Clone, Debug)]
@@ -42,6 +47,37 @@ pub struct ShardScan {
     written: BTreeMap<SegmentId, u64>,
     /// The offset up to which each segment was read.
     visited: BTreeMap<SegmentId, u64>,
+    /// `None`: all sections.
+    sections: Option<Vec<Range<u16>>>,
+    current: Option<Remaining>,
+}
+
+/// What is left to read of a segment, up to `end`.
+#[derive(Clone, Debug)]
+struct Remaining {
+    segment: SegmentId,
+    parts: VecDeque<Range<u64>>,
+    end: u64,
+}
+
+impl Remaining {
+    /// Drops everything before `offset`.
+    fn advance(&mut self, offset: u64) {
+        self.parts.drain(..self.parts.partition_point(|part| part.end <= offset));
+        if let Some(first) = self.parts.front_mut() {
+            first.start = first.start.max(offset);
+        }
+    }
+
+    /// The next parts, of about `bytes` together.
+    fn next(&self, mut bytes: u64) -> Vec<Range<u64>> {
+        let parts = self.parts.iter().map_while(|part| {
+            let length = part.end.min(self.end).saturating_sub(part.start).min(bytes);
+            bytes = bytes.saturating_sub(length.max(MIN_COST));
+            (length > 0).then(|| part.start..part.start + length)
+        });
+        parts.collect()
+    }
 }
 
 /// Whether a scan or scrub is complete.
@@ -65,7 +101,13 @@ impl ShardScan {
         // segment.
         written.retain(|segment| segment.role == Role::Log && segment.born < older_than);
         let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
-        Ok(ShardScan { shards, older_than, written, visited: BTreeMap::new() })
+        Ok(ShardScan { shards, older_than, written, visited: BTreeMap::new(), sections: None, current: None })
+    }
+
+    /// Skips most records of other sections without reading them.
+    #[must_use]
+    pub fn within(self, sections: Vec<Range<u16>>) -> ShardScan {
+        ShardScan { sections: Some(sections), ..self }
     }
 
     /// Reads about `bytes` of the log.
@@ -82,13 +124,31 @@ impl ShardScan {
         let Some((segment, from, end)) = self.next_part(contents) else {
             return Ok(ScanStatus::Complete);
         };
+        let (segments, bytes) = (&contents.segments, bytes.max(1));
+        let mut remaining = match self.current.take().filter(|it| it.segment == segment.id) {
+            Some(remaining) => Remaining { end: end.min(remaining.end), ..remaining },
+            None => {
+                let parts = match &self.sections {
+                    Some(_) if sections::extend(segments, &segment, bytes) => {
+                        return Ok(ScanStatus::InProgress);
+                    }
+                    Some(wanted) => sections::parts(segments, &segment, wanted).into(),
+                    None => std::iter::once(from..end).collect(),
+                };
+                Remaining { segment: segment.id, parts, end }
+            }
+        };
+        remaining.advance(from);
         let part = Part { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
-        let reached = match part.visit(from, end.min(from + bytes.max(1)), end, &mut show) {
+        let reached = match part.visit(&remaining.next(bytes), remaining.end, &mut show) {
             // The segment was removed meanwhile, after its live records were moved.
-            Err(Error::Io { .. }) if contents.segments.by_id(segment.id).is_none() => end,
+            Err(Error::Io { .. }) if segments.by_id(segment.id).is_none() => end,
             reached => reached?,
         };
-        self.visited.insert(segment.id, reached);
+        remaining.advance(reached);
+        let next = remaining.parts.front().map_or(u64::MAX, |part| part.start);
+        self.visited.insert(segment.id, next.min(remaining.end));
+        self.current = (next < remaining.end).then_some(remaining);
         Ok(ScanStatus::InProgress)
     }
 
@@ -123,18 +183,22 @@ struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// Shows the live records from `from` to the end of the record at `until`, or to `end`. Returns
-    /// the offset reached.
+    /// Shows the live records that start in `parts`, which are before `end`. Returns the offset
+    /// reached.
     fn visit(
         &self,
-        from: u64,
-        until: u64,
+        parts: &[Range<u64>],
         end: u64,
         show: &mut impl FnMut(EntryRef<'_>),
     ) -> Result<u64> {
         let file = self.segment.file();
-        let mut scanner = Scanner::new(self.segment, &*file, from, end);
-        while scanner.offset() < until {
+        for near in parts.chunk_by(|part, next| next.start - part.end < PAGE) {
+            file.will_need(near[0].start, (near[near.len() - 1].end - near[0].start) as usize);
+        }
+        let mut scanner = Scanner::new(self.segment, &*file, HEADER_LENGTH, end);
+        for part in parts {
+            scanner.seek_part(part.start.max(scanner.offset())..part.end);
+            while scanner.offset() < part.end {
             match scanner.step()? {
                 Step::End => break,
                 Step::Record { offset, record, .. }
@@ -146,6 +210,7 @@ impl Part<'_> {
                 Step::Bad(why) => self.pass(&mut scanner, why)?,
             }
         }
+}
         Ok(scanner.offset())
     }
 

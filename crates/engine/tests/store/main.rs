@@ -18,6 +18,7 @@ mod links;
 mod ordered;
 mod panics;
 mod read_only;
+mod sections;
 mod short_visits;
 mod snapshots;
 mod tags;

@@ -24,12 +24,13 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, Sequence, ShardScan,
+    EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf, Sequence, ShardScan,
     WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -42,6 +43,9 @@ use crate::store::NodeStore;
 
 /// Returns the shard of a key.
 pub type Owner = Arc<dyn Fn(&[u8]) -> ShardId + Send + Sync>;
+
+/// Returns the sections with the keys that a shard has after the given shards were split off it.
+pub type Sections = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Vec<Range<u16>> + Send + Sync>;
 
 /// Bytes of the log that one step of a scan reads.
 const SCANNED_AT_ONCE: u64 = 1 << 20;
@@ -73,6 +77,8 @@ struct Splits {
 pub struct EngineStore {
     store: KvStore,
     owner: Owner,
+    /// `None`: scans read the whole log.
+    sections: Option<Sections>,
     alarm: Option<Alarm>,
     observer: Option<SyncObserver>,
     /// The last synced sequence number.
@@ -99,6 +105,7 @@ impl EngineStore {
         EngineStore {
             store,
             owner,
+            sections: None,
             alarm: None,
             observer: None,
             synced: Arc::default(),
@@ -106,6 +113,15 @@ impl EngineStore {
             empty: Arc::default(),
             incoming: Arc::default(),
         }
+    }
+
+    /// Lets snapshots and removals read only the sections of their shard. All keys of a section must
+    /// belong to the same shard.
+    #[must_use]
+    pub fn with_sections(mut self, of_key: SectionOf, of_shard: Sections) -> EngineStore {
+        self.store.index_sections(of_key);
+        self.sections = Some(of_shard);
+        self
     }
 
     /// Calls `alarm` when a snapshot, its installation or a removal finds corruption, and for the
@@ -208,6 +224,11 @@ impl EngineStore {
         Arc::new(move |key| owner(key) == shard)
     }
 
+    /// The sections of these [keys](EngineStore::keys_of).
+    fn sections_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> Option<Vec<Range<u16>>> {
+        self.sections.as_ref().map(|sections| sections(shard, split_off))
+    }
+
     /// The log of a shard that has a replica here.
     fn replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
         self.store.existing_replica(shard).ok_or(Error::NoReplica { shard })
@@ -230,11 +251,15 @@ impl EngineStore {
 
     /// Begins a scan of the logs that may contain keys of `shard`: those of all shards before it,
     /// as it may have been split off any of them.
-    fn begin_shard_scan(&self, shard: ShardId, older_than: Sequence) -> Result<ShardScan> {
+    fn begin_shard_scan(&self, shard: ShardId, sections: Option<Vec<Range<u16>>>, older_than: Sequence) -> Result<ShardScan> {
         let first = if self.splits.is_some() { ShardId(1).min(shard) } else { shard };
         #[cfg(feature = "simulation")]
         let first = if planted::are_split_keys_not_copied() { shard } else { first };
-        self.store.begin_shard_scan(first..=shard, older_than)
+        let scan = self.store.begin_shard_scan(first..=shard, older_than)?;
+        Ok(match sections {
+            Some(sections) => scan.within(sections),
+            None => scan,
+        })
     }
 
     /// Continues a scan, and calls `show` for each record in `keys`.

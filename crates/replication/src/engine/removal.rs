@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use aryavarth::{
     CorruptContent, CorruptPlace, Error, KeyspaceNumber, Result, ScanStatus, Sequence, WriteBatch,
@@ -20,6 +21,7 @@ use crate::split;
 struct OtherReplicas {
     /// Complete replicas.
     whole: Vec<split::Keys>,
+    whole_sections: Vec<Range<u16>>,
     /// Replicas that are still receiving a snapshot.
     coming_in: Vec<split::Keys>,
 }
@@ -48,7 +50,7 @@ impl EngineStore {
         // The removed replica may not have applied its last splits. Keys that no other replica owns
         // are removed, too.
         let keys = self.keys_of(shard, &BTreeSet::new());
-        if self.remove(shard, &keys, self.newest()?)? == Leftover::Something {
+        if self.remove(shard, &BTreeSet::new(), &keys, self.newest()?)? == Leftover::Something {
             self.empty().remove(&shard);
             return self.store.note_left_behind(shard);
         }
@@ -71,9 +73,11 @@ impl EngineStore {
         for other in self.store.replicated_shards().into_iter().filter(|other| *other != shard) {
             let log = self.store.existing_replica(other);
             let nothing = BTreeSet::new();
-            let keys = self.keys_of(other, notified.get(&other).unwrap_or(&nothing));
+            let split_off = notified.get(&other).unwrap_or(&nothing);
+let keys = self.keys_of(other, split_off);
             if log.and_then(|log| log.state().ok()?.applied).is_some() {
                 others.whole.push(keys);
+others.whole_sections.extend(self.sections_of(other, split_off).unwrap_or_default());
             } else if coming_in.contains_key(&other) {
                 others.coming_in.push(keys);
             }
@@ -81,14 +85,26 @@ impl EngineStore {
         others
     }
 
+    /// The sections of a shard that no other complete replica here owns.
+    fn unowned_sections(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> Option<Vec<Range<u16>>> {
+        let mut sections = self.sections_of(shard, split_off)?;
+        for owned in self.keys_of_others(shard, &BTreeMap::new()).whole_sections {
+            let around =
+                |it: Range<u16>| [it.start..it.end.min(owned.start), it.start.max(owned.end)..it.end];
+            sections = sections.into_iter().flat_map(around).filter(|it| !it.is_empty()).collect();
+        }
+        Some(sections)
+    }
+
     /// Removes the `keys` that no other replica here owns and that are not newer than `newest`.
     pub(super) fn remove(
         &self,
         shard: ShardId,
+        split_off: &BTreeSet<ShardId>,
         keys: &split::Keys,
         newest: Sequence,
     ) -> Result<Leftover> {
-        let removed = self.remove_intact(shard, keys, newest);
+        let removed = self.remove_intact(shard, split_off, keys, newest);
         if removed.as_ref().is_err_and(Error::is_corruption) {
             self.remove_corrupt(shard, keys)?;
         }
@@ -98,10 +114,12 @@ impl EngineStore {
     fn remove_intact(
         &self,
         shard: ShardId,
+split_off: &BTreeSet<ShardId>,
         keys: &split::Keys,
         newest: Sequence,
     ) -> Result<Leftover> {
-        let mut scan = self.begin_shard_scan(shard, Sequence(newest.0 + 1))?;
+        let sections = self.unowned_sections(shard, split_off);
+        let mut scan = self.begin_shard_scan(shard, sections, Sequence(newest.0 + 1))?;
         let (mut removed, mut throttle) = (WriteBatch::new(), Throttle::begin());
         let left = Cell::new(Leftover::Nothing);
         let mut known = None;

@@ -34,8 +34,9 @@ impl ShardData for EngineStore {
     }
 
     fn export(&self, shard: ShardId) -> Result<Chunks> {
-        let scan = Some(self.begin_shard_scan(shard, Sequence(u64::MAX))?);
-        let keys = self.keys_of(shard, &self.split_off(shard)?);
+        let split_off = self.split_off(shard)?;
+        let (keys, sections) = (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
+        let scan = Some(self.begin_shard_scan(shard, sections, Sequence(u64::MAX))?);
         Ok(Box::new(Export { from: self.clone(), keys, scan }))
     }
 
@@ -155,7 +156,7 @@ impl ShardInstall for Install {
         if let Some(before) = self.before {
             let (keys, key) = (self.into.keys_of(shard, &split_off), split::split_key(shard));
             let keys: split::Keys = Arc::new(move |other| keys(other) && other != key);
-            self.into.remove(shard, &keys, before)?;
+            self.into.remove(shard, &split_off, &keys, before)?;
             // Keys of these shards may remain from before a split that this replica will never
             // apply.
             let known = self.into.split_off(shard)?;

@@ -109,7 +109,12 @@ impl Reader {
         keyspace: &Keyspace,
         slots: RangeInclusive<u16>,
     ) -> impl Iterator<Item = io::Result<Key<'r>>> + use<'r> {
-        let (names, keyspace) = (self.snapshot.iter(keyspace).keys(), keyspace.clone());
+        let entries = match slots == ALL_SLOTS {
+            true => self.snapshot.iter(keyspace),
+            // On a node, the section of a client's key is its slot.
+            false => self.snapshot.iter_sections(keyspace, *slots.start()..slots.end() + 1),
+        };
+        let (names, keyspace) = (entries.keys(), keyspace.clone());
         let read = move |name: aryavarth::Result<Vec<u8>>| {
             let name = name.map_err(io::Error::other)?;
             if !slots.contains(&Slot::of(&name).number()) {

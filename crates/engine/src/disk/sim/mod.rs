@@ -191,6 +191,16 @@ impl SimDisk {
         }
     }
 
+    /// Bytes of all reads.
+    pub fn bytes_read(&self) -> u64 {
+        self.lock_machine().page_cache.bytes_read
+    }
+
+    /// Bytes of evicted pages that were loaded again.
+    pub fn bytes_loaded(&self) -> u64 {
+        self.lock_machine().page_cache.bytes_loaded
+    }
+
     /// Number of reads that had to wait because a page was not in memory.
     pub fn cold_reads(&self) -> u64 {
         self.lock_machine().page_cache.cold_reads()

@@ -16,6 +16,9 @@ pub(super) struct PageCache {
     evicted: BTreeSet<Page>,
     /// Number of reads that found evicted pages.
     cold_reads: u64,
+    pub(super) bytes_read: u64,
+    /// Bytes of evicted pages that were loaded again.
+    pub(super) bytes_loaded: u64,
 }
 
 impl PageCache {
@@ -35,11 +38,14 @@ impl PageCache {
 
     pub(super) fn load(&mut self, file: FileId, offset: u64, length: usize) {
         let loaded = pages(file, offset, length);
+        let before = self.evicted.len();
         self.evicted.retain(|page| !loaded.contains(page));
+        self.bytes_loaded += (before - self.evicted.len()) as u64 * PAGE;
     }
 
     /// Loads what a read needs, and counts the read if it has to wait for that.
     pub(super) fn read(&mut self, file: FileId, offset: u64, length: usize) {
+        self.bytes_read += length as u64;
         if !self.has(file, offset, length) {
             self.cold_reads += 1;
             self.load(file, offset, length);

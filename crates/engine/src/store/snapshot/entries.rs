@@ -8,6 +8,7 @@
 //! Locations stay valid as long as the snapshot, so no search is repeated.
 
 use std::collections::{BTreeSet, HashSet};
+use std::ops::Range;
 
 use super::{FormerIndex, Snapshot};
 use crate::error::{Error, Result};
@@ -15,6 +16,7 @@ use crate::ids::Location;
 use crate::index::{KeyHash, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadAhead;
+use crate::log::sections;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
@@ -28,6 +30,8 @@ pub struct FormerEntries {
     keyspace: Keyspace,
     prefix: Vec<u8>,
     values: Values,
+    /// `None`: all sections.
+    sections: Option<Range<u16>>,
     /// A chunk is complete when it has at least this many keys.
     chunk_size: usize,
     /// `None` after the last table.
@@ -57,6 +61,7 @@ impl FormerEntries {
             keyspace: keyspace.clone(),
             prefix: prefix.to_vec(),
             values: Values::Copied,
+            sections: None,
             chunk_size: CHUNK.max(len as usize / MAX_CHUNKS),
             next_table: Some(TableNumber::FIRST),
             chunk: Vec::new(),
@@ -69,6 +74,30 @@ impl FormerEntries {
 
     pub fn without_values(self) -> FormerEntries {
         FormerEntries { values: Values::Omitted, ..self }
+    }
+
+    /// Skips most keys of other sections without reading them.
+    pub fn within(self, sections: Range<u16>) -> FormerEntries {
+        FormerEntries { sections: Some(sections), ..self }
+    }
+
+    /// Removes the entries from the chunk that are known to be of other sections.
+    fn skip_other_sections(&mut self) {
+        let segments = &self.snapshot.contents().segments;
+        if self.sections.is_none() || segments.section_of.get().is_none() {
+            return;
+        }
+        let (mut slot, mut parts) = (None, None);
+        self.chunk.retain(|location| {
+            if slot.replace(location.slot()) != Some(location.slot()) {
+                let segment = segments.get(*location, &pin()).cloned();
+                parts = segment.map(|it| sections::parts(segments, &it, self.sections.as_slice()));
+            }
+            parts.as_ref().is_none_or(|parts| {
+                let next = parts.partition_point(|part| part.end <= location.offset());
+                parts.get(next).is_some_and(|part| part.contains(&location.offset()))
+            })
+        });
     }
 
     fn is_at_end(&self) -> bool {
@@ -104,13 +133,15 @@ impl FormerEntries {
             self.next_table = index.table_after(table);
         }
         self.chunk.sort_unstable();
+        self.skip_other_sections();
         self.next = 0;
         self.read_ahead = ReadAhead::default();
         for record in records {
             let key = self.read(record, |record| record.key.to_vec())?;
             self.changed_keys.insert(key);
         }
-        Ok(())
+        // After its end, the locations may belong to other segments.
+        self.snapshot.check()
     }
 
     /// Passes the record at `location` to `take`.

@@ -224,6 +224,15 @@ impl Snapshot {
         self.read(keyspace, key, &mut |record| take(EntryRef::of(record)))
     }
 
+    /// As [`iter`](Snapshot::iter), but may skip keys of other
+    /// [sections](crate::KvStore::index_sections), without reading them.
+    pub fn iter_sections(&self, keyspace: &Keyspace, sections: std::ops::Range<u16>) -> Iter {
+        match keyspace.kind() {
+            KeyspaceKind::Hashed => FormerEntries::new(self, keyspace, b"").within(sections).into(),
+            KeyspaceKind::Ordered => self.iter(keyspace),
+        }
+    }
+
     /// Whether the snapshot has exceeded its limits, so that its reads fail.
     pub fn has_ended(&self) -> bool {
         matches!(self.check(), Err(Error::SnapshotEnded))

@@ -1,0 +1,208 @@
+//! Section indexes: where in a segment the records of some keys are, so that a scan reads only those.
+//!
+//! The application puts each key into a numbered *section*; a cluster uses the slot.
+//!
+//! ```text
+//!  Unknown ─▶ Growing: in memory, follows the segment's end ─ sealed ─▶ Stored: in a file
+//!                ▲  └─ the file cannot be written ─▶ Paused                │
+//!                └──────────────────── the file is missing or corrupt ─────┘
+//! ```
+//!
+//! # Invariants
+//! - An index is only a cache of its segment. Without one, the whole segment is read.
+//! - It lists every record that gives a value, live or not, and every place that could not be read.
+
+mod file;
+
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::error::Result;
+use crate::ids::ALIGNMENT;
+use crate::log::reserve::Fullness;
+use crate::log::scan::{Scanner, Step};
+use crate::log::segment::HEADER_LENGTH;
+use crate::log::{Segment, Segments};
+use crate::reclaim::pin;
+
+/// Returns the section of a key.
+pub type SectionOf = fn(&[u8]) -> u16;
+
+/// The section of places that could not be read. Every scan visits them.
+const UNREADABLE: u16 = u16::MAX;
+/// Parts with at most this many bytes between them are read as one.
+const MAX_GAP: u64 = 96;
+/// Delay before an index is built again after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Bytes of the log that background work indexes at once.
+const STEP: u64 = 1 << 20;
+/// Maximum number of steps between two other pieces of background work.
+const STEPS: usize = 128;
+
+/// Adjacent records of one section: 16 bits of section, 24 of offset and 24 of length, both in units
+/// of [`ALIGNMENT`]. A longer run has the maximum length, which is beyond the start of any record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Run(u64);
+
+impl Run {
+    const MAX: u64 = (1 << 24) - 1;
+
+    fn new(section: u16, part: Range<u64>) -> Run {
+        let units = |bytes: u64| (bytes / ALIGNMENT).min(Run::MAX);
+        Run(u64::from(section) << 48 | units(part.start) << 24 | units(part.end - part.start))
+    }
+
+    fn section(self) -> u16 {
+        (self.0 >> 48) as u16
+    }
+
+    fn part(self) -> Range<u64> {
+        let start = (self.0 >> 24 & Run::MAX) * ALIGNMENT;
+        start..start + (self.0 & Run::MAX) * ALIGNMENT
+    }
+}
+
+/// Whether a scan of `wanted` needs one of the sections from `first` to `last`.
+fn is_wanted(wanted: &[Range<u16>], first: u16, last: u16) -> bool {
+    last == UNREADABLE || wanted.iter().any(|range| range.start <= last && first < range.end)
+}
+
+/// The section index of one segment.
+#[derive(Debug, Default)]
+pub struct SectionIndex(Mutex<State>);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Unknown,
+    Growing(Listing),
+    Stored,
+    /// Until this time of the monotonic clock.
+    Paused(Duration),
+}
+
+/// The runs of a segment up to `end`, in the order of the log.
+#[derive(Debug)]
+struct Listing {
+    runs: Vec<Run>,
+    end: u64,
+}
+
+impl Listing {
+    fn new() -> Listing {
+        Listing { runs: Vec::new(), end: HEADER_LENGTH }
+    }
+
+    /// Adds about `bytes` of the records before `end`.
+    fn extend(&mut self, segment: &Segment, of: SectionOf, bytes: u64, end: u64) -> Result<()> {
+        let (file, until) = (segment.file(), self.end.saturating_add(bytes));
+        let mut scanner = Scanner::new(segment, &*file, self.end, end);
+        scanner.skip_unreadable();
+        while self.end < until {
+            let section = match scanner.step()? {
+                Step::End => break,
+                Step::Record { record, .. } => record.kind.gives_value().then(|| of(record.key)),
+                Step::Bad(_) => {
+                    let next = scanner.next_valid()?;
+                    scanner.seek(next);
+                    Some(UNREADABLE)
+                }
+            };
+            let start = std::mem::replace(&mut self.end, scanner.offset());
+            let Some(section) = section else { continue };
+            let before = self.runs.pop_if(|it| it.section() == section && it.part().end == start);
+            self.runs.push(Run::new(section, before.map_or(start, |it| it.part().start)..self.end));
+        }
+        Ok(())
+    }
+}
+
+fn lock(segment: &Segment) -> MutexGuard<'_, State> {
+    segment.sections.0.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Indexes about `bytes` more of a segment. Returns whether more can be indexed now.
+pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
+    let Some(&section_of) = segments.section_of.get() else { return false };
+    let mut state = lock(segment);
+    match *state {
+        State::Unknown if file::exists(segments, segment) => *state = State::Stored,
+        State::Paused(until) if segments.disk.monotonic() < until => {}
+        State::Unknown | State::Paused(_) => *state = State::Growing(Listing::new()),
+        State::Growing(_) | State::Stored => {}
+    }
+    let State::Growing(listing) = &mut *state else { return false };
+    // Compaction truncates no file while a thread is pinned.
+    let guard = pin();
+    // In this order: the end of a sealed segment does not grow.
+    let (is_sealed, end) = (segment.is_sealed(), segment.end());
+    let is_read = listing.extend(segment, section_of, bytes, end).is_ok();
+    drop(guard);
+    if is_read && (listing.end < end || !is_sealed) {
+        return listing.end < end;
+    }
+    let is_stored = is_read
+        && segments.fence.check().is_ok()
+        && matches!(segments.reserve.fullness(), Fullness::Ample | Fullness::Nearly)
+        && file::write(segments, segment, &mut listing.runs).is_ok();
+    *state = match is_stored {
+        true => State::Stored,
+        false => State::Paused(segments.disk.monotonic() + RETRY_DELAY),
+    };
+    false
+}
+
+/// Indexes a limited amount of the log. New segments come first, as they are still in memory.
+pub fn extend_all(segments: &Segments) {
+    if segments.section_of.get().is_none() {
+        return;
+    }
+    let mut steps = 0;
+    for segment in segments.all().iter().rev() {
+        while steps < STEPS && extend(segments, segment, STEP) {
+            steps += 1;
+        }
+    }
+}
+
+/// The parts of a segment in which records of the `wanted` sections may start, in order. They
+/// include everything that is not indexed, and may reach beyond the segment's end.
+pub fn parts(segments: &Segments, segment: &Segment, wanted: &[Range<u16>]) -> Vec<Range<u64>> {
+    let select = |runs: &[Run]| {
+        let runs = runs.iter().filter(|run| is_wanted(wanted, run.section(), run.section()));
+        runs.map(|run| run.part()).collect::<Vec<_>>()
+    };
+    let mut state = lock(segment);
+    let indexed = match &*state {
+        State::Growing(listing) => Some((select(&listing.runs), listing.end)),
+        State::Paused(_) => None,
+        State::Unknown | State::Stored => {
+            let runs = file::read(segments, segment, wanted);
+            if runs.is_none() {
+                *state = State::Growing(Listing::new());
+            }
+            runs.map(|runs| (select(&runs), segment.end()))
+        }
+    };
+    drop(state);
+    let (mut parts, end) = indexed.unwrap_or((Vec::new(), HEADER_LENGTH));
+    parts.push(end..u64::MAX);
+    parts.sort_unstable_by_key(|part| part.start);
+    parts.dedup_by(|next, part| {
+        let is_near = next.start <= part.end.saturating_add(MAX_GAP);
+        if is_near {
+            part.end = part.end.max(next.end);
+        }
+        is_near
+    });
+    parts
+}
+
+/// Deletes the index of a segment that is being deleted. If this fails, the next opening does it.
+pub fn delete(segments: &Segments, segment: &Segment) {
+    if segments.section_of.get().is_some() {
+        *lock(segment) = State::Paused(Duration::MAX);
+        let _ = segments.disk.remove(&segments.names.section_index(segment.id));
+    }
+}
