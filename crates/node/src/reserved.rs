@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Each shard has two more, for [splits](aryavarth_replication::split), and those of its change stream.
+//! A new replica has a bookmark while it is copied.
 //!
 //! # Invariant
 //! - No client reads or writes a key that begins with [`PREFIX`].
@@ -81,8 +82,8 @@ pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Re
 }
 
 /// The reserved keys that a shard may have in the default keyspace.
-pub fn keys_of(shard: ShardId) -> [Vec<u8>; 3] {
-    [clock_key(shard), split::split_key(shard), split::born_key(shard)]
+pub fn keys_of(shard: ShardId) -> [Vec<u8>; 4] {
+    [clock_key(shard), split::split_key(shard), split::born_key(shard), split::bookmark_key(shard)]
 }
 
 #[cfg(test)]

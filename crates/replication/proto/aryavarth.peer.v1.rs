@@ -112,7 +112,7 @@ pub struct Answer {
     #[prost(uint32, tag = "6")]
     pub fullness: u32,
     /// An answer without a known body is a refusal.
-    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 15")]
+    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
@@ -131,8 +131,11 @@ pub mod answer {
         Outdated(u64),
         #[prost(message, tag = "7")]
         VoteDenied(super::VoteDenied),
-        #[prost(message, tag = "15")]
+        #[prost(message, tag = "8")]
         Syncing(super::Empty),
+        /// How much of a snapshot has arrived.
+        #[prost(message, tag = "9")]
+        Received(super::SnapshotPosition),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -147,7 +150,7 @@ pub struct VoteDenied {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPart {
-    #[prost(oneof = "snapshot_part::Part", tags = "1, 2, 3")]
+    #[prost(oneof = "snapshot_part::Part", tags = "1, 3, 4")]
     pub part: ::core::option::Option<snapshot_part::Part>,
 }
 /// Nested message and enum types in `SnapshotPart`.
@@ -156,10 +159,10 @@ pub mod snapshot_part {
     pub enum Part {
         #[prost(message, tag = "1")]
         Head(super::SnapshotHead),
-        #[prost(message, tag = "2")]
-        Chunk(super::SnapshotChunk),
         #[prost(message, tag = "3")]
         End(super::SnapshotEnd),
+        #[prost(message, tag = "4")]
+        Piece(super::SnapshotPiece),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -177,6 +180,26 @@ pub struct SnapshotHead {
     /// The shards that had been split off this one by the base.
     #[prost(uint32, repeated, tag = "6")]
     pub split_off: ::prost::alloc::vec::Vec<u32>,
+    /// The same in all calls that send this snapshot.
+    #[prost(fixed64, tag = "7")]
+    pub id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotPosition {
+    #[prost(uint64, tag = "1")]
+    pub chunk: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+/// Some bytes of an encoded SnapshotChunk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotPiece {
+    #[prost(message, optional, tag = "1")]
+    pub start: ::core::option::Option<SnapshotPosition>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub ends_chunk: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {

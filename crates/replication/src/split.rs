@@ -49,6 +49,7 @@ use crate::security::identity::NodeId;
 
 const SPLIT: &[u8] = b"\0aryavarth\0split\0";
 const BORN: &[u8] = b"\0aryavarth\0born\0";
+const BOOKMARK: &[u8] = b"\0aryavarth\0bookmark\0";
 
 /// Notified of the shards that a shard here was split into.
 pub type Listener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
@@ -70,9 +71,14 @@ pub fn born_key(shard: ShardId) -> Vec<u8> {
     [BORN, shard.to_string().as_bytes()].concat()
 }
 
-/// The shard that a reserved key of one of these two kinds belongs to.
+/// The reserved key with the progress of the first snapshot that a replica of `shard` receives.
+pub fn bookmark_key(shard: ShardId) -> Vec<u8> {
+    [BOOKMARK, shard.to_string().as_bytes()].concat()
+}
+
+/// The shard that a reserved key of one of these kinds belongs to.
 pub fn shard_of(key: &[u8]) -> Option<ShardId> {
-    let digits = key.strip_prefix(SPLIT).or_else(|| key.strip_prefix(BORN))?;
+    let digits = [SPLIT, BORN, BOOKMARK].into_iter().find_map(|kind| key.strip_prefix(kind))?;
     Some(ShardId(std::str::from_utf8(digits).ok()?.parse().ok()?))
 }
 

@@ -46,6 +46,13 @@ pub trait ShardData: Send + Sync + 'static {
 /// chunks may stay, but nothing else may have been removed: applying the shard's log again must
 /// lead to the same records.
 pub trait ShardInstall: Send {
+    /// Names the snapshot, before its first chunk. Returns how many of its chunks an earlier
+    /// installation has left here; the next chunk follows them.
+    ///
+    /// # Errors
+    /// If the store takes no writes.
+    fn resume(&mut self, snapshot: u64) -> Result<u64>;
+
     /// # Errors
     /// If the store takes no writes.
     fn chunk(&mut self, records: &WriteBatch) -> Result<()>;

@@ -65,6 +65,10 @@ impl SimStore {
         self.disk.trace().iter().filter(|call| call.kind == CallKind::Sync).count()
     }
 
+    pub fn bytes_read(&self) -> u64 {
+        self.disk.bytes_read()
+    }
+
     pub fn records(&self) -> Records {
         let entries = self.store.iter().map(|entry| entry.expect("it can be read"));
         entries.map(|entry| (entry.key, entry.value)).collect()
@@ -111,6 +115,10 @@ struct HeldInstall {
 }
 
 impl ShardInstall for HeldInstall {
+    fn resume(&mut self, snapshot: u64) -> Result<u64> {
+        self.install.resume(snapshot)
+    }
+
     fn chunk(&mut self, records: &WriteBatch) -> Result<()> {
         self.install.chunk(records)
     }

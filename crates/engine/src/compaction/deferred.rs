@@ -83,7 +83,7 @@ impl Deferred {
         item[..ORIGIN].copy_from_slice(&(offset as u32).to_le_bytes());
         item[ORIGIN] = u8::from(origin == Origin::Entry);
         item[KEY_LENGTH..SECTION].copy_from_slice(&(key.len() as u16).to_le_bytes());
- item[SECTION..KEYSPACE].copy_from_slice(&section.unwrap_or(0).to_be_bytes());
+        item[SECTION..KEYSPACE].copy_from_slice(&section.unwrap_or(0).to_be_bytes());
         item[KEYSPACE..KEY].copy_from_slice(&record.keyspace.0.to_be_bytes());
         item[KEY..].copy_from_slice(key);
         self.items_end += item.len();

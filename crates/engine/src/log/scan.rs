@@ -241,7 +241,8 @@ impl<'a> Scanner<'a> {
         let have = self.window_start..self.window_start + self.window.len() as u64;
         if !(have.contains(&offset) && offset + length as u64 <= have.end) {
             let ahead = if offset < self.part_end { self.part_end - offset } else { u64::MAX };
-            let wanted = ahead.min(WINDOW as u64).max(length as u64).min(self.end - offset) as usize;
+            let wanted =
+                ahead.min(WINDOW as u64).max(length as u64).min(self.end - offset) as usize;
             self.window = match self.fetch(offset, wanted) {
                 Err(error) if error.is_unreadable() => self.fetch_around(offset, wanted, error)?,
                 fetched => fetched?,

@@ -58,10 +58,12 @@ pub(super) fn remove_leftovers(
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
     };
-    let is_sealed = |id| manifest.segments.iter().any(|it| it.id == id && it.state == State::Sealed);
+    let is_sealed =
+        |id| manifest.segments.iter().any(|it| it.id == id && it.state == State::Sealed);
     for file in files {
         let path = names.folder().join(file);
-        if names.is_temporary(file) || names.indexed_segment(file).is_some_and(|id| !is_sealed(id)) {
+        if names.is_temporary(file) || names.indexed_segment(file).is_some_and(|id| !is_sealed(id))
+        {
             remove(&path)?;
         }
         let Some(number) = names.number(file) else { continue };

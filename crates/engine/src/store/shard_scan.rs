@@ -24,9 +24,9 @@ use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence, ShardId};
-use crate::log::{Segment, sections};
 use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
+use crate::log::{Segment, sections};
 use crate::manifest::Role;
 use crate::reclaim::{Guard, pin};
 use crate::record::{Malformed, Record};
@@ -101,7 +101,14 @@ impl ShardScan {
         // segment.
         written.retain(|segment| segment.role == Role::Log && segment.born < older_than);
         let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
-        Ok(ShardScan { shards, older_than, written, visited: BTreeMap::new(), sections: None, current: None })
+        Ok(ShardScan {
+            shards,
+            older_than,
+            written,
+            visited: BTreeMap::new(),
+            sections: None,
+            current: None,
+        })
     }
 
     /// Skips most records of other sections without reading them.
@@ -199,18 +206,18 @@ impl Part<'_> {
         for part in parts {
             scanner.seek_part(part.start.max(scanner.offset())..part.end);
             while scanner.offset() < part.end {
-            match scanner.step()? {
-                Step::End => break,
-                Step::Record { offset, record, .. }
-                    if self.scan.wants(&record) && (self.wanted)(record.key) =>
-                {
-                    self.meet(offset, &record, show)?;
+                match scanner.step()? {
+                    Step::End => break,
+                    Step::Record { offset, record, .. }
+                        if self.scan.wants(&record) && (self.wanted)(record.key) =>
+                    {
+                        self.meet(offset, &record, show)?;
+                    }
+                    Step::Record { .. } => {}
+                    Step::Bad(why) => self.pass(&mut scanner, why)?,
                 }
-                Step::Record { .. } => {}
-                Step::Bad(why) => self.pass(&mut scanner, why)?,
             }
         }
-}
         Ok(scanner.offset())
     }
 

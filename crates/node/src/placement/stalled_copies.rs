@@ -74,7 +74,10 @@ impl StalledCopies {
                 let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
                     Duration::from_millis(*silence) < timing.of(FAILURE_TIMEOUT)
                 });
-                let patience = if is_answering { BUSY_TIMEOUT } else { STALL_TIMEOUT };
+                // A second for each mebibyte that would be copied again.
+                let worth = Duration::from_secs(state.snapshot_bytes.unwrap_or(0) >> 20);
+                let silent = worth.clamp(STALL_TIMEOUT, BUSY_TIMEOUT);
+                let patience = if is_answering { BUSY_TIMEOUT } else { silent };
                 let patience = patience.max(timing.of(MAJORITY_TIMEOUT));
                 if now.duration_since(since) >= patience && !self.is_excluded(node, now) {
                     tracing::warn!(

@@ -12,8 +12,10 @@
 //! | `mod.rs` | [`EngineStore`]: replicas, splits, scans |
 //! | `log.rs` | the log of one shard |
 //! | `snapshot.rs` | reading and installing snapshots |
+//! | `bookmark.rs` | how far a new replica has received its snapshot |
 //! | `removal.rs` | removing the keys of a replica |
 
+mod bookmark;
 mod log;
 #[cfg(feature = "simulation")]
 mod planted;
@@ -30,8 +32,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf, Sequence, ShardScan,
-    WriteBatch,
+    EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf, Sequence,
+    ShardScan, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -225,7 +227,11 @@ impl EngineStore {
     }
 
     /// The sections of these [keys](EngineStore::keys_of).
-    fn sections_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> Option<Vec<Range<u16>>> {
+    fn sections_of(
+        &self,
+        shard: ShardId,
+        split_off: &BTreeSet<ShardId>,
+    ) -> Option<Vec<Range<u16>>> {
         self.sections.as_ref().map(|sections| sections(shard, split_off))
     }
 
@@ -251,7 +257,12 @@ impl EngineStore {
 
     /// Begins a scan of the logs that may contain keys of `shard`: those of all shards before it,
     /// as it may have been split off any of them.
-    fn begin_shard_scan(&self, shard: ShardId, sections: Option<Vec<Range<u16>>>, older_than: Sequence) -> Result<ShardScan> {
+    fn begin_shard_scan(
+        &self,
+        shard: ShardId,
+        sections: Option<Vec<Range<u16>>>,
+        older_than: Sequence,
+    ) -> Result<ShardScan> {
         let first = if self.splits.is_some() { ShardId(1).min(shard) } else { shard };
         #[cfg(feature = "simulation")]
         let first = if planted::are_split_keys_not_copied() { shard } else { first };

@@ -11,6 +11,7 @@ use aryavarth::{
     CorruptContent, CorruptPlace, Error, KeyspaceNumber, Result, ScanStatus, Sequence, WriteBatch,
 };
 
+use super::bookmark::Bookmark;
 use super::{EngineStore, SCANNED_AT_ONCE, Splits};
 use crate::entry_log::ShardId;
 use crate::snapshot::throttle::Throttle;
@@ -74,10 +75,12 @@ impl EngineStore {
             let log = self.store.existing_replica(other);
             let nothing = BTreeSet::new();
             let split_off = notified.get(&other).unwrap_or(&nothing);
-let keys = self.keys_of(other, split_off);
+            let keys = self.keys_of(other, split_off);
             if log.and_then(|log| log.state().ok()?.applied).is_some() {
                 others.whole.push(keys);
-others.whole_sections.extend(self.sections_of(other, split_off).unwrap_or_default());
+                others
+                    .whole_sections
+                    .extend(self.sections_of(other, split_off).unwrap_or_default());
             } else if coming_in.contains_key(&other) {
                 others.coming_in.push(keys);
             }
@@ -86,11 +89,16 @@ others.whole_sections.extend(self.sections_of(other, split_off).unwrap_or_defaul
     }
 
     /// The sections of a shard that no other complete replica here owns.
-    fn unowned_sections(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> Option<Vec<Range<u16>>> {
+    fn unowned_sections(
+        &self,
+        shard: ShardId,
+        split_off: &BTreeSet<ShardId>,
+    ) -> Option<Vec<Range<u16>>> {
         let mut sections = self.sections_of(shard, split_off)?;
         for owned in self.keys_of_others(shard, &BTreeMap::new()).whole_sections {
-            let around =
-                |it: Range<u16>| [it.start..it.end.min(owned.start), it.start.max(owned.end)..it.end];
+            let around = |it: Range<u16>| {
+                [it.start..it.end.min(owned.start), it.start.max(owned.end)..it.end]
+            };
             sections = sections.into_iter().flat_map(around).filter(|it| !it.is_empty()).collect();
         }
         Some(sections)
@@ -111,10 +119,23 @@ others.whole_sections.extend(self.sections_of(other, split_off).unwrap_or_defaul
         removed
     }
 
+    fn write_removals(
+        &self,
+        removed: &WriteBatch,
+        coming_in: &BTreeMap<ShardId, usize>,
+    ) -> Result<()> {
+        if self.splits.is_some() {
+            // No replica owns the keys of an interrupted snapshot, so they may be among these.
+            let shards = self.store.replicated_shards().into_iter();
+            Bookmark::remove(&self.store, shards.filter(|shard| !coming_in.contains_key(shard)))?;
+        }
+        self.store.write_unsynced(removed).map(drop)
+    }
+
     fn remove_intact(
         &self,
         shard: ShardId,
-split_off: &BTreeSet<ShardId>,
+        split_off: &BTreeSet<ShardId>,
         keys: &split::Keys,
         newest: Sequence,
     ) -> Result<Leftover> {
@@ -145,7 +166,7 @@ split_off: &BTreeSet<ShardId>,
                 removed.in_keyspace(entry.keyspace).remove(entry.key);
             })?;
             if !removed.is_empty() {
-                self.store.write_unsynced(&removed)?;
+                self.write_removals(&removed, &coming_in)?;
                 removed.clear();
             }
             drop(coming_in);
@@ -177,7 +198,7 @@ split_off: &BTreeSet<ShardId>,
             };
             let status = self.store.scrub(&mut scrub, SCANNED_AT_ONCE, note)?;
             if !removed.is_empty() {
-                self.store.write_unsynced(&removed)?;
+                self.write_removals(&removed, &coming_in)?;
             }
             drop(coming_in);
             if status == ScanStatus::Complete {

@@ -12,6 +12,7 @@ use aryavarth::{
     ShardScan, WriteBatch,
 };
 
+use super::bookmark::Bookmark;
 #[cfg(feature = "simulation")]
 use super::planted;
 use super::{EngineStore, SCANNED_AT_ONCE};
@@ -25,6 +26,15 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// does not time out.
 const SCANNED_FOR_CHUNK: u64 = 32 << 20;
 
+fn chunk_bytes() -> u64 {
+    // Simulated shards are small, and their snapshots must break in the middle, too.
+    #[cfg(feature = "simulation")]
+    if crate::simulation::Host::current().is_some() {
+        return 2 << 10;
+    }
+    CHUNK_BYTES
+}
+
 impl ShardData for EngineStore {
     fn split_off(&self, shard: ShardId) -> Result<BTreeSet<ShardId>> {
         match self.splits {
@@ -35,7 +45,8 @@ impl ShardData for EngineStore {
 
     fn export(&self, shard: ShardId) -> Result<Chunks> {
         let split_off = self.split_off(shard)?;
-        let (keys, sections) = (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
+        let (keys, sections) =
+            (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
         let scan = Some(self.begin_shard_scan(shard, sections, Sequence(u64::MAX))?);
         Ok(Box::new(Export { from: self.clone(), keys, scan }))
     }
@@ -47,8 +58,8 @@ impl ShardData for EngineStore {
         let is_new = self.empty().remove(&shard) && state.applied.is_none();
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
-        let pledge = state.pledge;
-        Ok(Box::new(Install { into: self.clone(), shard, before, pledge, splits: None }))
+        let (pledge, progress) = (state.pledge, Bookmark { before, ..Bookmark::default() });
+        Ok(Box::new(Install { into: self.clone(), shard, pledge, progress, is_resumable: false }))
     }
 }
 
@@ -65,7 +76,7 @@ impl Iterator for Export {
     fn next(&mut self) -> Option<Result<WriteBatch>> {
         let (mut chunk, mut scanned) = (WriteBatch::new(), 0);
         while let Some(scan) = &mut self.scan
-            && chunk.bytes() < CHUNK_BYTES
+            && chunk.bytes() < chunk_bytes()
             && scanned < SCANNED_FOR_CHUNK
         {
             scanned += SCANNED_AT_ONCE;
@@ -94,13 +105,11 @@ impl Iterator for Export {
 struct Install {
     into: EngineStore,
     shard: ShardId,
-    /// The newest version before the first chunk, if older records may exist.
-    before: Option<Sequence>,
     /// Identifies the replica: a removed and recreated one has another pledge.
     pledge: Option<Pledge>,
-    /// The splits of the shard, from the snapshot. Written at the end: until then the log of the
-    /// replica counts.
-    splits: Option<Vec<u8>>,
+    progress: Bookmark,
+    /// Whether the progress is stored after each chunk.
+    is_resumable: bool,
 }
 
 impl Install {
@@ -118,6 +127,25 @@ impl Install {
     fn write(&self, records: &WriteBatch) -> Result<()> {
         self.on_replica(|_| self.into.store.write_unsynced(records).map(drop))
     }
+
+    fn store_progress(&self) -> Result<()> {
+        if self.is_resumable { self.write(&self.progress.batch(self.shard)) } else { Ok(()) }
+    }
+
+    fn write_chunk(&mut self, records: &WriteBatch) -> Result<()> {
+        let key = split::split_key(self.shard);
+        let operations = records.operations();
+        let splits = operations.clone().find(|operation| operation.key == key);
+        let Some(Effect::Set { value, .. }) = splits.map(|operation| operation.effect) else {
+            return self.write(records);
+        };
+        self.progress.splits = value.to_vec();
+        let mut others = WriteBatch::new();
+        for operation in operations.filter(|operation| operation.key != key) {
+            others.in_keyspace(operation.keyspace).push(operation.key, operation.effect);
+        }
+        self.write(&others)
+    }
 }
 
 impl Drop for Install {
@@ -131,29 +159,34 @@ impl Drop for Install {
 }
 
 impl ShardInstall for Install {
-    fn chunk(&mut self, records: &WriteBatch) -> Result<()> {
-        let key = split::split_key(self.shard);
-        let operations = records.operations();
-        let splits = operations.clone().find(|operation| operation.key == key);
-        let Some(Effect::Set { value, .. }) = splits.map(|operation| operation.effect) else {
-            return self.write(records);
-        };
-        self.splits = Some(value.to_vec());
-        let mut others = WriteBatch::new();
-        for operation in operations.filter(|operation| operation.key != key) {
-            others.in_keyspace(operation.keyspace).push(operation.key, operation.effect);
+    fn resume(&mut self, snapshot: u64) -> Result<u64> {
+        self.is_resumable = self.on_replica(ReplicatedLog::state)?.last.is_none();
+        let replica = self.pledge.as_ref().map_or(0, |pledge| pledge.until.0);
+        let stored = Bookmark::read(&self.into.store, self.shard).filter(|_| self.is_resumable);
+        match stored.filter(|it| (it.snapshot, it.replica) == (snapshot, replica)) {
+            Some(stored) => self.progress = stored,
+            None => {
+                (self.progress.snapshot, self.progress.replica) = (snapshot, replica);
+                self.store_progress()?;
+            }
         }
-        self.write(&others)
+        Ok(self.progress.chunks)
+    }
+
+    fn chunk(&mut self, records: &WriteBatch) -> Result<()> {
+        self.write_chunk(records)?;
+        self.progress.chunks += 1;
+        self.store_progress()
     }
 
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()> {
         let shard = self.shard;
-        let split_off = split::decode(self.splits.as_deref().unwrap_or_default());
+        let split_off = split::decode(&self.progress.splits);
         let mut writes = ResetWrites::default();
-        if let Some(splits) = &self.splits {
-            writes.effects.set(split::split_key(shard), splits);
+        if !split_off.is_empty() {
+            writes.effects.set(split::split_key(shard), &self.progress.splits);
         }
-        if let Some(before) = self.before {
+        if let Some(before) = self.progress.before {
             let (keys, key) = (self.into.keys_of(shard, &split_off), split::split_key(shard));
             let keys: split::Keys = Arc::new(move |other| keys(other) && other != key);
             self.into.remove(shard, &split_off, &keys, before)?;
@@ -163,7 +196,10 @@ impl ShardInstall for Install {
             writes.left_behind = split_off.difference(&known).copied().collect();
             self.into.empty().retain(|shard| !writes.left_behind.contains(shard));
         }
-        self.on_replica(|log| log.reset_with(base, Some((base, config)), &writes))?;
+        self.on_replica(|log| {
+            Bookmark::remove(&self.into.store, [shard])?;
+            log.reset_with(base, Some((base, config)), &writes)
+        })?;
         self.into.check_for_splits(shard)?;
         self.into.sync()
     }

@@ -113,3 +113,73 @@ fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
     install.finish(EntryId { term: Term(1), index: EntryIndex(5) }, b"").unwrap();
     assert_eq!(keys(&store), ["sent"]);
 }
+
+/// A store of shards that can be split. A key begins with the digit of the last shard that can own it.
+fn divisible(store: &KvStore) -> EngineStore {
+    fn section(key: &[u8]) -> u16 {
+        split::shard_of(key).map_or_else(|| (key[0] - b'0').into(), |shard| 10 + shard.0)
+    }
+    fn sections(shard: ShardId, split_off: &BTreeSet<ShardId>) -> Vec<Range<u16>> {
+        vec![shard.0..split_off.first().map_or(10, |next| next.0), 10 + shard.0..11 + shard.0]
+    }
+    let extent: split::Extent = Arc::new(|shard, split_off| {
+        let own = sections(shard, split_off);
+        Arc::new(move |key| own.iter().any(|it| it.contains(&section(key))))
+    });
+    let data = EngineStore::new(store.clone(), Arc::new(|_| SHARD));
+    data.with_sections(section, Arc::new(sections)).with_splits(Arc::new(|_| ()), extent).unwrap()
+}
+
+#[test]
+fn a_snapshot_resumes_only_while_all_its_chunks_are_there() {
+    let (store, shard) = (open(), ShardId(2));
+    let data = divisible(&store);
+    let resume = |snapshot, key| {
+        data.log(shard).unwrap();
+        let mut install = data.begin_install(shard).unwrap();
+        let chunks = install.resume(snapshot).unwrap();
+        chunk(&mut install, &[key]);
+        (chunks, install)
+    };
+    assert_eq!([7, 7, 8, 7, 7].map(|snapshot| resume(snapshot, "2a").0), [0, 1, 0, 0, 1]);
+    data.clear(SHARD).unwrap();
+    assert_eq!(resume(7, "2b").0, 0, "its keys were removed with those of another shard");
+    data.log(shard).unwrap().forget().unwrap();
+    assert_eq!(resume(7, "2c").0, 0, "this is another replica");
+    resume(7, "2d").1.finish(EntryId::new(1, 5), b"").unwrap();
+    assert_eq!(keys(&store), ["2c", "2d"]);
+    assert_eq!([9, 9].map(|snapshot| resume(snapshot, "2e").0), [0, 0], "it may apply entries");
+}
+
+#[test]
+fn copying_and_removing_read_about_one_shard() {
+    let disk = Arc::new(SimDisk::new());
+    let options = Options::tiny().segment_size(1 << 20).disk(disk.clone());
+    let store = KvStore::open_with("/store", options).unwrap();
+    let data = divisible(&store);
+    let log = data.log(SHARD).unwrap();
+    let commit = |index, batch: &WriteBatch| {
+        let id = EntryId::new(1, index);
+        log.append(&[NewEntry { id, payload: Payload::Effects(batch) }]).unwrap();
+        log.apply(id.index).unwrap();
+    };
+    for index in 0..900 {
+        commit(index, WriteBatch::new().set(format!("{} {index}", 1 + index % 9), [7; 4000]));
+    }
+    for (index, into) in [(900, 3), (901, 2)] {
+        let voters = [(crate::NodeId(1), String::new())];
+        commit(index, &split::effects(&store, SHARD, ShardId(into), &voters).unwrap());
+    }
+    let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len()).sum::<usize>();
+    // Indexes the log, as the maintenance thread would have.
+    export(SHARD);
+    let (before, size) = (disk.bytes_read(), 100 * 4000);
+    assert_eq!(export(ShardId(2)), 102);
+    assert!(disk.bytes_read() - before < size * 11 / 10, "{}", disk.bytes_read() - before);
+    data.log(ShardId(2)).unwrap().forget().unwrap();
+    let (before, keys) = (disk.bytes_read(), store.len());
+    data.clear(ShardId(2)).unwrap();
+    assert_eq!(keys - store.len(), 102);
+    // Each removal reads its record once more.
+    assert!(disk.bytes_read() - before < size * 22 / 10, "{}", disk.bytes_read() - before);
+}

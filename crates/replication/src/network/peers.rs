@@ -3,12 +3,12 @@
 //! ```text
 //!  shard 1 ┐  votes, heartbeats, transfers ──▶ urgent ──┐
 //!  shard 2 ├─ entries ───────────────────────▶ entries ─┼─▶ three connections to each peer
-//!  shard 9 ┘  snapshots, forwarded bytes ────▶ bulk ────┘
+//!  shard 9 ┘  forwarded bytes ───────────────▶ bulk ────┘
 //! ```
 //!
 //! There are three connections, so that a large value on its way to a slow follower does not delay
 //! the heartbeats. They are opened from this node's own peer address when first needed, and again
-//! when they break.
+//! when they break. Snapshots have a fourth one.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -116,9 +116,10 @@ pub(crate) struct Peer {
     pub urgent: Link,
     pub entries: Link,
     pub bulk: Bulk,
+    pub snapshots: Bulk,
 }
 
-/// The connection for snapshots and forwarded messages.
+/// A connection for snapshots, or for forwarded messages.
 pub(crate) enum Bulk {
     Real(Reconnecting),
     #[cfg(feature = "simulation")]
@@ -312,21 +313,27 @@ impl Peers {
                 urgent: link(Connection::Urgent),
                 entries: link(Connection::Entries),
                 bulk: Bulk::Simulated(SimBulk { sim_endpoint: sim_endpoint.clone(), to: node }),
+                snapshots: Bulk::Simulated(SimBulk {
+                    sim_endpoint: sim_endpoint.clone(),
+                    to: node,
+                }),
             });
         }
         let timeouts = LinkTimeouts {
             retry_delay: Duration::from_millis(self.0.timing.heartbeat),
             silence: self.0.timing.append_timeout(),
         };
-        let client = Mutex::new(self.client(node, address, Load::Heavy)?);
-        let bulk = Bulk::Real(Reconnecting {
-            client,
-            dial: self.dial(node, address, Load::Heavy),
-            opening_since: Mutex::new(Some(Instant::now())),
-        });
+        let bulk = || -> Result<Bulk> {
+            let client = Mutex::new(self.client(node, address, Load::Heavy)?);
+            Ok(Bulk::Real(Reconnecting {
+                client,
+                dial: self.dial(node, address, Load::Heavy),
+                opening_since: Mutex::new(Some(Instant::now())),
+            }))
+        };
         let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
         let (urgent, entries) = (link(Load::Light), link(Load::Heavy));
-        Ok(Peer { address: address.to_owned(), urgent, entries, bulk })
+        Ok(Peer { address: address.to_owned(), urgent, entries, bulk: bulk()?, snapshots: bulk()? })
     }
 
     /// Creates connections to `node` while this node runs.

@@ -197,7 +197,7 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
         Some(answer::Body::Syncing(_)) => Answer::Syncing,
         Some(answer::Body::Installed(base)) => Answer::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Answer::Outdated(Term(term)),
-        None => Answer::Refused,
+        Some(answer::Body::Received(_)) | None => Answer::Refused,
     }
 }
 

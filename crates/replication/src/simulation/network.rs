@@ -388,7 +388,7 @@ impl SimBulk {
         let mut shard = None;
         while let Some(part) = parts.recv().await {
             let kind = match &part.part {
-                Some(snapshot_part::Part::Chunk(_)) => Kind::SnapshotChunk,
+                Some(snapshot_part::Part::Piece(_)) => Kind::SnapshotChunk,
                 Some(snapshot_part::Part::End(_)) => Kind::SnapshotEnd,
                 Some(snapshot_part::Part::Head(_)) | None => Kind::SnapshotHead,
             };

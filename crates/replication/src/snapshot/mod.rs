@@ -2,12 +2,16 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `sender.rs` | the leader reads the records and sends them |
-//! | `receiver.rs` | the follower writes and installs them |
-//! | `progress.rs` | how many bytes were sent |
+//! | `reader.rs` | the leader reads the records in chunks |
+//! | `sender.rs` | it sends them in rounds, and resumes after a break |
+//! | `receiver.rs` | the follower answers one round |
+//! | `incoming.rs` | it writes the chunks of all rounds, and installs the snapshot |
+//! | `progress.rs` | the unfinished snapshots of a replica |
 //! | `throttle.rs` | pauses, so that clients keep the processor and the disk |
 
+mod incoming;
 pub(crate) mod progress;
+mod reader;
 pub(crate) mod receiver;
 pub(crate) mod sender;
 pub(crate) mod throttle;

@@ -1,4 +1,4 @@
-//! The progress of snapshots that a leader sends.
+//! The unfinished snapshots of a replica, and their progress.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,10 +8,18 @@ use parking_lot::Mutex;
 
 use crate::entry_log::EntryIndex;
 use crate::security::identity::NodeId;
+use crate::snapshot::incoming::Inlet;
+use crate::snapshot::sender::Outgoing;
 
-/// By receiver.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Transfers(Arc<Mutex<HashMap<NodeId, Arc<Transfer>>>>);
+#[derive(Default)]
+pub(crate) struct Transfers {
+    /// By receiver.
+    active: Mutex<HashMap<NodeId, Arc<Transfer>>>,
+    /// Snapshots that Raft no longer waits for, but may ask for again; by receiver.
+    pub(super) suspended: Mutex<HashMap<NodeId, Outgoing>>,
+    /// The snapshot that this replica began to receive last.
+    pub(super) incoming: Mutex<Option<Inlet>>,
+}
 
 #[derive(Debug)]
 struct Transfer {
@@ -24,21 +32,21 @@ struct Transfer {
 pub struct SnapshotProgress {
     /// The last entry in the snapshot. The receiver needs the entries after it.
     pub base: EntryIndex,
-    /// Bytes of keys and values sent so far.
+    /// Bytes that the receiver has confirmed so far.
     pub bytes: u64,
 }
 
 impl Transfers {
     /// Registers a snapshot for node `to`, until the result is dropped.
-    pub fn begin(&self, to: NodeId, base: EntryIndex) -> ActiveTransfer {
+    pub fn begin(&self, to: NodeId, base: EntryIndex) -> ActiveTransfer<'_> {
         let transfer = Arc::new(Transfer { base, bytes: AtomicU64::new(0) });
-        let mut transfers = self.0.lock();
+        let mut transfers = self.active.lock();
         transfers.insert(to, Arc::clone(&transfer));
-        ActiveTransfer { transfers: self.clone(), to, transfer }
+        ActiveTransfer { transfers: self, to, transfer }
     }
 
     pub fn snapshot(&self) -> Vec<(NodeId, SnapshotProgress)> {
-        let transfers = self.0.lock();
+        let transfers = self.active.lock();
         let sending = |it: &Transfer| SnapshotProgress {
             base: it.base,
             bytes: it.bytes.load(Ordering::Relaxed),
@@ -48,30 +56,21 @@ impl Transfers {
 }
 
 /// A snapshot that is being sent.
-#[derive(Debug)]
-pub(crate) struct ActiveTransfer {
-    transfers: Transfers,
+pub(crate) struct ActiveTransfer<'a> {
+    transfers: &'a Transfers,
     to: NodeId,
     transfer: Arc<Transfer>,
 }
 
-pub(crate) struct SentBytes(Arc<Transfer>);
-
-impl ActiveTransfer {
-    pub fn sent(&self) -> SentBytes {
-        SentBytes(Arc::clone(&self.transfer))
+impl ActiveTransfer<'_> {
+    pub fn set_bytes(&self, bytes: u64) {
+        self.transfer.bytes.store(bytes, Ordering::Relaxed);
     }
 }
 
-impl SentBytes {
-    pub fn add(&self, bytes: u64) {
-        self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-}
-
-impl Drop for ActiveTransfer {
+impl Drop for ActiveTransfer<'_> {
     fn drop(&mut self) {
-        let mut transfers = self.transfers.0.lock();
+        let mut transfers = self.transfers.active.lock();
         // A newer transfer to the same node may have replaced this one.
         if transfers.get(&self.to).is_some_and(|newest| Arc::ptr_eq(newest, &self.transfer)) {
             transfers.remove(&self.to);

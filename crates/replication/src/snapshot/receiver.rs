@@ -1,8 +1,5 @@
-//! How a follower receives a snapshot: it writes each chunk as it comes, and installs the snapshot after the last one.
-//!
-//! ```text
-//!  head ─▶ gate closed: no entry is applied ─▶ chunks, written at once ─▶ end ─▶ the log is reset ─▶ gate open
-//! ```
+//! How a follower answers one round of a snapshot: it checks the leader, and passes the pieces to the
+//! task of that snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,26 +13,19 @@ use crate::error::Error;
 use crate::network::listener::Listener;
 use crate::network::wire;
 use crate::proto::{self, snapshot_part};
-use crate::raft::apply_gate::{Overtaken, SnapshotPermit};
 use crate::raft::replica::Replica;
 use crate::raft::{membership, pledge};
 use crate::runtime;
 use crate::security::identity::NodeId;
-use crate::store::ShardInstall;
+use crate::snapshot::incoming::Inlet;
 
 /// What a leader says about its snapshot.
-struct Head {
-    leader: NodeId,
-    term: Term,
-    base: EntryId,
-    config: Vec<u8>,
-    members: Membership,
-}
-
-/// A snapshot whose chunks are being written.
-struct Incoming {
-    install: Box<dyn ShardInstall>,
-    permit: SnapshotPermit,
+pub(super) struct Head {
+    pub leader: NodeId,
+    pub term: Term,
+    pub base: EntryId,
+    pub config: Vec<u8>,
+    pub members: Membership,
 }
 
 /// The parts of a snapshot that is being received.
@@ -44,12 +34,9 @@ pub(crate) trait Parts: Stream<Item = Result<proto::SnapshotPart, Status>> + Unp
 impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> Parts for S {}
 
 impl Listener {
-    /// Receives and installs a snapshot from a leader.
-    pub async fn receive(&self, parts: impl Parts) -> Result<proto::Answer, Status> {
-        Ok(wire::answer(self.answer_snapshot(parts).await?, self.store.fullness()))
-    }
-
-    async fn answer_snapshot(&self, mut parts: impl Parts) -> Result<Answer, Status> {
+    /// Receives one round of a snapshot from a leader.
+    pub async fn receive(&self, mut parts: impl Parts) -> Result<proto::Answer, Status> {
+        let reply = |answer| wire::answer(answer, self.store.fullness());
         let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
             return Err(invalid("the first part of a snapshot must be its header"));
         };
@@ -62,12 +49,46 @@ impl Listener {
             config: sent.config.to_vec(),
             members: membership::decode(&sent.config).map_err(invalid)?,
         };
-        let (shard, base) = (replica.shard, head.base);
         if let Some(refusal) = pledge::outdated(&replica.pledge, head.term) {
-            return Ok(refusal);
+            return Ok(reply(refusal));
         }
         if let Err(refusal) = replica.step(|state| state.raft.follow(head.leader, head.term))? {
-            return Ok(refusal);
+            return Ok(reply(refusal));
+        }
+        let Some(inlet) = self.inlet(&replica, &head, &sent).await? else {
+            return Ok(reply(Answer::Installed(head.base)));
+        };
+        loop {
+            match self.next_part(&mut parts).await {
+                Ok(Some(snapshot_part::Part::Piece(piece))) => inlet.put(piece).await?,
+                Ok(Some(snapshot_part::Part::End(end))) => {
+                    return inlet.end(end.chunks, head).await.map(reply);
+                }
+                Ok(Some(snapshot_part::Part::Head(_))) => {
+                    return Err(invalid("a snapshot has two headers"));
+                }
+                // A broken round is a short one.
+                Ok(None) | Err(_) => {
+                    let body = Some(proto::answer::Body::Received(inlet.position().await?));
+                    return Ok(proto::Answer { body, ..reply(Answer::Refused) });
+                }
+            }
+        }
+    }
+
+    /// The task of a snapshot, which is started if necessary. `None` if the replica does not need it.
+    async fn inlet(
+        &self,
+        replica: &Arc<Replica>,
+        head: &Head,
+        sent: &proto::SnapshotHead,
+    ) -> Result<Option<Inlet>, Status> {
+        let (shard, base) = (replica.shard, head.base);
+        let last = replica.transfers.incoming.lock().clone();
+        match last {
+            Some(inlet) if inlet.receives(sent.id) => return Ok(Some(inlet)),
+            Some(abandoned) => abandoned.cancel().await,
+            None => {}
         }
         let permit = replica.gate.begin_snapshot(head.term, base.index).await;
         let permit = permit.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
@@ -77,7 +98,7 @@ impl Listener {
             // sync failed.
             let store = Arc::clone(&self.store);
             blocking(move || store.sync()).await?;
-            return Ok(Answer::Installed(base));
+            return Ok(None);
         }
         let split_off = sent.split_off.iter().filter_map(|shard| u16::try_from(*shard).ok());
         if !self.store.can_install_snapshot(shard, &split_off.map(ShardId).collect()) {
@@ -85,46 +106,9 @@ impl Listener {
                 "this node has a shard whose split it has not applied yet",
             ));
         }
-        let store = Arc::clone(&self.store);
-        let install = blocking(move || store.begin_install(shard)).await?;
-        tracing::debug!(%shard, index = base.index.0, "receiving a snapshot");
-        let incoming = self.write_chunks(Incoming { install, permit }, parts).await?;
-        // The installation continues even if the sender gives up.
-        let installing = runtime::spawn(install_snapshot(replica, head, incoming));
-        Ok(installing.await.unwrap_or(Err(Error::Stopped))?)
-    }
-
-    async fn write_chunks(
-        &self,
-        mut incoming: Incoming,
-        mut parts: impl Parts,
-    ) -> Result<Incoming, Status> {
-        let mut received = 0;
-        loop {
-            let part = tokio::select! {
-                biased;
-                () = incoming.permit.overtaken() => return Err(Status::aborted(Overtaken.to_string())),
-                part = self.next_part(&mut parts) => part?,
-            };
-            match part {
-                Some(snapshot_part::Part::Chunk(chunk)) if chunk.number == received => {
-                    let records = wire::to_chunk(&chunk).map_err(invalid)?;
-                    received += 1;
-                    let writing = incoming.permit.write().await;
-                    let writing = writing.map_err(|past| Status::aborted(past.to_string()))?;
-                    incoming = blocking(move || {
-                        incoming.install.chunk(&records)?;
-                        drop(writing);
-                        Ok(incoming)
-                    })
-                    .await?;
-                }
-                Some(snapshot_part::Part::End(end)) if end.chunks == received => {
-                    return Ok(incoming);
-                }
-                _ => return Err(invalid("the parts of a snapshot are out of order")),
-            }
-        }
+        let inlet = Inlet::start(replica, sent.id, permit).await?;
+        *replica.transfers.incoming.lock() = Some(inlet.clone());
+        Ok(Some(inlet))
     }
 
     async fn next_part(
@@ -136,36 +120,6 @@ impl Listener {
         let part = part.map_err(|_| Status::deadline_exceeded("snapshot timed out"))?;
         Ok(part.transpose()?.and_then(|part| part.part))
     }
-}
-
-/// Replaces the log by a snapshot whose chunks are all written. The gate stays closed until then.
-async fn install_snapshot(
-    replica: Arc<Replica>,
-    Head { leader, term, base, config, members }: Head,
-    Incoming { install, permit: _permit }: Incoming,
-) -> Result<Answer, Error> {
-    let _installing = replica.gate.install().await?;
-    let (begun, written) = replica.step(|state| {
-        let begun = state.raft.follow(leader, term).map(|()| state.raft.begin_install(base));
-        (begun, state.raft.written())
-    })?;
-    replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
-    match begun {
-        Err(refusal) => return Ok(refusal),
-        // The entries arrived through the log meanwhile.
-        Ok(false) => {}
-        Ok(true) => {
-            let finished = runtime::blocking(move || install.finish(base, &config)).await;
-            if let Err(error) = finished.unwrap_or(Err(aryavarth::Error::Closed)) {
-                replica.fail(&error);
-                return Err(error.into());
-            }
-            replica.cache.clear();
-            replica.step(|state| state.installed(base, members))?;
-            tracing::debug!(shard = %replica.shard, "snapshot installed");
-        }
-    }
-    Ok(Answer::Installed(base))
 }
 
 impl From<Error> for Status {
@@ -180,16 +134,16 @@ fn is_in_log(log: &dyn EntryLog, base: EntryId) -> bool {
         || log.id_at(base.index) == Some(base)
 }
 
-fn invalid(why: impl ToString) -> Status {
+pub(super) fn invalid(why: impl ToString) -> Status {
     Status::invalid_argument(why.to_string())
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> aryavarth::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
     let done = runtime::blocking(work).await;
     let done = done.map_err(|error| Status::internal(error.to_string()))?;
-    done.map_err(|error| Status::unavailable(error.to_string()))
+    done.map_err(|error| Status::aborted(error.to_string()))
 }
 
 #[cfg(test)]

@@ -1,203 +1,270 @@
-//! How a leader sends a snapshot: it reads the records in chunks and sends them as a stream.
+//! How a leader sends a snapshot: in rounds, each of which is one call that the follower answers
+//! with its position.
 //!
 //! ```text
-//!  scan of the log ─▶ chunk ─▶ queue of 4 parts ─▶ the peer writes them
-//!        ▲                        a full queue blocks the scan
-//!        └── pauses, see `throttle.rs`
+//!  head, pieces ─▶ position     head, pie╳     head ─▶ position     head, pieces ─▶ position     head, end ─▶ installed
 //! ```
+//!
+//! # Invariants
+//! - A chunk is kept until the follower has confirmed all of it. So nothing is read twice.
+//! - A round with pieces begins at a position that the follower has reported since the last break.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_raft::{Answer, Ticket};
-use aryavarth_topology::ClusterVersion;
+use bytes::Bytes;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Code, Status};
 
-use crate::entry_log::{EntryId, ShardId};
+use crate::entry_log::EntryId;
 use crate::network::peers::{Peer, describe};
 use crate::network::wire;
-use crate::proto::{self, snapshot_part};
+use crate::proto::snapshot_part::Part;
+use crate::proto::{self, SnapshotPosition, answer};
 use crate::raft::replica::Replica;
-#[cfg(feature = "simulation")]
 use crate::runtime;
-use crate::snapshot::progress::SentBytes;
-use crate::snapshot::throttle::Throttle;
-use crate::store::NodeStore;
+use crate::snapshot::reader::{self, Read};
 
-/// Capacity of the queue.
-const PARTS: usize = 4;
+/// Maximum bytes of a piece. A break loses only the piece that it cuts.
+const PIECE: usize = 32 << 10;
+/// Bytes of the first round. Later ones adapt to the link.
+const FIRST_ROUND: usize = 512 << 10;
+const LONGEST_ROUND: usize = 16 << 20;
+/// A broken snapshot is kept for a second for each of these bytes that would be sent again,
+const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
+/// for at least `snapshot_idle`, and at most this many times as long.
+pub(super) const MAX_PATIENCE: u32 = 10;
 
-/// Sends a snapshot to a follower, and passes its answer to Raft. Ends early if this node no longer
+/// Sends a snapshot to a follower, and passes its answer to Raft. Suspends it if this node no longer
 /// leads, or the follower has left.
 pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: Ticket) {
+    let suspended = replica.transfers.suspended.lock().remove(&ticket.to);
+    let mut outgoing = suspended.filter(|outgoing| outgoing.can_resume(&replica));
     let unneeded = replica.wait(|raft| (!raft.awaits_snapshot(ticket)).then_some(()));
     tokio::select! {
         biased;
         _ = unneeded => {}
-        answer = send(&replica, &peer, ticket) => {
+        answer = send(&replica, peer, ticket, &mut outgoing) => {
             let _ = replica.step(|state| state.raft.answered(ticket, answer));
+            return;
         }
     }
+    // A leader that needs this follower for its majority steps down during a break, and is elected
+    // again after it.
+    let Some(outgoing) = outgoing else { return };
+    let (patience, mark) = (outgoing.patience(), (outgoing.head.id, outgoing.rounds));
+    replica.transfers.suspended.lock().insert(ticket.to, outgoing);
+    let mut leadership = replica.leadership.clone();
+    let stopped = async { while leadership.changed().await.is_ok() {} };
+    let _ = timeout(patience, stopped).await;
+    replica.transfers.suspended.lock().retain(|_, it| (it.head.id, it.rounds) != mark);
 }
 
-async fn send(replica: &Replica, peer: &Peer, ticket: Ticket) -> Answer {
+async fn send(
+    replica: &Replica,
+    mut peer: Arc<Peer>,
+    ticket: Ticket,
+    outgoing: &mut Option<Outgoing>,
+) -> Answer {
     let shard = replica.shard;
-    let unreadable = |error: &dyn std::fmt::Display| {
-        tracing::error!("shard {shard}: snapshot not sent, records cannot be read: {error}");
-    };
-    let snapshot = match Snapshot::of(replica).await {
-        Ok(snapshot) => snapshot,
-        Err(error) => {
-            unreadable(&error);
-            return Answer::Refused;
-        }
-    };
-    let head = proto::SnapshotHead {
-        shard: u32::from(shard.0),
-        from: replica.node.0,
-        term: ticket.term.0,
-        base: Some(wire::id(snapshot.base)),
-        config: snapshot.config.clone().into(),
-        split_off: snapshot.split_off.iter().map(|shard| u32::from(shard.0)).collect(),
-    };
-    let progress = replica.transfers.begin(ticket.to, snapshot.base.index);
-    let (parts, outgoing) = mpsc::channel(PARTS);
-    tracing::debug!(%shard, "sending a snapshot");
-    let reading = Outlet { parts, sent: progress.sent() }.start(snapshot, head);
-    // The receiver aborts if the sender is silent. This timeout is for a receiver that never
-    // answers.
-    let within = Duration::from_millis(replica.timing.snapshot_idle).saturating_mul(1_000);
-    let answer = peer.bulk.install_snapshot(outgoing, within).await;
-    // The reader ends when the stream is dropped.
-    match reading.await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => unreadable(&error),
-        Err(panic) => unreadable(&panic),
+    if outgoing.is_none() {
+        let begun = Outgoing::begin(replica).await;
+        *outgoing = begun.inspect_err(|error| reader::log_unreadable(shard, error)).ok();
     }
-    match answer {
-        Ok(answer) => wire::to_answer(&answer),
-        Err(status) => {
-            tracing::debug!(%shard, "snapshot not sent: {}", describe(&status));
-            Answer::Refused
+    let Some(outgoing) = outgoing else { return Answer::Refused };
+    outgoing.head.term = ticket.term.0;
+    let progress = replica.transfers.begin(ticket.to, outgoing.base.index);
+    let mut broken_since = None;
+    loop {
+        let before = outgoing.confirmed_bytes();
+        progress.set_bytes(before);
+        match outgoing.round(&peer).await {
+            Ok(Some(answer)) => return answer,
+            Ok(None) => {
+                broken_since = broken_since.filter(|_| outgoing.confirmed_bytes() <= before)
+            }
+            Err(status) => {
+                tracing::debug!(%shard, bytes = before, "snapshot interrupted: {}", describe(&status));
+                let broken_for = broken_since.get_or_insert_with(Instant::now).elapsed();
+                if is_refusal(&status) || broken_for > outgoing.patience() {
+                    return Answer::Refused;
+                }
+                tokio::time::sleep(Duration::from_millis(replica.timing.heartbeat)).await;
+                // The follower may have restarted at another address.
+                peer = replica.peer(ticket.to).unwrap_or(peer);
+                peer.snapshots.reconnect();
+            }
         }
     }
 }
 
-/// The applied state of a shard. Its records are read only when they are sent.
-struct Snapshot {
-    store: Arc<dyn NodeStore>,
-    shard: ShardId,
+/// Whether the snapshot cannot continue. No broken connection has these codes.
+fn is_refusal(status: &Status) -> bool {
+    use Code::{Aborted, FailedPrecondition, InvalidArgument};
+    matches!(status.code(), Aborted | FailedPrecondition | InvalidArgument)
+}
+
+/// A snapshot that is being sent.
+pub(super) struct Outgoing {
+    head: proto::SnapshotHead,
     base: EntryId,
-    config: Vec<u8>,
-    /// The shards that were split off by then.
-    split_off: BTreeSet<ShardId>,
-    cluster_version: ClusterVersion,
+    /// How many snapshots this replica had received when it began.
+    snapshots: Option<u64>,
+    /// `None` once all chunks are read.
+    reader: Option<mpsc::Receiver<Read>>,
+    /// What the follower reported last.
+    position: SnapshotPosition,
+    /// Whether the last round has no answer, so that the follower may be elsewhere.
+    is_broken: bool,
+    /// The chunks from that of `position` on.
+    unconfirmed: VecDeque<Bytes>,
+    /// Bytes of all earlier chunks.
+    earlier_bytes: u64,
+    rounds: u64,
+    round_bytes: usize,
+    idle: Duration,
 }
 
-impl Snapshot {
-    async fn of(replica: &Replica) -> aryavarth::Result<Snapshot> {
-        let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+impl Outgoing {
+    /// Begins a snapshot of the applied state.
+    async fn begin(replica: &Replica) -> aryavarth::Result<Outgoing> {
+        let shard = replica.shard;
         let _unchanged = replica.gate.records().await;
         let state = replica.log.state();
         let applied = state.applied.zip(state.config);
         let (base, (_, config)) = applied.ok_or(aryavarth::Error::NoReplica { shard })?;
-        let split_off = store.split_off(shard)?;
-        let cluster_version = replica.peers.cluster_version();
-        Ok(Snapshot { store, shard, base, config, split_off, cluster_version })
-    }
-}
-
-struct Outlet {
-    parts: mpsc::Sender<proto::SnapshotPart>,
-    sent: SentBytes,
-}
-
-impl Outlet {
-    /// Reads and sends the records. Blocks on the disk and on a slow receiver.
-    fn start(
-        self,
-        snapshot: Snapshot,
-        head: proto::SnapshotHead,
-    ) -> JoinHandle<aryavarth::Result<()>> {
-        #[cfg(feature = "simulation")]
-        if crate::simulation::Host::current().is_some() {
-            return runtime::spawn(async move {
-                for part in parts(snapshot, head)? {
-                    let part = proto::SnapshotPart { part: Some(self.noted(part?)) };
-                    if self.parts.send(part).await.is_err() {
-                        break;
-                    }
-                }
-                Ok(())
-            });
-        }
-        tokio::task::spawn_blocking(move || {
-            let mut throttle = Throttle::begin();
-            for part in parts(snapshot, head)? {
-                let part = proto::SnapshotPart { part: Some(self.noted(part?)) };
-                if self.parts.blocking_send(part).is_err() {
-                    break;
-                }
-                throttle.rest();
-            }
-            Ok(())
+        let split_off = replica.store.split_off(shard)?;
+        tracing::debug!(%shard, "sending a snapshot");
+        Ok(Outgoing {
+            head: proto::SnapshotHead {
+                shard: u32::from(shard.0),
+                from: replica.node.0,
+                term: 0,
+                base: Some(wire::id(base)),
+                config: config.into(),
+                split_off: split_off.iter().map(|shard| u32::from(shard.0)).collect(),
+                id: runtime::random(),
+            },
+            base,
+            snapshots: replica.gate.snapshots(),
+            reader: Some(reader::start(replica, split_off)?),
+            position: SnapshotPosition::default(),
+            is_broken: false,
+            unconfirmed: VecDeque::new(),
+            earlier_bytes: 0,
+            rounds: 0,
+            round_bytes: FIRST_ROUND,
+            idle: Duration::from_millis(replica.timing.snapshot_idle),
         })
     }
 
-    fn noted(&self, part: OnePart) -> snapshot_part::Part {
-        self.sent.add(part.bytes);
-        part.part
+    /// Whether only entries have changed the records since the base, the log still has them, and
+    /// none of them has changed the members.
+    fn can_resume(&self, replica: &Replica) -> bool {
+        let state = replica.log.state();
+        replica.gate.snapshots() == self.snapshots
+            && state.purged.is_none_or(|purged| purged.index <= self.base.index)
+            && state.config.is_some_and(|(id, _)| id.index <= self.base.index)
+    }
+
+    fn confirmed_bytes(&self) -> u64 {
+        self.earlier_bytes + self.position.offset
+    }
+
+    /// How long a break may last. The leader purges no entry after the base meanwhile.
+    fn patience(&self) -> Duration {
+        let worth = Duration::from_secs(self.confirmed_bytes() / BYTES_WORTH_A_SECOND);
+        worth.clamp(self.idle, self.idle * MAX_PATIENCE)
+    }
+
+    /// Sends one round. Returns the answer for Raft, if it was the last one.
+    async fn round(&mut self, peer: &Peer) -> Result<Option<Answer>, Status> {
+        self.rounds += 1;
+        let only_asks = std::mem::replace(&mut self.is_broken, true);
+        let ends = !only_asks && self.reader.is_none() && self.unconfirmed.is_empty();
+        // An installation may remove many records. Keep-alive messages detect a dead connection.
+        let within = if ends { self.idle.saturating_mul(1_000) } else { self.idle };
+        let (begun, goal) = (Instant::now(), self.idle / 8);
+        let (parts, queued) = mpsc::channel(2);
+        let feed = async {
+            put(&parts, Part::Head(self.head.clone())).await;
+            if ends {
+                put(&parts, Part::End(proto::SnapshotEnd { chunks: self.position.chunk })).await;
+            } else if !only_asks
+                && let Ok(Err(status)) = timeout_at(begun + goal, self.put_pieces(&parts)).await
+            {
+                return status;
+            }
+            drop(parts);
+            std::future::pending().await
+        };
+        let answer = tokio::select! {
+            biased;
+            status = feed => Err(status),
+            answer = timeout(within, peer.snapshots.install_snapshot(queued, within)) => {
+                answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+            }
+        };
+        // Buffers take megabytes at once, which a slow link cannot deliver within the timeout.
+        if begun.elapsed() > 2 * goal {
+            self.round_bytes = (self.round_bytes / 2).max(PIECE);
+        } else if begun.elapsed() < goal && answer.is_ok() && !only_asks {
+            self.round_bytes = (self.round_bytes * 2).min(LONGEST_ROUND);
+        }
+        let answer = answer?;
+        match answer.body {
+            Some(answer::Body::Received(position)) => self.confirm(position).map(|()| None),
+            _ => Ok(Some(wire::to_answer(&answer))),
+        }
+    }
+
+    /// Queues the pieces of one round. May be cancelled at any time.
+    async fn put_pieces(
+        &mut self,
+        parts: &mpsc::Sender<proto::SnapshotPart>,
+    ) -> Result<(), Status> {
+        let (mut place, mut offset, mut sent) = (0, self.position.offset as usize, 0);
+        while sent < self.round_bytes {
+            let Some(chunk) = self.unconfirmed.get(place) else {
+                let Some(reader) = &mut self.reader else { break };
+                match reader.recv().await {
+                    Some(Read::Chunk(chunk)) => self.unconfirmed.push_back(chunk),
+                    Some(Read::End) => self.reader = None,
+                    None => return Err(Status::aborted("the shard was split, or cannot be read")),
+                }
+                continue;
+            };
+            let end = chunk.len().min(offset + PIECE);
+            let (data, ends_chunk) = (chunk.slice(offset..end), end == chunk.len());
+            let chunk = self.position.chunk + place as u64;
+            let start = Some(SnapshotPosition { chunk, offset: offset as u64 });
+            sent += data.len();
+            put(parts, Part::Piece(proto::SnapshotPiece { start, data, ends_chunk })).await;
+            (place, offset) = if ends_chunk { (place + 1, 0) } else { (place, end) };
+        }
+        Ok(())
+    }
+
+    /// Drops the chunks before the follower's position.
+    fn confirm(&mut self, position: SnapshotPosition) -> Result<(), Status> {
+        let count = position.chunk.checked_sub(self.position.chunk);
+        let is_kept = |count: &usize| match self.unconfirmed.get(*count) {
+            Some(chunk) => position.offset <= chunk.len() as u64,
+            None => *count == self.unconfirmed.len() && position.offset == 0,
+        };
+        let count = count.and_then(|count| usize::try_from(count).ok()).filter(is_kept);
+        let count = count.ok_or_else(|| Status::aborted("the follower has lost earlier chunks"))?;
+        self.earlier_bytes +=
+            self.unconfirmed.drain(..count).map(|it| it.len() as u64).sum::<u64>();
+        (self.position, self.is_broken) = (position, false);
+        Ok(())
     }
 }
 
-/// A part of a snapshot, and the size of its keys and values.
-struct OnePart {
-    part: snapshot_part::Part,
-    bytes: u64,
-}
-
-/// The parts of a snapshot. The records are read from this call on, so all entries applied before
-/// it are included.
-fn parts(
-    snapshot: Snapshot,
-    head: proto::SnapshotHead,
-) -> aryavarth::Result<impl Iterator<Item = aryavarth::Result<OnePart>> + Send + use<>> {
-    let Snapshot { store, shard, split_off, cluster_version, .. } = snapshot;
-    let small = |part| Some(Ok(OnePart { part, bytes: 0 }));
-    let mut head = Some(head);
-    let mut chunks = store.export(shard)?.fuse();
-    let is_whole = move || store.split_off(shard).map(|now| now == split_off);
-    let mut number = 0;
-    let mut ended = false;
-    Ok(std::iter::from_fn(move || {
-        if let Some(head) = head.take() {
-            return small(snapshot_part::Part::Head(head));
-        }
-        match chunks.next() {
-            Some(Ok(records)) => {
-                number += 1;
-                let part =
-                    snapshot_part::Part::Chunk(wire::chunk(number - 1, &records, cluster_version));
-                Some(Ok(OnePart { part, bytes: records.bytes() }))
-            }
-            Some(Err(error)) => {
-                ended = true;
-                Some(Err(error))
-            }
-            None if ended => None,
-            None => {
-                ended = true;
-                match is_whole() {
-                    Ok(true) => {}
-                    // The shard was split, so keys that it had at the base are missing. Without its
-                    // end the snapshot is not installed.
-                    Ok(false) => return None,
-                    Err(error) => return Some(Err(error)),
-                }
-                small(snapshot_part::Part::End(proto::SnapshotEnd { chunks: number }))
-            }
-        }
-    }))
+async fn put(parts: &mpsc::Sender<proto::SnapshotPart>, part: Part) {
+    // If the call has ended, its result says why.
+    let _ = parts.send(proto::SnapshotPart { part: Some(part) }).await;
 }

@@ -2,6 +2,7 @@
 //! real.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod bad_links;
 mod commit_updates;
 mod elections;
 mod harness;

@@ -182,6 +182,10 @@ struct WatchedInstall {
 }
 
 impl ShardInstall for WatchedInstall {
+    fn resume(&mut self, snapshot: u64) -> Result<u64> {
+        self.install.resume(snapshot)
+    }
+
     fn chunk(&mut self, records: &WriteBatch) -> Result<()> {
         self.install.chunk(records)
     }

@@ -1,0 +1,205 @@
+//! The task that writes the chunks of one snapshot, and installs it. It outlives the connections on
+//! which they arrive.
+//!
+//! ```text
+//!  gate closed: no entry is applied ─▶ pieces ─▶ chunks, written at once ─▶ end ─▶ the log is reset ─▶ gate open
+//! ```
+//!
+//! # Invariants
+//! - Only the piece at the current position is taken. So a broken call may still deliver pieces.
+//! - The chunks before a reported position are durable.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_raft::Answer;
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+
+use crate::error::Error;
+use crate::network::peers::MAX_MESSAGE;
+use crate::network::wire;
+use crate::proto::{SnapshotChunk, SnapshotPiece, SnapshotPosition};
+use crate::raft::apply_gate::{Overtaken, SnapshotPermit};
+use crate::raft::replica::Replica;
+use crate::runtime;
+use crate::snapshot::receiver::{Head, blocking, invalid};
+use crate::snapshot::sender::MAX_PATIENCE;
+use crate::store::ShardInstall;
+
+/// Inputs that wait while a chunk is written.
+const INPUTS: usize = 16;
+
+enum Input {
+    Piece(SnapshotPiece),
+    Report(oneshot::Sender<SnapshotPosition>),
+    End { chunks: u64, head: Head, answer: oneshot::Sender<Result<Answer, Error>> },
+    Cancel,
+}
+
+/// The way to the task of a snapshot.
+#[derive(Clone)]
+pub(super) struct Inlet {
+    id: u64,
+    inputs: mpsc::Sender<Input>,
+}
+
+impl Inlet {
+    /// Starts the task for the snapshot `id`.
+    pub async fn start(
+        replica: &Arc<Replica>,
+        id: u64,
+        permit: SnapshotPermit,
+    ) -> Result<Inlet, Status> {
+        let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+        let incoming = blocking(move || {
+            let mut install = store.begin_install(shard)?;
+            Ok(Incoming { chunks: install.resume(id)?, install, permit, partial: Vec::new() })
+        });
+        let (incoming, replica) = (incoming.await?, Arc::clone(replica));
+        tracing::debug!(%shard, first_chunk = incoming.chunks, "receiving a snapshot");
+        let (inputs, mut queued) = mpsc::channel(INPUTS);
+        runtime::spawn(async move {
+            if let Err(status) = incoming.run(replica, &mut queued).await {
+                tracing::warn!("shard {shard}: snapshot not installed: {}", status.message());
+            }
+        });
+        Ok(Inlet { id, inputs })
+    }
+
+    pub fn receives(&self, id: u64) -> bool {
+        self.id == id && !self.inputs.is_closed()
+    }
+
+    /// Ends the task, unless it is installing the snapshot.
+    pub async fn cancel(self) {
+        let _ = self.inputs.send(Input::Cancel).await;
+        self.inputs.closed().await;
+    }
+
+    pub async fn put(&self, piece: SnapshotPiece) -> Result<(), Status> {
+        self.inputs.send(Input::Piece(piece)).await.map_err(ended)
+    }
+
+    pub async fn position(&self) -> Result<SnapshotPosition, Status> {
+        let (position, reported) = oneshot::channel();
+        self.inputs.send(Input::Report(position)).await.map_err(ended)?;
+        reported.await.map_err(ended)
+    }
+
+    /// Installs the snapshot. That continues even if the caller is cancelled.
+    pub async fn end(&self, chunks: u64, head: Head) -> Result<Answer, Status> {
+        let (answer, answered) = oneshot::channel();
+        self.inputs.send(Input::End { chunks, head, answer }).await.map_err(ended)?;
+        Ok(answered.await.map_err(ended)??)
+    }
+}
+
+/// No refusal: the next round shows whether the snapshot can continue, as after a restart.
+fn ended<E>(_: E) -> Status {
+    Status::unavailable("the replica no longer receives this snapshot")
+}
+
+struct Incoming {
+    install: Box<dyn ShardInstall>,
+    permit: SnapshotPermit,
+    /// The number of chunks written.
+    chunks: u64,
+    /// The beginning of the next chunk.
+    partial: Vec<u8>,
+}
+
+impl Incoming {
+    async fn run(
+        mut self,
+        replica: Arc<Replica>,
+        inputs: &mut mpsc::Receiver<Input>,
+    ) -> Result<(), Status> {
+        // The sender may need one more timeout to notice a break.
+        let patience = Duration::from_millis(replica.timing.snapshot_idle) * (MAX_PATIENCE + 1);
+        loop {
+            let input = tokio::select! {
+                biased;
+                () = self.permit.overtaken() => return Err(Status::aborted(Overtaken.to_string())),
+                input = tokio::time::timeout(patience, inputs.recv()) => input,
+            };
+            match input.map_err(|_| Status::deadline_exceeded("the leader has not resumed it"))? {
+                Some(Input::Piece(piece)) => self = self.take(piece).await?,
+                Some(Input::Report(position)) => {
+                    let store = Arc::clone(&replica.store);
+                    blocking(move || store.sync()).await?;
+                    let _ = position.send(self.position());
+                }
+                Some(Input::End { chunks, head, answer }) if chunks == self.chunks => {
+                    inputs.close();
+                    let _ = answer.send(install_snapshot(replica, head, self).await);
+                    return Ok(());
+                }
+                Some(Input::End { .. }) => return Err(invalid("chunks are missing at its end")),
+                Some(Input::Cancel) | None => return Ok(()),
+            }
+        }
+    }
+
+    fn position(&self) -> SnapshotPosition {
+        SnapshotPosition { chunk: self.chunks, offset: self.partial.len() as u64 }
+    }
+
+    async fn take(mut self, piece: SnapshotPiece) -> Result<Incoming, Status> {
+        if piece.start != Some(self.position()) {
+            return Ok(self);
+        }
+        if self.partial.len() + piece.data.len() > MAX_MESSAGE {
+            return Err(invalid("a chunk is too large"));
+        }
+        self.partial.extend_from_slice(&piece.data);
+        if !piece.ends_chunk {
+            return Ok(self);
+        }
+        let chunk = SnapshotChunk::decode(Bytes::from(std::mem::take(&mut self.partial)));
+        // So its checksum also proves that it is the expected chunk.
+        let chunk = SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid)? };
+        let records = wire::to_chunk(&chunk).map_err(invalid)?;
+        let writing =
+            self.permit.write().await.map_err(|past| Status::aborted(past.to_string()))?;
+        blocking(move || {
+            self.install.chunk(&records)?;
+            self.chunks += 1;
+            drop(writing);
+            Ok(self)
+        })
+        .await
+    }
+}
+
+/// Replaces the log by a snapshot whose chunks are all written. The gate stays closed until then.
+async fn install_snapshot(
+    replica: Arc<Replica>,
+    Head { leader, term, base, config, members }: Head,
+    Incoming { install, permit: _permit, .. }: Incoming,
+) -> Result<Answer, Error> {
+    let _installing = replica.gate.install().await?;
+    let (begun, written) = replica.step(|state| {
+        let begun = state.raft.follow(leader, term).map(|()| state.raft.begin_install(base));
+        (begun, state.raft.written())
+    })?;
+    replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
+    match begun {
+        Err(refusal) => return Ok(refusal),
+        // The entries arrived through the log meanwhile.
+        Ok(false) => {}
+        Ok(true) => {
+            let finished = runtime::blocking(move || install.finish(base, &config)).await;
+            if let Err(error) = finished.unwrap_or(Err(aryavarth::Error::Closed)) {
+                replica.fail(&error);
+                return Err(error.into());
+            }
+            replica.cache.clear();
+            replica.step(|state| state.installed(base, members))?;
+            tracing::debug!(shard = %replica.shard, "snapshot installed");
+        }
+    }
+    Ok(Answer::Installed(base))
+}

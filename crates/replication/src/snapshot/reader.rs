@@ -1,0 +1,77 @@
+//! Reads the records of a snapshot ahead of the sender.
+//!
+//! ```text
+//!  scan of the log ─▶ chunk ─▶ queue ─▶ the sender
+//!        ▲                     a full queue blocks the scan
+//!        └── pauses, see `throttle.rs`
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth::Result;
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::mpsc;
+
+use crate::entry_log::ShardId;
+use crate::network::wire;
+use crate::raft::replica::Replica;
+use crate::snapshot::throttle::Throttle;
+
+/// Capacity of the queue.
+const CHUNKS: usize = 4;
+
+pub(super) enum Read {
+    /// Encoded.
+    Chunk(Bytes),
+    /// The snapshot is complete. A queue that closes without this has an incomplete one.
+    End,
+}
+
+/// Begins to read the records. They include all entries that are applied by now. `split_off` are
+/// the shards that were split off at the snapshot's base. Reading ends when the queue is dropped.
+pub(super) fn start(
+    replica: &Replica,
+    split_off: BTreeSet<ShardId>,
+) -> Result<mpsc::Receiver<Read>> {
+    let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+    let version = replica.peers.cluster_version();
+    let chunks = store.export(shard)?.zip(0..).map(move |(records, number)| {
+        Ok(Read::Chunk(wire::chunk(number, &records?, version).encode_to_vec().into()))
+    });
+    let reads = chunks.chain([Ok(Read::End)]).map_while(move |read: Result<Read>| {
+        // After a split, keys that the shard had at the base may be missing.
+        let whole =
+            read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
+        whole.inspect_err(|error| log_unreadable(shard, error)).ok()?
+    });
+    let (queue, queued) = mpsc::channel(CHUNKS);
+    #[cfg(feature = "simulation")]
+    if crate::simulation::Host::current().is_some() {
+        crate::runtime::spawn(async move {
+            for read in reads {
+                if queue.send(read).await.is_err() {
+                    break;
+                }
+            }
+        });
+        return Ok(queued);
+    }
+    tokio::task::spawn_blocking(move || {
+        let mut throttle = Throttle::begin();
+        for read in reads {
+            // Before the queue: time that is spent waiting for the receiver is no work.
+            throttle.rest();
+            if queue.blocking_send(read).is_err() {
+                break;
+            }
+            throttle = Throttle::begin();
+        }
+    });
+    Ok(queued)
+}
+
+pub(super) fn log_unreadable(shard: ShardId, error: &aryavarth::Error) {
+    tracing::error!("shard {shard}: snapshot not sent, records cannot be read: {error}");
+}
