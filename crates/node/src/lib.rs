@@ -31,6 +31,7 @@ mod options;
 mod peers;
 mod placement;
 mod planted;
+mod recovery;
 mod repair;
 mod sentinel_addresses;
 mod shards;
@@ -54,6 +55,7 @@ pub use options::{ClusterOptions, Policy};
 pub use peers::messages::{
     AdminRequest, CLIENT_REQUESTS, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
 };
+pub use recovery::{Recovery, recover};
 pub use repair::replacement::open_or_replace;
 pub use sentinel_addresses::SentinelAddresses;
 pub use shards::local_shards::{Authority, LocalShard, LocalShards};

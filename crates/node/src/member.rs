@@ -55,6 +55,7 @@ use crate::node::NodeContext;
 use crate::peers::requests::PeerRequestHandler;
 use crate::placement::reconciler::Reconciler;
 use crate::placement::stalled_copies::StalledCopies;
+use crate::recovery::exclusion;
 use crate::repair::quarantine::Quarantiner;
 use crate::repair::replacement_request::ReplacementSeeker;
 use crate::repair::rollback::{self, LogPositionSaver, LogPositions};
@@ -195,6 +196,7 @@ impl Member {
         let log_at_start = rollback::end_of_log(&context.store)?.0;
         let log_positions = Mutex::new(LogPositions::read(&options.home, identity.cluster));
         let roster = Roster::default();
+        roster.exclude(exclusion::read(&options.home, identity.cluster)?);
         let stored = match stored_topology(&context.store) {
             // Other nodes send the topology, and replace a corrupt replica.
             Err(error) if error.is_lost_topology() => {

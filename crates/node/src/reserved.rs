@@ -26,6 +26,8 @@ use crate::shards::splitting;
 
 /// The topology, encoded by [`Topology::encode`](aryavarth_topology::Topology::encode).
 pub const TOPOLOGY: &[u8] = b"\0aryavarth\0topology";
+/// The setting of the topology with the id of the history that backups are written to.
+pub const BACKUP_HISTORY_SETTING: &str = "backup-history";
 /// The prefix of time marks.
 const CLOCK: &[u8] = b"\0aryavarth\0clock\0";
 

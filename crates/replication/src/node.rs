@@ -229,6 +229,17 @@ impl Node {
         })
     }
 
+    /// Stops a group until it is [reopened](Node::reopen_group). Returns when it writes no more.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchShard`].
+    pub async fn stop_group(&self, shard: ShardId) -> Result<()> {
+        let group = self.group(shard)?;
+        group.replica().stop().await;
+        group.replica().gate.wait_installed().await;
+        Ok(())
+    }
+
     /// Restarts a group that has stopped, for example because the disk was full.
     ///
     /// # Errors
@@ -239,8 +250,7 @@ impl Node {
         if group.leadership().borrow().role != Role::Stopped {
             return Err(Error::ShardExists { shard });
         }
-        group.replica().stop().await;
-        group.replica().gate.wait_installed().await;
+        self.stop_group(shard).await?;
         // A store that cannot sync would stop the new group at once.
         self.context.syncer.sync().await?;
         self.open(shard)

@@ -122,7 +122,7 @@ pub fn effects(
     Ok(batch)
 }
 
-fn encode(shards: &BTreeSet<ShardId>) -> Vec<u8> {
+pub(crate) fn encode(shards: &BTreeSet<ShardId>) -> Vec<u8> {
     shards.iter().flat_map(|shard| shard.0.to_le_bytes()).collect()
 }
 

@@ -130,7 +130,8 @@ impl SimServer {
         Ok(SimServer { server, waker })
     }
 
-    fn node(&self) -> Option<&Arc<ClusterNode>> {
+    /// `None` until the node has started.
+    pub fn node(&self) -> Option<&Arc<ClusterNode>> {
         self.server.cluster.as_ref()?.node.get()
     }
 

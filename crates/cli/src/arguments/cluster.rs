@@ -32,6 +32,9 @@ pub enum ClusterCommand {
     Undrain(Chosen),
     /// Drain a node, then remove it from the cluster
     Remove(Remove),
+    /// Let shards that have lost their majority for good continue from a survivor; shows what may be
+    /// lost, and changes nothing without --confirm
+    Recover(Recover),
     /// Spread the leaders over the nodes again, and cancel transfers
     Rebalance,
     /// Make a node the leader: of one shard, or of all shards of which it has a replica
@@ -122,6 +125,13 @@ pub struct Remove {
     /// The node will not come back: rebuild its replicas from the others
     #[arg(long)]
     pub lost: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Recover {
+    /// Execute the plan that was shown with this code
+    #[arg(long, value_name = "CODE")]
+    pub confirm: Option<String>,
 }
 
 #[derive(Debug, Args)]

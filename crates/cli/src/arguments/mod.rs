@@ -28,7 +28,8 @@ use crate::units::{parse_durability, parse_size, parse_span};
 
 pub use changes::Changes;
 pub use cluster::{
-    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Init, Remove, Start, Status, Transfer,
+    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Init, Recover, Remove, Start, Status,
+    Transfer,
 };
 pub use console::{Cli, Repeat};
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};

@@ -173,7 +173,8 @@ impl Evidence<'_> {
         let mut problems = Vec::new();
         if !stopped.is_empty() {
             let what = format!("{} down: a majority of the copies is missing", all(&stopped));
-            problems.push(Problem { what, action: None });
+            let action = "start the missing nodes; if they are lost for good, run `aryavarth cluster recover`";
+            problems.push(Problem { what, action: Some(action.to_owned()) });
         }
         if !leaderless.is_empty() {
             let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();

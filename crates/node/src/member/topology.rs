@@ -19,6 +19,7 @@ use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::membership::saved_topology;
 use crate::peers::messages::PeerRequest;
 use crate::peers::requests::MAJORITY_TIMEOUT;
+use crate::recovery::exclusion;
 use crate::reserved;
 use crate::tasks::{all, spawn};
 
@@ -183,6 +184,7 @@ impl Member {
 
 /// Accepts the nodes of a topology, and records where they are.
 pub(super) fn fill(roster: &Roster, topology: &Topology) {
+    roster.exclude(exclusion::of(topology));
     for node in topology.nodes() {
         roster.expect(node.id, node.incarnation);
         roster.set_address(node.id, node.peer.to_string());
@@ -191,6 +193,7 @@ pub(super) fn fill(roster: &Roster, topology: &Topology) {
 
 /// As `fill`, for nodes that are new or have moved.
 fn refill(roster: &Roster, old: &Topology, new: &Topology) {
+    roster.exclude(exclusion::of(new));
     for node in new.nodes() {
         roster.expect(node.id, node.incarnation);
         if old.node(node.id).is_none_or(|old| old.peer != node.peer) {

@@ -25,6 +25,7 @@ use crate::error::NodeError;
 use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::member::{Known, Member};
 use crate::peers::messages::{Applicant, PeerRequest, PeerResponse, ReplacedNode, Welcome};
+use crate::recovery::exclusion;
 use crate::repair::replacement::alone;
 
 /// Forwards a join request to the leader of the meta group.
@@ -69,7 +70,7 @@ pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welc
             )));
         }
         Ok(Change::AddNode(NewNode {
-            id: known.map_or(topology.next_node(), |node| node.id),
+            id: known.map_or(exclusion::next_node(topology), |node| node.id),
             incarnation,
             client: applicant.client.parse()?,
             peer: applicant.peer.parse()?,

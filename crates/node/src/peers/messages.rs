@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::shared_clock::ClockReading;
 use crate::error::NodeError;
+use crate::recovery;
 use crate::repair::rollback::Progress;
 use crate::status::{Missing, Summary};
 
@@ -76,6 +77,8 @@ pub enum PeerRequest {
     RequireVersion(ClusterVersion),
     /// Gives a node a committed topology, encoded. It answers when the topology is in force.
     Adopt(Vec<u8>),
+    /// A step of the recovery of groups without a majority.
+    Recovery(recovery::Request),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,6 +93,7 @@ pub enum PeerResponse {
     Progress(Progress),
     Waiting(WaitingNode),
     Profile(Profile),
+    Survivor(Box<recovery::Survivor>),
     /// Refused for good.
     Refused(String),
     /// Not now, or not by this node. Retry.

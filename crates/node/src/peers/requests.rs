@@ -19,6 +19,7 @@ use crate::peers::messages::{
     retry_later,
 };
 use crate::placement::orders;
+use crate::recovery::{self, exclusion};
 use crate::repair::{replacement_request, rollback};
 use crate::upgrade::finalization;
 
@@ -62,6 +63,9 @@ impl PeerHandler for PeerRequestHandler {
             }
             return refuse("the node is starting");
         };
+        if member.node.roster().is_excluded(from) {
+            return Box::pin(std::future::ready(exclusion::answer(from, &body)));
+        }
         if is_of_clients {
             return member.context.host.answer(from, body.slice(1..));
         }
@@ -233,6 +237,7 @@ impl Member {
                 finalization::require(self, version).map(|()| PeerResponse::Done)
             }
             PeerRequest::Adopt(encoded) => self.adopt(&encoded).map(|()| PeerResponse::Done),
+            PeerRequest::Recovery(request) => recovery::answer(self, request).await,
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
             }

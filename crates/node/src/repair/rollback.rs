@@ -38,6 +38,7 @@ use crate::member::Member;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::membership::{joining, saved_topology};
 use crate::peers::messages::{PeerRequest, PeerResponse, decode, encode};
+use crate::recovery::exclusion;
 use crate::repair::replacement::{alone, asked};
 use crate::tasks::{blocking, spawn};
 
@@ -206,20 +207,23 @@ pub struct Progress {
     pub is_running: bool,
     /// Whether the node has the only replica of a shard.
     pub is_alone: bool,
+    /// The cluster that was recovered without the node, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub excluded_from: Option<u64>,
 }
 
 /// Asks the other nodes how far the log of this node had come, before it takes part in the cluster.
 /// If none answers in time, it learns that from the answer to its first heartbeat.
 ///
 /// # Errors
-/// [`NodeError::RolledBack`].
+/// [`NodeError::RolledBack`]; [`NodeError::Refused`] if the cluster was recovered without this node.
 pub(crate) async fn check(
     options: &ClusterOptions,
     store: &KvStore,
     start: &Start,
 ) -> Result<(), NodeError> {
     let Some(identity_file) = IdentityFile::read(&options.home)? else { return Ok(()) };
-    let Phase::Member { node, replicas, .. } = identity_file.phase else { return Ok(()) };
+    let Phase::Member { cluster, node, replicas, .. } = identity_file.phase else { return Ok(()) };
     let Some(known) = saved_topology::read(&options.home) else { return Ok(()) };
     // The loss of the whole store is detected elsewhere.
     if replicas == StoreContent::Nothing || !store.is_replicated() {
@@ -230,6 +234,9 @@ pub(crate) async fn check(
     let begun = Instant::now();
     loop {
         let reported = ask_all(options, &identity_file, node, &others).await;
+        if reported.iter().any(|reported| reported.excluded_from == Some(cluster.0)) {
+            return Err(NodeError::Refused(exclusion::notice(node)));
+        }
         let Some(furthest) = reported.into_iter().max_by_key(|reported| reported.synced) else {
             return Ok(());
         };
@@ -322,7 +329,8 @@ pub(crate) fn progress_of(member: &Member, node: NodeId) -> Progress {
     let is_running =
         known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
     let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
-    Progress { synced, is_running, is_alone }
+    let excluded_from = member.node.roster().is_excluded(node).then_some(member.identity.cluster.0);
+    Progress { synced, is_running, is_alone, excluded_from }
 }
 
 /// Ends this node if another one knew a longer log of it before the start.

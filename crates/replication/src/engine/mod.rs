@@ -13,9 +13,11 @@
 //! | `log.rs` | the log of one shard |
 //! | `snapshot.rs` | reading and installing snapshots |
 //! | `bookmark.rs` | how far a new replica has received its snapshot |
+//! | `forced.rs` | makes a replica the only member of its group |
 //! | `removal.rs` | removing the keys of a replica |
 
 mod bookmark;
+pub mod forced;
 mod log;
 #[cfg(feature = "simulation")]
 mod planted;

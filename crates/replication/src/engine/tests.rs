@@ -183,3 +183,33 @@ fn copying_and_removing_read_about_one_shard() {
     // Each removal reads its record once more.
     assert!(disk.bytes_read() - before < size * 22 / 10, "{}", disk.bytes_read() - before);
 }
+
+#[test]
+fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
+    let (store, (me, lost)) = (open(), (crate::NodeId(1), crate::NodeId(9)));
+    let data = divisible(&store);
+    let log = data.log(SHARD).unwrap();
+    for (index, key) in (0..).zip(["1a", "3a", "5a", "7a", "1b"]) {
+        let mut batch = WriteBatch::new();
+        let payload = Payload::Effects(batch.set(key, "x"));
+        log.append(&[NewEntry { id: EntryId::new(1, index), payload }]).unwrap();
+    }
+    log.apply(EntryIndex(3)).unwrap();
+    forced::apply_all(&data, SHARD).unwrap();
+    let restart = forced::Restart {
+        shard: SHARD,
+        base: EntryId::new(4, 20),
+        member: (me, String::new()),
+        later: [3, 5, 7].map(ShardId).into(),
+        heirs: [ShardId(5)].into(),
+        lost,
+        effects: WriteBatch::new(),
+    };
+    restart.write(&data).unwrap();
+    data.left_behind().into_iter().for_each(|shard| data.clear(shard).unwrap());
+    let of_clients: Vec<_> = keys(&store).into_iter().filter(|key| key.len() == 2).collect();
+    assert_eq!(of_clients, ["1a", "1b", "5a"]);
+    assert_eq!(data.shards(), [SHARD, ShardId(5)]);
+    assert_eq!(forced::voter_sets(&data, SHARD).unwrap(), [[me].into()]);
+    assert_eq!(forced::voter_sets(&data, ShardId(5)).unwrap(), [[me, lost].into()]);
+}

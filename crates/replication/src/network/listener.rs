@@ -106,9 +106,15 @@ impl Listener {
         u16::try_from(number).ok().map(ShardId)
     }
 
+    /// The replica of a shard, unless the node that asks for it is excluded.
+    pub fn replica_for(&self, from: NodeId, shard: u32) -> Option<Arc<Replica>> {
+        let replica = self.served.get(Listener::shard(shard)?)?;
+        (!self.identity_headers.roster.is_excluded(from)).then_some(replica)
+    }
+
     /// Passes a request to its group, which calls `respond` once.
     pub fn answer(&self, request: proto::Request, respond: Respond) {
-        let replica = Listener::shard(request.shard).and_then(|shard| self.served.get(shard));
+        let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
         // On this thread: a later request must not reach the group before this one.
         let request = match request.encoded_len() {

@@ -281,8 +281,12 @@ impl Peers {
     /// The connections to `node`. `address` counts only if the roster has no newer one.
     ///
     /// # Errors
-    /// If the address is malformed.
+    /// If the address is malformed, or the node is excluded.
     pub fn get(&self, node: NodeId, address: &str) -> Result<Arc<Peer>> {
+        if self.0.identity_headers.roster.is_excluded(node) {
+            let cause = "the cluster was recovered without this node".to_owned();
+            return Err(Error::Unreachable { address: address.to_owned(), cause });
+        }
         let moved = self.0.identity_headers.roster.address(node);
         let address = moved.as_deref().unwrap_or(address);
         let mut peers = self.0.peers.lock();

@@ -16,7 +16,7 @@
 //! The headers need no proof: the peer has proven on the connection that it knows the cluster's
 //! secret, see [`handshake`](crate::security::handshake).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -112,6 +112,7 @@ pub struct Roster {
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
     version: Arc<RwLock<ClusterVersion>>,
+    excluded: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
 impl Roster {
@@ -138,6 +139,19 @@ impl Roster {
 
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.read().get(&node).cloned()
+    }
+
+    /// From now on no group exchanges messages with these nodes, on any connection.
+    pub fn exclude(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.excluded.write().extend(nodes);
+    }
+
+    pub fn is_excluded(&self, node: NodeId) -> bool {
+        self.excluded.read().contains(&node)
+    }
+
+    pub fn excluded(&self) -> BTreeSet<NodeId> {
+        self.excluded.read().clone()
     }
 
     /// Forgets a node that was removed from the cluster.

@@ -40,7 +40,7 @@ impl Listener {
         let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
             return Err(invalid("the first part of a snapshot must be its header"));
         };
-        let replica = Listener::shard(sent.shard).and_then(|shard| self.served.get(shard));
+        let replica = self.replica_for(NodeId(sent.from), sent.shard);
         let replica = replica.ok_or_else(|| Status::not_found("no replica of this shard here"))?;
         let head = Head {
             leader: NodeId(sent.from),

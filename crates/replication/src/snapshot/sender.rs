@@ -77,17 +77,17 @@ async fn send(
     let Some(outgoing) = outgoing else { return Answer::Refused };
     outgoing.head.term = ticket.term.0;
     let progress = replica.transfers.begin(ticket.to, outgoing.base.index);
-    let mut broken_since = None;
+    let (mut furthest, mut broken_since) = (0, None);
     loop {
-        let before = outgoing.confirmed_bytes();
-        progress.set_bytes(before);
+        if outgoing.confirmed_bytes() > furthest {
+            (furthest, broken_since) = (outgoing.confirmed_bytes(), None);
+            progress.set_bytes(furthest);
+        }
         match outgoing.round(&peer).await {
             Ok(Some(answer)) => return answer,
-            Ok(None) => {
-                broken_since = broken_since.filter(|_| outgoing.confirmed_bytes() <= before)
-            }
+            Ok(None) => {}
             Err(status) => {
-                tracing::debug!(%shard, bytes = before, "snapshot interrupted: {}", describe(&status));
+                tracing::debug!(%shard, bytes = furthest, "snapshot interrupted: {}", describe(&status));
                 let broken_for = broken_since.get_or_insert_with(Instant::now).elapsed();
                 if is_refusal(&status) || broken_for > outgoing.patience() {
                     return Answer::Refused;
@@ -95,7 +95,7 @@ async fn send(
                 tokio::time::sleep(Duration::from_millis(replica.timing.heartbeat)).await;
                 // The follower may have restarted at another address.
                 peer = replica.peer(ticket.to).unwrap_or(peer);
-                peer.snapshots.reconnect();
+                peer.snapshots.reconnect(replica.timing);
             }
         }
     }

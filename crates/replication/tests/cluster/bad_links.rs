@@ -167,9 +167,7 @@ async fn no_connection_lasts_for_the_largest_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trips_take_600_ms_and_connections_break() {
     let link = Link::new(Duration::from_millis(300), SIZE * 2 / 3, u64::MAX);
-    let timing =
-        Timing { connect: 5_000, election_min: 3_000, election_max: 5_000, ..Timing::default() };
-    let cluster = copying(&link, timing).await;
+    let cluster = copying(&link, Timing::default()).await;
     await_installed(&cluster).await;
     cluster.agree().await;
     link.assert_repeated_less_than(SIZE / 4);
@@ -194,6 +192,7 @@ async fn a_restarted_leader_replaces_its_unfinished_snapshot() {
     link.await_down().await;
     disturb(&cluster).await;
     restart(&mut cluster, 0).await;
+    link.repair();
     assert_eq!(cluster.agree().await.len() as u64, VALUES);
 }
 

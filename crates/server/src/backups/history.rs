@@ -14,12 +14,12 @@ use aryavarth::WriteBatch;
 use aryavarth_archive::{Error, Result};
 use aryavarth_topology::CHANGES;
 
+use crate::cluster::reserved::BACKUP_HISTORY_SETTING as SETTING;
 use crate::server::{Server, consumers, topology_settings};
 use crate::write_path::QueueId;
 
 /// The key in the keyspace of changes. Its value is `ID GENERATION`.
 const KEY: &[u8] = b"\0aryavarth\0backup-history";
-const SETTING: &str = "backup-history";
 
 fn new_id() -> Result<String> {
     Ok(format!("{:016x}", getrandom::u64().map_err(failed)?))

@@ -21,6 +21,7 @@ const AUDITED: &[&str] = &[
     "cluster|init",
     "cluster|meet",
     "cluster|rebalance",
+    "cluster|recover",
     "cluster|remove",
     "cluster|repair",
     "cluster|replication-factor",

@@ -30,6 +30,7 @@ mod lasting_faults;
 mod leadership;
 mod load;
 mod long_commands;
+mod lost_majority;
 mod migration;
 mod network;
 mod nodes;

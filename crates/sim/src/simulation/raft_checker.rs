@@ -28,6 +28,7 @@ mod shard;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth_replication::entry_log::{LoggedEntry, NewEntry};
 use aryavarth_replication::simulation::{read_vote, read_voters};
@@ -47,6 +48,7 @@ pub struct RaftChecker {
     state: Arc<Mutex<BTreeMap<ShardId, Shard>>>,
     trace: Trace,
     most: ShardCount,
+    has_ended: Arc<AtomicBool>,
 }
 
 /// Writes to the trace, for one node and shard.
@@ -69,7 +71,12 @@ impl Reporter<'_> {
 impl RaftChecker {
     /// An empty one, of a cluster that may have so many shards.
     pub fn new(trace: Trace, most: ShardCount) -> RaftChecker {
-        RaftChecker { state: Arc::default(), trace, most }
+        RaftChecker { state: Arc::default(), trace, most, has_ended: Arc::default() }
+    }
+
+    /// Ends all checks, because a recovery breaks the guarantees on purpose.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
     }
 
     fn state(&self) -> MutexGuard<'_, BTreeMap<ShardId, Shard>> {
@@ -77,6 +84,9 @@ impl RaftChecker {
     }
 
     fn with(&self, node: NodeId, shard: ShardId, act: impl FnOnce(&mut Shard, &Reporter<'_>)) {
+        if self.has_ended.load(Ordering::SeqCst) {
+            return;
+        }
         let mut state = self.state();
         act(state.entry(shard).or_default(), &Reporter { trace: &self.trace, node, shard });
     }

@@ -11,7 +11,7 @@ use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth_replication::Timing;
-use aryavarth_server::cluster::{AdminRequest, Start};
+use aryavarth_server::cluster::{AdminRequest, Recovery, Start, recover};
 use aryavarth_server::config::{Routing, Switch};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_topology::{ClusterVersion, Mode, ReplicationFactor, Sharding};
@@ -134,9 +134,12 @@ impl ScriptedCluster {
     /// # Errors
     /// Why it does not start, or is not admitted.
     pub fn start(&mut self, id: MachineId) -> Result<(), String> {
+        let running = self.machines.values().find(|machine| machine.process().is_some());
+        let contact =
+            running.filter(|_| !self.machines.contains_key(&id)).map_or(FIRST, |it| it.id);
         let way_in = match id {
             FIRST => Start::Found { shards: self.environment.sharding, factor: self.factor },
-            _ => Start::Join { member: address(FIRST).to_string() },
+            _ => Start::Join { member: address(contact).to_string() },
         };
         let (environment, random) = (self.environment.clone(), &mut self.random);
         let now = self.clocks.right.wall_clock();
@@ -270,6 +273,27 @@ impl ScriptedCluster {
                 Err(_) => Err("no answer".to_owned()),
             }
         })
+    }
+
+    /// Asks a node for the plan of a recovery, or confirms it.
+    ///
+    /// # Errors
+    /// Why it is not done.
+    pub fn recover(&self, of: MachineId, code: Option<String>) -> Result<Recovery, String> {
+        let Running { host, server } = self.process(of)?.running.clone();
+        let node = server.node().cloned().ok_or("the node has not started")?;
+        if code.is_some() {
+            self.environment.raft_checker.end();
+        }
+        let asked =
+            async { host.spawn(async move { recover(&node, code.as_deref()).await }).await };
+        let outcome = self.runtime.block_on(asked).map_err(|ended| ended.to_string())?;
+        outcome.map_err(|refusal| refusal.to_string())
+    }
+
+    /// The disk of a machine that was started.
+    pub fn disk(&self, machine: MachineId) -> Option<&SimDisk> {
+        self.machines.get(&machine).map(Machine::disk)
     }
 
     /// A line for each node and for each shard, the meta group first: where it is, and who leads it.

@@ -22,6 +22,8 @@
 //! !routing forward               and whether requests are passed on
 //! !table                         nodes, and where the shards are; ~!table until it is as the script says
 //! !admin transfer all 2           what `aryavarth cluster transfer|drain|undrain|remove|…` asks a node for
+//! !recover                       the plan of `aryavarth cluster recover`
+//! !confirm                       confirms the last plan
 //! !release 1                     nodes that start from now on have a release with this cluster version
 //! !versions                      the cluster version that each running node knows
 //! !ended 2                       whether it has ended by itself, and why
@@ -39,6 +41,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod lasting_faults;
+mod recovery;
 mod script;
 
 use std::path::Path;

@@ -15,12 +15,14 @@ use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 const TRIES: u32 = 200;
 const BETWEEN: Duration = Duration::from_millis(100);
 
-struct Session {
+pub struct Session {
     plan: Plan,
     cluster: Option<ScriptedCluster>,
     connections: BTreeMap<String, Connection>,
     /// The name of the connection in use: its machine, and what else it is called.
     current: String,
+    /// The code of the last plan of a recovery.
+    code: String,
 }
 
 struct Connection {
@@ -30,13 +32,7 @@ struct Connection {
 
 /// The script with what its lines get now.
 pub fn run(script: &str) -> String {
-    let plan = Plan {
-        sharding: Sharding::Fixed(ShardCount::new(3).unwrap()),
-        factor: ReplicationFactor::Three,
-        routing: Routing::Redirect,
-    };
-    let mut session =
-        Session { plan, cluster: None, connections: BTreeMap::new(), current: "1".to_owned() };
+    let mut session = Session::new();
     steps(script, &['>', '@', '!', '~'], |line, expected| {
         let got = session.follow(line, expected);
         let violation = session.cluster.as_ref().and_then(ScriptedCluster::violation);
@@ -46,8 +42,18 @@ pub fn run(script: &str) -> String {
 }
 
 impl Session {
+    pub fn new() -> Session {
+        let plan = Plan {
+            sharding: Sharding::Fixed(ShardCount::new(3).unwrap()),
+            factor: ReplicationFactor::Three,
+            routing: Routing::Redirect,
+        };
+        let (current, code) = ("1".to_owned(), String::new());
+        Session { plan, cluster: None, connections: BTreeMap::new(), current, code }
+    }
+
     /// What a line that is no reply gets.
-    fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
+    pub fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
         let (line, tries) = match line.strip_prefix('~') {
             Some(line) => (line, TRIES),
             None => (line, 1),
@@ -66,7 +72,7 @@ impl Session {
         got
     }
 
-    fn perform(&mut self, line: &str) -> String {
+    pub fn perform(&mut self, line: &str) -> String {
         if let Some(name) = line.strip_prefix('@') {
             self.current = name.to_owned();
             return String::new();
@@ -92,6 +98,8 @@ impl Session {
             "!routing" if rest == "forward" => self.plan.routing = Routing::Forward,
             "!start" => return self.start(machines(rest)),
             "!admin" => return self.request(rest),
+            "!recover" => return self.recover(None),
+            "!confirm" => return self.recover(Some(self.code.clone())),
             "!ended" => {
                 let why = self.cluster().ended(MachineId(number(rest)));
                 return why.map_or_else(|| "no\n".to_owned(), |why| format!("{why}\n"));
@@ -126,7 +134,7 @@ impl Session {
         String::new()
     }
 
-    fn cluster(&mut self) -> &mut ScriptedCluster {
+    pub fn cluster(&mut self) -> &mut ScriptedCluster {
         self.cluster.get_or_insert_with(|| ScriptedCluster::new(self.plan))
     }
 
@@ -142,6 +150,18 @@ impl Session {
         let of = self.machine();
         match self.cluster().request(of, read_request(request)) {
             Ok(()) => "OK\n".to_owned(),
+            Err(refusal) => format!("(refused) {refusal}\n"),
+        }
+    }
+
+    fn recover(&mut self, code: Option<String>) -> String {
+        let (of, is_confirmed) = (self.machine(), code.is_some());
+        match self.cluster().recover(of, code) {
+            Ok(_) if is_confirmed => "OK\n".to_owned(),
+            Ok(recovery) => {
+                self.code = recovery.code;
+                recovery.lines.join("\n")
+            }
             Err(refusal) => format!("(refused) {refusal}\n"),
         }
     }

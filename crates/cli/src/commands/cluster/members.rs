@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::connect;
 use super::report::look;
-use crate::arguments::{Add, Chosen, Drain, Factor, Init, Remove, Transfer};
+use crate::arguments::{Add, Chosen, Drain, Factor, Init, Recover, Remove, Transfer};
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
@@ -146,6 +146,40 @@ fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
             return;
         }
     }
+}
+
+/// `cluster recover`
+pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Output) -> Result<()> {
+    let mut link = connect(context)?;
+    // The node waits for lost nodes, and has a timeout for each step.
+    link.set_patience(None);
+    let command = cmd("CLUSTER").arg("RECOVER");
+    let reply = match &arguments.confirm {
+        Some(code) => link.ask(&command.arg("CONFIRM").arg(code), Effect::Writes)?,
+        None => link.ask(&command, Effect::Reads)?,
+    };
+    let unexpected = || Failure::new(Exit::Io, "unexpected reply to CLUSTER RECOVER");
+    let Value::Array(lines) = reply else { return Err(unexpected()) };
+    let text = |line: Value| match line {
+        Value::Bulk(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        _ => Err(unexpected()),
+    };
+    let mut plan = lines.into_iter().map(text).collect::<Result<Vec<_>>>()?;
+    let last = plan.pop().ok_or_else(unexpected)?;
+    let code = last.rsplit_once("CONFIRM ").map(|(_, code)| code);
+    let advice = match code {
+        Some(code) => format!(
+            "Nothing was changed. If these nodes can be started again, do that instead: it loses nothing.\n\
+             Otherwise make sure that they are stopped, and run {}",
+            context.command_line().words(&format!("cluster recover --confirm {code}"))
+        ),
+        None => format!(
+            "Recovered. These shards have one copy until enough nodes have joined: see {}",
+            show_status(context)
+        ),
+    };
+    let result = json!({"plan": plan, "code": code, "done": code.is_none()});
+    output.result(&result, &format!("{}\n\n{advice}", plan.join("\n")))
 }
 
 /// `cluster rebalance`

@@ -30,6 +30,7 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
         ClusterCommand::Drain(drain) => members::drain(drain, context, output),
         ClusterCommand::Undrain(chosen) => members::undrain(chosen, context, output),
         ClusterCommand::Remove(remove) => members::remove(remove, context, output),
+        ClusterCommand::Recover(recover) => members::recover(recover, context, output),
         ClusterCommand::Rebalance => members::rebalance(context, output),
         ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
         ClusterCommand::ReplicationFactor(factor) => members::factor(factor, context, output),

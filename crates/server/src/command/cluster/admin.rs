@@ -1,5 +1,5 @@
 //! `CLUSTER DRAIN UNDRAIN REMOVE REBALANCE TRANSFER INIT MEET REPLICATION-FACTOR ENABLE-SHARDING
-//! FINALIZE`: commands for operators.
+//! FINALIZE RECOVER`: commands for operators.
 //!
 //! A node is named by its id or its name. The reply is `OK` once the request is in the log of the
 //! meta group, so that it survives failures. `CLUSTER STATUS` shows the resulting moves.
@@ -14,6 +14,9 @@ use crate::data::context::Context;
 use crate::error::{CommandError, CommandResult, whole};
 use crate::resp::{Args, Reply};
 use crate::value::integer;
+
+/// Maximum length of the code that confirms a recovery.
+const MAX_CODE_LENGTH: usize = 64;
 
 /// Runs `work` on another thread.
 fn have_done(
@@ -87,6 +90,38 @@ pub(in crate::command) fn rebalance(
 ) -> CommandResult {
     cluster(cx)?;
     grant(cx, AdminRequest::Rebalance, reply)
+}
+
+/// `CLUSTER RECOVER [CONFIRM code]`: replies with the plan, and with the code that confirms it.
+pub(in crate::command) fn recover(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cluster(cx)?;
+    let code = match args.len() {
+        2 => None,
+        4 if args.is(2, "CONFIRM") && args[3].len() <= MAX_CODE_LENGTH => {
+            Some(String::from_utf8_lossy(&args[3]).into_owned())
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    cx.offload(reply, move |server, reply| {
+        let node = running_node(server)?;
+        let recovery = node.handle().block_on(crate::cluster::recover(node, code.as_deref()));
+        let recovery = recovery.map_err(CommandError::of_node)?;
+        reply.array(recovery.lines.len() + 1);
+        recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
+        let last = match code {
+            Some(_) => "recovered".to_owned(),
+            None => format!(
+                "nothing was changed; to proceed: CLUSTER RECOVER CONFIRM {}",
+                recovery.code
+            ),
+        };
+        reply.bulk(last.as_bytes());
+        Ok(())
+    })
 }
 
 /// `CLUSTER FINALIZE`

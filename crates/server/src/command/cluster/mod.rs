@@ -33,8 +33,8 @@ use crate::session::ReadFrom;
 use crate::spec::arg;
 
 use admin::{
-    drain, enable_sharding, finalize, init, meet, rebalance, remove, replication_factor, transfer,
-    undrain,
+    drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
+    transfer, undrain,
 };
 use slots::{count_keys_in_slot, get_keys_in_slot};
 use text::HELP;
@@ -187,6 +187,15 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript stale no_multi")
         .docs("Keep a node that is being drained", "7.2.0", "O(1)")
         .arguments(&[arg::integer("id")]),
+    Command::new("cluster|recover", recover)
+        .arity(-2)
+        .flags("admin noscript stale no_multi")
+        .docs(
+            "Show what is lost if shards without a majority continue from a survivor, or confirm that",
+            "7.2.0",
+            "O(N) where N is the number of shards; waits some seconds for nodes that do not answer",
+        )
+        .arguments(&[arg::string("code").token("CONFIRM").optional()]),
     Command::new("cluster|remove", remove)
         .arity(-3)
         .flags("admin noscript stale no_multi")

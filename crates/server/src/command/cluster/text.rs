@@ -66,6 +66,8 @@ pub(super) const HELP: &[&str] = &[
     "    <slot> ...",
     "REBALANCE",
     "    Spread leaders again, without regard to earlier transfers.",
+    "RECOVER [CONFIRM <code>]",
+    "    Show how shards that have lost their majority can continue; or confirm that.",
     "REMOVE <node-id> [FORCE|LOST]",
     "    As DRAIN, and remove it then; or remove a node that is lost for good.",
     "REPAIR <key>",

@@ -1,0 +1,205 @@
+//! `CLUSTER RECOVER`: groups that have lost their majority for good continue from a survivor. Any
+//! node can run it; it needs no leader.
+//!
+//! ```text
+//!  ask all nodes ─▶ plan ─▶ the operator confirms ─▶ all survivors exclude the lost nodes
+//!       ─▶ the topology removes them ─▶ each group gets one member ─▶ the reconciler adds copies
+//! ```
+//!
+//! | file | what |
+//! |---|---|
+//! | `plan.rs` | which groups are recovered, from what, and what they may lose |
+//! | `survivor.rs` | what each node reports and does |
+//! | `exclusion.rs` | keeps the lost nodes out |
+//!
+//! # Invariants
+//! - No group is changed before all survivors have durably excluded the lost nodes.
+//! - Each step is atomic, and is chosen from what the survivors report. So after a crash, the same
+//!   command finds what is left to do.
+//! - A shard is emptied only if the confirmed plan says so.
+
+pub(crate) mod exclusion;
+mod plan;
+mod survivor;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_replication::Timeout;
+use aryavarth_topology::{META_GROUP, NodeId, Topology};
+use futures_util::future::{join_all, try_join_all};
+
+use self::plan::{Plan, Survivors};
+pub(crate) use self::survivor::{Request, Survivor, answer};
+use crate::ClusterNode;
+use crate::error::NodeError;
+use crate::member::Member;
+use crate::peers::messages::{PeerRequest, PeerResponse};
+
+/// A node that does not answer for this long counts as lost.
+const SILENCE: Timeout = Timeout::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long a survivor may take for a step.
+const STEP_TIMEOUT: Timeout = Timeout::from_secs(120);
+/// A lost majority of the meta group may have admitted nodes that no survivor knows. So this many of
+/// the next ids are excluded, too.
+const UNKNOWN_NODES: u64 = 100;
+/// Groups with replicas, then those that are split off them, then empty ones; and some to spare.
+const MAX_ROUNDS: usize = 8;
+
+/// What a recovery does.
+#[derive(Clone, Debug)]
+pub struct Recovery {
+    /// For the operator: a line for each lost node, and for each recovered group.
+    pub lines: Vec<String>,
+    /// Confirms this plan and no other.
+    pub code: String,
+}
+
+/// Plans a recovery, and executes it if `code` is that of the plan.
+///
+/// # Errors
+/// [`NodeError::Refused`] if all groups have a majority, if a survivor reaches a lost node, or if the
+/// code is that of another plan. Nothing has changed then. Other errors say how to continue.
+pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery, NodeError> {
+    let member = node.member_or_advice()?;
+    let (topology, survivors) = find_survivors(member).await?;
+    let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
+    let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
+    let lost: BTreeSet<u64> = lost_nodes().map(|node| node.id.0).collect();
+    let plan = Plan::new(topology.shards(), survivors)?;
+    if plan.groups.is_empty() || lost.is_empty() {
+        let why = "nothing to recover: each shard has a majority. Remove a dead node with \
+                   `aryavarth cluster remove NODE --lost`";
+        return Err(NodeError::Refused(why.to_owned()));
+    }
+    ask_all(member, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
+    let lines = lost_nodes().map(|node| {
+        format!("node {} ({}): does not answer; removed for good", node.id, node.client)
+    });
+    let digest = exclusion::digest((topology.cluster().0, &lost, &plan.groups));
+    let recovery = Recovery {
+        lines: lines.chain(plan.describe()).collect(),
+        code: format!("{:08x}", digest >> 32),
+    };
+    let Some(code) = code else { return Ok(recovery) };
+    if code != recovery.code {
+        let why = "this code does not confirm the current plan; nothing was changed. Run the command \
+                   without a code, and read the plan again";
+        return Err(NodeError::Refused(why.to_owned()));
+    }
+    recovery.lines.iter().for_each(|line| tracing::warn!("recovery: {line}"));
+    execute(member, &topology, &nodes, lost, &plan).await.map_err(|error| {
+        NodeError::Refused(format!(
+            "the recovery is not finished ({error}). Once all survivors run, repeat the command without a code"
+        ))
+    })?;
+    Ok(recovery)
+}
+
+/// Asks all nodes of the newest topology that any of them knows.
+async fn find_survivors(member: &Arc<Member>) -> Result<(Arc<Topology>, Survivors), NodeError> {
+    let (mut asked, mut survivors) = (BTreeSet::new(), Survivors::new());
+    loop {
+        let topology = member.topology().ok_or(NodeError::NoCluster)?;
+        let new: Vec<_> = topology.nodes().map(|it| it.id).filter(|id| asked.insert(*id)).collect();
+        if new.is_empty() {
+            // An unfinished recovery may have excluded a node on some survivors only.
+            let excluded: BTreeSet<u64> =
+                survivors.values().flat_map(|it| it.excluded.clone()).collect();
+            survivors.retain(|node, _| !excluded.contains(node));
+            return Ok((topology, survivors));
+        }
+        let answering = join_all(new.into_iter().map(|node| if_answering(member, node))).await;
+        survivors.extend(reports(member, &answering.into_iter().flatten().collect()).await?);
+    }
+}
+
+async fn if_answering(member: &Member, node: NodeId) -> Option<u64> {
+    let answered = async {
+        while node != member.id() && member.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        node.0
+    };
+    tokio::time::timeout(member.timing().of(SILENCE), answered).await.ok()
+}
+
+async fn reports(member: &Arc<Member>, nodes: &BTreeSet<u64>) -> Result<Survivors, NodeError> {
+    let answers = ask_all(member, nodes, &PeerRequest::Recovery(Request::Report)).await?;
+    let mut survivors = Survivors::new();
+    for (node, answer) in nodes.iter().zip(answers) {
+        let PeerResponse::Survivor(survivor) = answer else { return Err(answer.refusal()) };
+        member.note_topology(Topology::decode(&survivor.topology)?);
+        survivors.insert(*node, *survivor);
+    }
+    Ok(survivors)
+}
+
+async fn execute(
+    member: &Arc<Member>,
+    topology: &Topology,
+    nodes: &BTreeSet<u64>,
+    mut lost: BTreeSet<u64>,
+    confirmed: &Plan,
+) -> Result<(), NodeError> {
+    let has_meta_group = !confirmed.groups.contains_key(&META_GROUP.0);
+    if !has_meta_group {
+        let next = exclusion::next_node(topology).0;
+        lost.extend(next..next.saturating_add(UNKNOWN_NODES));
+    }
+    ask_all(member, nodes, &PeerRequest::Recovery(Request::Exclude(lost.clone()))).await?;
+    if has_meta_group {
+        accepted(member.ask_meta(PeerRequest::Recovery(Request::RemoveExcluded)).await)?;
+    }
+    let mut recovered = BTreeSet::new();
+    for _ in 0..MAX_ROUNDS {
+        // Only reports from after the exclusion are final.
+        let survivors = reports(member, nodes).await?;
+        let topology = member.topology().ok_or(NodeError::NoCluster)?;
+        let mut plan = Plan::new(topology.shards(), survivors)?;
+        // Groups with a leader may move to nodes that have joined meanwhile, and were not asked.
+        plan.groups.retain(|shard, _| !confirmed.is_intact(*shard) && !recovered.contains(shard));
+        plan.skip_new_groups(confirmed, &lost);
+        if plan.groups.is_empty() {
+            return Ok(());
+        }
+        if !plan.emptied().is_subset(&confirmed.emptied()) {
+            break;
+        }
+        ask_all(member, nodes, &PeerRequest::Adopt(topology.encode())).await?;
+        for (node, order) in plan.orders() {
+            recovered.insert(order.shard);
+            ask(member, node, &PeerRequest::Recovery(Request::Force(order))).await?;
+        }
+    }
+    Err(NodeError::Refused("the plan has changed".to_owned()))
+}
+
+async fn ask_all(
+    member: &Arc<Member>,
+    nodes: &BTreeSet<u64>,
+    request: &PeerRequest,
+) -> Result<Vec<PeerResponse>, NodeError> {
+    try_join_all(nodes.iter().map(|node| ask(member, *node, request))).await
+}
+
+async fn ask(
+    member: &Arc<Member>,
+    node: u64,
+    request: &PeerRequest,
+) -> Result<PeerResponse, NodeError> {
+    accepted(match NodeId(node) {
+        node if node == member.id() => Box::pin(member.answer(node, request.clone())).await,
+        node => member.ask(node, request, STEP_TIMEOUT).await?,
+    })
+}
+
+fn accepted(response: PeerResponse) -> Result<PeerResponse, NodeError> {
+    match response {
+        PeerResponse::Refused(_) | PeerResponse::Later(_) => Err(response.refusal()),
+        response => Ok(response),
+    }
+}

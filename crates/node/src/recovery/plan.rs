@@ -1,0 +1,232 @@
+//! Decides from the reports of all survivors which groups have lost their majority, and where each
+//! of them continues.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding};
+
+use super::survivor::{Force, Replica, Survivor};
+use crate::error::NodeError;
+
+/// By node.
+pub(super) type Survivors = BTreeMap<u64, Survivor>;
+
+/// Where a recovered group gets its keys from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Source {
+    /// Its newest surviving replica.
+    Replica,
+    /// A replica of this shard, from before the group was split off it.
+    Parent(u16),
+    Nothing,
+}
+
+pub(super) struct Plan {
+    survivors: Survivors,
+    /// Includes shards that the topology does not know yet.
+    shards: ShardMap,
+    /// The groups without a majority, each with the node on which it continues.
+    pub groups: BTreeMap<u16, (u64, Source)>,
+}
+
+impl Plan {
+    /// # Errors
+    /// [`NodeError::Later`] while a group with a majority has yet to apply a split.
+    pub fn new(mut shards: ShardMap, survivors: Survivors) -> Result<Plan, NodeError> {
+        let possible = 1..=shards.most().get();
+        for (shard, replica) in survivors.values().flat_map(|survivor| &survivor.replicas) {
+            let known = replica.split_off.iter().chain([shard]).filter(|it| possible.contains(it));
+            known.for_each(|shard| _ = shards.open(ShardId(*shard)));
+        }
+        let mut plan = Plan { survivors, shards, groups: BTreeMap::new() };
+        for ShardId(shard) in shards.groups() {
+            let choice = match plan.newest(shard) {
+                Some((_, replica)) if plan.has_majority(shard, replica) => continue,
+                Some((node, _)) => (node, Source::Replica),
+                None => plan.without_replica(shard).ok_or_else(|| {
+                    NodeError::Later(format!("shard {shard} is still being split off"))
+                })?,
+            };
+            plan.groups.insert(shard, choice);
+        }
+        Ok(plan)
+    }
+
+    fn replicas(&self, shard: u16) -> impl Iterator<Item = (u64, &Replica)> {
+        self.survivors.iter().filter_map(move |(node, it)| Some((*node, it.replicas.get(&shard)?)))
+    }
+
+    /// The replica that Raft would elect: a longer log of an earlier term ends with entries that were
+    /// never committed.
+    fn newest(&self, shard: u16) -> Option<(u64, &Replica)> {
+        let whole = self.replicas(shard).filter(|(_, replica)| replica.last.is_some());
+        whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
+    }
+
+    fn has_majority(&self, shard: u16, newest: &Replica) -> bool {
+        let holders: BTreeSet<u64> = self.replicas(shard).map(|(node, _)| node).collect();
+        newest.voter_sets.iter().all(|voters| 2 * (voters & &holders).len() > voters.len())
+    }
+
+    fn can_split(&self, shard: u16) -> bool {
+        shard != META_GROUP.0 && matches!(self.shards.sharding(), Sharding::Growing(_))
+    }
+
+    /// Whether a replica of `parent` still has the keys of `shard`.
+    fn covers(&self, parent: u16, replica: &Replica, shard: u16) -> bool {
+        let end = replica.split_off.first().copied().unwrap_or(u16::MAX);
+        self.can_split(parent) && replica.last.is_some() && parent < shard && shard < end
+    }
+
+    fn without_replica(&self, shard: u16) -> Option<(u64, Source)> {
+        for parent in (1..shard).rev() {
+            if let Some((node, replica)) = self.newest(parent)
+                && self.covers(parent, replica, shard)
+            {
+                return self.groups.contains_key(&parent).then_some((node, Source::Parent(parent)));
+            }
+        }
+        let free = self.survivors.iter().filter(|(_, survivor)| {
+            !survivor.replicas.iter().any(|(parent, replica)| self.covers(*parent, replica, shard))
+        });
+        free.cycle().nth(shard.into()).map(|(node, _)| (*node, Source::Nothing))
+    }
+
+    /// The orders that can be executed now, each with its node. The meta group is first. Empty shards
+    /// are last, as the entries of other shards may still split them off.
+    pub fn orders(&self) -> Vec<(u64, Force)> {
+        let has_data = self.groups.values().any(|(_, source)| *source == Source::Replica);
+        let due = self.groups.iter().filter(|(shard, (_, source))| match source {
+            Source::Replica => true,
+            Source::Parent(_) => false,
+            Source::Nothing => **shard == META_GROUP.0 || !has_data,
+        });
+        due.map(|(shard, (node, _))| (*node, self.order(*shard))).collect()
+    }
+
+    fn order(&self, shard: u16) -> Force {
+        let ends = || self.replicas(shard).filter_map(|(_, replica)| replica.last);
+        let terms = self.survivors.values().filter_map(|it| it.terms.get(&shard).copied());
+        let term = terms.chain(ends().map(|(term, _)| term)).max().unwrap_or(0);
+        let index = ends().map(|(_, index)| index).fold(self.committed(shard), u64::max);
+        let later = self.shards.shards().map(|it| it.0);
+        let heirs = self.groups.iter().filter(|(_, (_, source))| *source == Source::Parent(shard));
+        Force {
+            shard,
+            last: ends().max(),
+            base: (term + 1, index + 1),
+            later: later.filter(|later| self.can_split(shard) && *later > shard).collect(),
+            heirs: heirs.map(|(heir, _)| *heir).collect(),
+        }
+    }
+
+    fn committed(&self, shard: u16) -> u64 {
+        self.survivors
+            .values()
+            .filter_map(|it| it.committed.get(&shard).copied())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Whether a group is known, and has a majority.
+    pub fn is_intact(&self, shard: u16) -> bool {
+        self.shards.groups().any(|known| known.0 == shard) && !self.groups.contains_key(&shard)
+    }
+
+    /// Skips the groups that `earlier` did not know, unless a `lost` node votes in them. They were
+    /// split off meanwhile, and other survivors may be about to create their replicas.
+    pub fn skip_new_groups(&mut self, earlier: &Plan, lost: &BTreeSet<u64>) {
+        let mut groups = std::mem::take(&mut self.groups);
+        groups.retain(|shard, _| {
+            let mut voter_sets = self.replicas(*shard).flat_map(|(_, it)| &it.voter_sets);
+            earlier.groups.contains_key(shard) || voter_sets.any(|it| !it.is_disjoint(lost))
+        });
+        self.groups = groups;
+    }
+
+    /// The groups that lose all their keys.
+    pub fn emptied(&self) -> BTreeSet<u16> {
+        let emptied = self.groups.iter().filter(|(_, (_, source))| *source == Source::Nothing);
+        emptied.map(|(shard, _)| *shard).collect()
+    }
+
+    /// A line for each group: what it may lose.
+    pub fn describe(&self) -> impl Iterator<Item = String> {
+        self.groups.iter().map(|(&shard, &(node, source))| {
+            let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
+            let Some(slots) = slots.flatten() else {
+                return format!(
+                    "meta group: continues on node {node}; the last changes of nodes, cluster-wide users, \
+                     settings and functions may be lost"
+                );
+            };
+            let last = self.newest(shard).and_then(|(_, it)| it.last).map_or(0, |(_, index)| index);
+            let loss = match (source, self.committed(shard).saturating_sub(last)) {
+                (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
+                (Source::Replica, missing) => format!(
+                    "acknowledged writes after its entry {last} ARE LOST: {missing} or more entries"
+                ),
+                (Source::Parent(parent), _) => {
+                    format!("all writes since it was split off shard {parent} ARE LOST")
+                }
+                (Source::Nothing, _) => "no copy is left: ALL ITS KEYS ARE LOST".to_owned(),
+            };
+            let (first, end) = slots.into_inner();
+            format!("shard {shard} (slots {first}-{end}): continues on node {node}; {loss}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_topology::ShardCount;
+
+    use super::*;
+    use crate::recovery::survivor::Entry;
+
+    /// The order for shard 1, of which nodes 1, 2 … have replicas with these last entries.
+    fn order(voter_sets: &[&[u64]], ends: &[Option<Entry>]) -> Option<(u64, Force)> {
+        let survivor = |last: &Option<Entry>| {
+            let voter_sets = voter_sets.iter().map(|it| it.iter().copied().collect()).collect();
+            let replica = Replica { last: *last, voter_sets, ..Replica::default() };
+            Survivor { replicas: [(1, replica)].into(), ..Survivor::default() }
+        };
+        let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).first();
+        let plan = Plan::new(shards, (1..).zip(ends.iter().map(survivor)).collect()).unwrap();
+        plan.orders().into_iter().find(|(_, order)| order.shard == 1)
+    }
+
+    #[test]
+    fn the_newest_log_wins_and_the_new_one_begins_after_all() {
+        let ends = [Some((2, 90)), Some((3, 50)), Some((3, 51)), None];
+        let (node, order) = order(&[&[1, 2, 7, 8, 9]], &ends).unwrap();
+        assert_eq!((node, order.last, order.base), (3, Some((3, 51)), (4, 91)));
+    }
+
+    #[test]
+    fn a_shard_without_a_replica_gets_the_keys_from_before_its_split() {
+        let plan = |voters: &[u64]| {
+            let mut shards = Sharding::Growing(ShardCount::new(8).unwrap()).first();
+            shards.open(ShardId(3));
+            let voter_sets = vec![voters.iter().copied().collect()];
+            let replica = Replica { last: Some((1, 5)), voter_sets, split_off: [6].into() };
+            let survivor = Survivor { replicas: [(1, replica)].into(), ..Survivor::default() };
+            Plan::new(shards, [(1, survivor)].into())
+        };
+        assert!(matches!(plan(&[1]), Err(NodeError::Later(_))));
+        let plan = plan(&[1, 8, 9]).unwrap();
+        assert_eq!((plan.groups[&3], plan.emptied()), ((1, Source::Parent(1)), [0, 6].into()));
+        let (_, last) = plan.orders().pop().unwrap();
+        assert_eq!((last.shard, last.later, last.heirs), (1, [3, 6].into(), [3].into()));
+    }
+
+    #[test]
+    fn a_group_needs_a_majority_of_each_set_of_voters() {
+        let ends = [Some((1, 5)), None];
+        assert_eq!(order(&[&[1, 2, 9]], &ends), None);
+        assert!(order(&[&[1, 8, 9]], &ends).is_some(), "node 2 is a learner");
+        assert!(order(&[&[1, 2, 9], &[1, 8, 9]], &ends).is_some());
+        assert!(order(&[&[1, 2, 8, 9]], &ends).is_some());
+    }
+}

@@ -1,0 +1,60 @@
+//! `aryavarth cluster recover` after two of three nodes are lost.
+
+use crate::nodes::Cluster;
+use crate::replicated::{self, ask, await_that, connect};
+
+const KEYS: std::ops::Range<u32> = 0..50;
+
+fn await_replies(cluster: &Cluster, node: usize, line: impl Fn(u32) -> String, reply: &str) {
+    for line in KEYS.map(line) {
+        let words: Vec<&str> = line.split(' ').collect();
+        await_that(&line, || {
+            connect(cluster, node).ask(&words).is_ok_and(|got| replicated::shown(&got) == reply)
+        });
+    }
+}
+
+/// Nodes 1 and 2 are lost. Node 0 has all writes before `meanwhile`.
+fn recover(mut cluster: Cluster, meanwhile: impl FnOnce(&mut Cluster)) {
+    let (exit, said) = cluster.operate(0, &["recover"]);
+    assert!(exit != Some(0) && said.contains("nothing to recover"), "{said}");
+    cluster.kill(1);
+    await_replies(&cluster, 0, |key| format!("SET {key} old"), "OK");
+    cluster.kill(2);
+    meanwhile(&mut cluster);
+
+    let (exit, plan) = cluster.operate(0, &["recover"]);
+    assert!(exit == Some(0) && plan.contains("may be lost"), "{plan}");
+    assert!([1, 2].iter().all(|node| plan.contains(cluster.address(*node))), "{plan}");
+    assert!(ask(&mut connect(&cluster, 0), "CLUSTER RECOVER YES").contains("syntax"));
+    assert_eq!(cluster.status(0).unwrap()["state"], "down");
+    let code = &plan.split_once("--confirm ").unwrap().1[..8];
+    let (exit, said) = cluster.operate(0, &["recover", "--confirm", code]);
+    assert_eq!(exit, Some(0), "{said}");
+    await_replies(&cluster, 0, |key| format!("GET {key}"), "old");
+    await_replies(&cluster, 0, |key| format!("SET {key} new"), "OK");
+
+    [1, 2].into_iter().for_each(|node| cluster.start_process(node));
+    for node in [1, 2] {
+        assert_ne!(cluster.await_end(node), Some(0));
+        assert!(cluster.has_said(node, "recovered without node") > 0, "{}", cluster.said(node));
+        std::fs::remove_dir_all(cluster.store(node)).unwrap();
+        cluster.run(node);
+    }
+    cluster.await_whole();
+    cluster.kill(0);
+    await_replies(&cluster, 1, |key| format!("GET {key}"), "new");
+}
+
+#[test]
+fn a_sharded_cluster_continues_from_its_last_node() {
+    recover(Cluster::plan(3, None).with(&["--routing", "forward"]).begun(), |_| ());
+}
+
+#[test]
+fn a_replicated_server_continues_from_a_node_that_was_restarted() {
+    recover(replicated::start(), |cluster| {
+        cluster.kill(0);
+        cluster.run(0);
+    });
+}

@@ -1,0 +1,131 @@
+//! A recovery succeeds whenever the nodes were lost, and wherever a crash interrupts it.
+
+use aryavarth::disk::sim::Random;
+use aryavarth_sim::simulation::MachineId;
+use aryavarth_topology::Slot;
+
+use crate::script::Session;
+
+const KEYS: std::ops::Range<u32> = 0..24;
+const NOTHING: &str = "nothing to recover";
+
+#[track_caller]
+fn expect(session: &mut Session, line: &str, reply: &str) {
+    let reply: Vec<&str> = reply.lines().collect();
+    assert_eq!(session.follow(line, &reply), reply, "{line}\n{}", session.perform("!table"));
+}
+
+fn perform(session: &mut Session, lines: &str) {
+    lines.split("; ").for_each(|line| expect(session, line, ""));
+}
+
+/// One node with all keys.
+fn begin(settings: &str) -> Session {
+    let mut session = Session::new();
+    perform(&mut session, &format!("{settings}; !routing forward; !start 1"));
+    KEYS.for_each(|key| expect(&mut session, &format!("~> SET {key} old"), "OK"));
+    session
+}
+
+/// Recovers if that is needed, and returns the plan.
+fn recover(session: &mut Session) -> String {
+    let plan = session.perform("!recover");
+    println!("{plan}");
+    if !plan.contains(NOTHING) {
+        expect(session, "!confirm", "OK");
+    }
+    plan
+}
+
+/// Asserts that exactly those keys are lost of which the plan says so, and that all can be written.
+fn check_keys(session: &mut Session, plan: &str) {
+    for key in KEYS {
+        let slot = Slot::of(key.to_string().as_bytes()).number();
+        let is_lost = plan.lines().filter(|line| line.contains("ALL ITS KEYS")).any(|line| {
+            let words: Vec<&str> = line.split([' ', '-', ')']).collect();
+            (words[3].parse::<u16>().unwrap()..=words[4].parse().unwrap()).contains(&slot)
+        });
+        expect(session, &format!("~> GET {key}"), if is_lost { "(nil)" } else { "\"old\"" });
+        expect(session, &format!("~> SET {key} old"), "OK");
+    }
+}
+
+fn crash_at_disk_calls(step: usize) {
+    for call in (1..).step_by(step) {
+        println!("call {call}");
+        let mut session = begin("!shards 2");
+        perform(&mut session, "!start 2 3; !sleep 5000ms; !crash 1; !crash 2; @3");
+        assert!(session.perform("!recover").contains("continues on node 3"));
+        let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
+        // The next calls are those of the recovery, if an idle node makes none.
+        disk.crash_at(disk.calls() + call);
+        session.perform("!confirm");
+        let is_interrupted = disk.is_crashed();
+        perform(&mut session, ["!crash 3; !start 3", "!kill 3; !start 3"][call as usize % 2]);
+        recover(&mut session);
+        check_keys(&mut session, "");
+        assert!(session.perform("!start 1").contains("recovered without node 1"));
+        if !is_interrupted {
+            return assert!(call > 20);
+        }
+    }
+}
+
+#[test]
+fn a_recovery_can_be_repeated_after_a_crash() {
+    crash_at_disk_calls(17);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_recovery_can_be_repeated_after_a_crash_at_any_disk_call() {
+    crash_at_disk_calls(1);
+}
+
+/// Nodes are lost while shards move and split. The survivors were cut off for a while before.
+fn lose_nodes_of_a_growing_cluster(seed: u64) {
+    let mut random = Random::new(seed);
+    let mut session = begin(&format!("!growing 8; !factor {}", random.pick(&[3, 3, 5])));
+    let all: Vec<u64> = (1..=random.within(&(3..=6))).collect();
+    for machine in &all[1..] {
+        perform(&mut session, &format!("!start {machine}; !sleep {}ms", 600 + random.below(1500)));
+    }
+    let count = random.within(&(2..=all.len() as u64 - 1)) as usize;
+    let lost = random.choose(count, &all);
+    let left: Vec<u64> = all.iter().copied().filter(|it| !lost.contains(it)).collect();
+    println!("seed {seed}: {lost:?} are lost\n{}", session.perform("!table"));
+    let words = |side: &[u64]| side.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+    let (apart, through) = (random.below(2) * random.below(4000), left[left.len() - 1]);
+    perform(&mut session, &format!("!cut {} | {}; !sleep {apart}ms", words(&lost), words(&left)));
+    lost.iter().for_each(|machine| perform(&mut session, &format!("!crash {machine}")));
+    perform(&mut session, &format!("!repair; @{through}"));
+    let plan = recover(&mut session);
+    check_keys(&mut session, &plan);
+    if plan.contains(NOTHING) {
+        return;
+    }
+    perform(&mut session, "!start 7 8 9 10");
+    let is_whole = (0..60).any(|_| {
+        perform(&mut session, "!sleep 1000ms");
+        let table = session.perform("!table");
+        let mut shards = table.lines().filter(|line| line.starts_with("shard"));
+        ["gone", "moves", "nobody"].iter().all(|word| !table.contains(word))
+            && shards.all(|line| line.split(' ').count() >= 9)
+    });
+    assert!(is_whole, "{}", session.perform("!table"));
+    left.iter().for_each(|machine| expect(&mut session, &format!("!ended {machine}"), "no"));
+    perform(&mut session, &format!("!crash {}; @7", left[0]));
+    check_keys(&mut session, "");
+    assert_eq!(session.cluster().violation(), None);
+}
+
+#[test]
+fn a_growing_cluster_is_recovered() {
+    (0..2).for_each(lose_nodes_of_a_growing_cluster);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_growing_cluster_is_recovered_under_further_seeds() {
+    (2..60).for_each(lose_nodes_of_a_growing_cluster);
+}
