@@ -163,6 +163,10 @@ impl Plan {
             };
             let last = self.newest(shard).and_then(|(_, it)| it.last).map_or(0, |(_, index)| index);
             let loss = match (source, self.committed(shard).saturating_sub(last)) {
+                (Source::Replica, _) if self.survivors[&node].receiving.contains(&shard) => format!(
+                    "it was catching up: acknowledged writes after its entry {last} ARE PARTLY LOST, also \
+                     parts of transactions"
+                ),
                 (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
                 (Source::Replica, missing) => format!(
                     "acknowledged writes after its entry {last} ARE LOST: {missing} or more entries"

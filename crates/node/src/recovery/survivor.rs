@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::engine::forced::{self, Restart};
-use aryavarth_replication::{EntryId, NodeStore};
+use aryavarth_replication::{EntryId, NodeStore, Role};
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,8 @@ pub struct Survivor {
     /// Whether corruption hides some of its keys.
     pub is_corrupt: bool,
     pub replicas: BTreeMap<u16, Replica>,
+    /// Shards whose records are partly replaced by a snapshot.
+    pub receiving: BTreeSet<u16>,
     /// By shard: the latest term that the node knows.
     pub terms: BTreeMap<u16, u64>,
     /// By shard: the last entry that a leader has reported as committed.
@@ -120,7 +122,11 @@ fn report(member: &Member) -> Result<Survivor, NodeError> {
         *known = value.max(*known);
     };
     for group in member.node.groups() {
-        raise(&mut survivor.terms, group.shard().0, group.status().leadership.term.0);
+        let leadership = group.status().leadership;
+        raise(&mut survivor.terms, group.shard().0, leadership.term.0);
+        if group.snapshots().is_none() && leadership.role != Role::Stopped {
+            survivor.receiving.insert(group.shard().0);
+        }
     }
     let known = member.known();
     known.leaders.iter().for_each(|(shard, (term, _))| raise(&mut survivor.terms, shard.0, *term));
