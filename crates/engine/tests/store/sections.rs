@@ -108,7 +108,11 @@ fn a_snapshot_reads_only_the_keys_of_its_sections() {
     let read = || snapshot.iter_sections(&store, WANTED).map(|entry| entry.unwrap().key);
     let before = disk.bytes_read();
     assert_eq!(read().filter(|key| is_wanted(key)).collect::<Keys>(), keys);
-    assert!(disk.bytes_read() - before < store.stats().log_bytes / 8);
+    let between = disk.bytes_read();
+    assert_eq!(snapshot.iter(&store).count(), KEYS as usize);
+    let (some, all) = (between - before, disk.bytes_read() - between);
+    println!("{some} of {all} bytes");
+    assert!(some < all / 8, "{some} of {all} bytes");
     store.compact().unwrap();
     assert_eq!(read().filter(|key| is_wanted(key)).collect::<Keys>(), keys);
 }
