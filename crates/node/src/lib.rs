@@ -38,6 +38,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod usage;
 mod view;
 
 pub use aryavarth_topology::{Start, status};

@@ -28,7 +28,7 @@ use std::time::Duration;
 use aryavarth_replication::{
     EngineStore, Group, Identity, Node, NodeConfig, PeerHandler, Roster, Timing,
 };
-use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId, Sharding, Topology};
+use aryavarth_topology::{META_GROUP, NodeId, Reachability, ShardId, Sharding, Topology, Usages};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -69,6 +69,7 @@ use crate::status::Summary;
 use crate::tasks::spawn;
 use crate::upgrade::finalization::Finalizer;
 use crate::upgrade::version_file::VersionFile;
+use crate::usage::UsageMeter;
 use crate::{ClusterView, reserved};
 
 /// A node that belongs to a cluster.
@@ -85,6 +86,8 @@ pub struct Member {
     pub(crate) replica_changes: tokio::sync::Mutex<()>,
     /// Notified when a split has created a replica here.
     pub(crate) split: Notify,
+    /// The size and the load of the shards that this node leads.
+    pub(crate) usages: Mutex<Usages>,
     /// Replicas that have not caught up yet since the start.
     pub(crate) behind: AtomicUsize,
     /// Shards for which an order is being executed.
@@ -266,6 +269,7 @@ impl Member {
             known: Mutex::new(Known { timing: options.timing, ..Known::default() }),
             replica_changes: tokio::sync::Mutex::default(),
             split: Notify::new(),
+            usages: Mutex::default(),
             behind: AtomicUsize::default(),
             acting: Mutex::default(),
             changing: Arc::default(),
@@ -309,6 +313,7 @@ impl Member {
         spawn(HeartbeatSender::new(self, contacts).run());
         spawn(ReplicaMaintainer::new(self).run());
         spawn(SplitAdopter::new(self).run());
+        spawn(UsageMeter::new(self).run());
         spawn(LogPurger::new(self).run());
         spawn(LogPositionSaver::new(self).run());
         spawn(TimeMarkKeeper::new(self).run());

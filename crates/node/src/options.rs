@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_replication::{Secret, Timing, Tls};
 use aryavarth_settings::{Config, OnDamage, warn_if_public};
-use aryavarth_topology::{Address, ClusterVersion, Mode, Zone};
+use aryavarth_topology::{Address, ClusterVersion, Mode, SplitLimits, UsageHistory, Zone};
 
 use crate::error::NodeError;
 use crate::home::Home;
@@ -42,7 +42,7 @@ pub struct ClusterOptions {
 }
 
 /// Settings that may change while the node runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// After this long without a heartbeat, a node is removed; `None`: never.
     pub lost_after: Option<Duration>,
@@ -56,6 +56,11 @@ pub struct Policy {
     pub finalize_after: Option<Duration>,
     /// Whether the server records a change stream.
     pub records_changes: bool,
+    pub split_limits: SplitLimits,
+    /// Time between two samples of the usage of shards.
+    pub sample_interval: Duration,
+    /// The zone that is preferred for leaders.
+    pub leader_zone: Option<Zone>,
 }
 
 impl ClusterOptions {
@@ -132,6 +137,12 @@ impl Policy {
             on_damage: config.on_damage,
             finalize_after: config.finalize_after.above_zero(),
             records_changes: config.changes_kept().is_some(),
+            split_limits: SplitLimits {
+                bytes: Some(config.shard_split_size.0).filter(|limit| *limit > 0),
+                load: Some(u64::from(config.shard_split_load)).filter(|limit| *limit > 0),
+            },
+            sample_interval: config.balance_period.0 / (UsageHistory::SAMPLES as u32 - 1),
+            leader_zone: config.leader_zone.clone(),
         }
     }
 }

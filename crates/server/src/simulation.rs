@@ -86,7 +86,7 @@ impl SimServer {
             client,
             sentinel: None,
             mode: config.mode(),
-            zone: None,
+            zone: config.zone.clone(),
             secret: Secret::new("simulation"),
             tls: None,
             timing,

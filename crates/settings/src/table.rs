@@ -188,6 +188,16 @@ settings! {
         "announce-address" announce_address: Option<Address> = None, Restart;
         /// Failure domain of this node, such as a rack; replicas are spread over zones
         "zone" zone: Option<Zone> = None, Restart;
+        /// Zone whose nodes lead all shards while they can; set it for all nodes
+        "leader-zone" leader_zone: Option<Zone> = None, Live;
+        /// Size of the live records of a shard above which it is split; 0 for never
+        "shard-split-size" shard_split_size: Bytes = Bytes(8 << 30), [0, i64::MAX] "", Live;
+        /// Commands per second above which a shard is split, if they last for `balance-period`; 0
+        /// for never
+        "shard-split-load" shard_split_load: u32 = 50_000, [0, 1_000_000_000] "commands", Live;
+        /// Time for which a load or an uneven spread of data must last before the cluster reacts
+        "balance-period" balance_period: Span =
+            Span(std::time::Duration::from_secs(60)), [1000, 86_400_000] "", Live;
         /// File with the secret that all nodes of the cluster share; required if clients are restricted
         "cluster-secret-file" cluster_secret_file: Option<PathBuf> = None, Restart;
         /// Certificate that this node presents to other nodes, in PEM; without one, only the secret

@@ -4,6 +4,7 @@
 //!  aryavarth-sim --seeds 0..1000        each seed of the range; a failing one prints how to run it again
 //!  aryavarth-sim --seed 17 --print      one seed, with all that happens
 //!  aryavarth-sim --seeds 0..100 --bug StaleOverlay
+//!  aryavarth-sim --seed 1 --nodes 100   a cluster grows, loses a zone and shrinks
 //! ```
 //!
 //! It exits with 0 if no seed failed, 1 if one did, be it by a panic, and 2 if it was asked wrongly.
@@ -13,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::planted::Planted;
-use aryavarth_sim::simulation::{Events, Outcome, run};
+use aryavarth_sim::simulation::{Events, Outcome, run, run_large};
 use clap::Parser;
 use parking_lot::Mutex;
 
@@ -33,6 +34,9 @@ struct Arguments {
     /// A bug to be planted.
     #[arg(long, value_parser = bug)]
     bug: Option<Planted>,
+    /// Instead of random faults: grow to so many nodes in three zones, lose a zone, and shrink to six.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(9..=250), conflicts_with = "bug")]
+    nodes: Option<u8>,
     /// Threads.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
@@ -73,8 +77,11 @@ fn main() -> ExitCode {
                     if seed >= seeds.end {
                         return;
                     }
-                    let outcome = run(seed, arguments.bug, events);
-                    report(&outcome, arguments.bug);
+                    let outcome = match arguments.nodes {
+                        Some(nodes) => run_large(seed, nodes, events, |phase| println!("{phase}")),
+                        None => run(seed, arguments.bug, events),
+                    };
+                    report(&outcome, &arguments);
                     outcomes.lock().push(outcome);
                 }
             });
@@ -99,10 +106,12 @@ fn main() -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, reason = "this is what the program is for")]
-fn report(outcome: &Outcome, bug: Option<Planted>) {
+fn report(outcome: &Outcome, arguments: &Arguments) {
     let Some(violation) = &outcome.violation else { return };
-    let bug = bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
+    let nodes = arguments.nodes.map_or_else(String::new, |nodes| format!(" --nodes {nodes}"));
+    let bug = arguments.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
     println!("seed {} FAILED {violation}", outcome.seed);
-    let again = format!("cargo run -p aryavarth-sim --release -- --seed {}{bug}", outcome.seed);
+    let again =
+        format!("cargo run -p aryavarth-sim --release -- --seed {}{nodes}{bug}", outcome.seed);
     println!("    again: {again}");
 }

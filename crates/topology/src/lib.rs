@@ -47,6 +47,7 @@
 //! | `topology/` | [`Topology`], and the changes that the meta group logs |
 //! | `placement/` | on which nodes replicas and leaders should be |
 //! | `reconcile/` | the next step: move a replica, transfer a leadership, split a shard, remove a node |
+//! | `usage/` | the measured size and load of shards |
 //! | `redis_view.rs` | answers of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO` |
 //! | `encoding/` | the topology as bytes |
 //! | [`status`] | the answer of `CLUSTER STATUS` |
@@ -85,6 +86,7 @@ pub mod status;
 #[cfg(test)]
 mod testing;
 mod topology;
+mod usage;
 mod value_type;
 mod version;
 
@@ -95,9 +97,10 @@ pub use error::{Error, Result};
 pub use mode::Mode;
 pub use network::network_of;
 pub use node::{Address, ClusterId, Incarnation, Node, NodeId, NodeName, NodeSet, NodeState, Zone};
+pub use placement::weights::Quantity;
 pub use placement::{
-    LeaderChoice, LeadingCost, check_drain, group_size, keeps_place, next_transfer, spread_leaders,
-    wanted,
+    LeaderChoice, check_drain, group_size, keeps_place, next_transfer, spread_leaders, wanted,
+    wanted_width,
 };
 pub use position::Position;
 pub use reconcile::{
@@ -113,5 +116,6 @@ pub use topology::{
     Applied, Change, Corruption, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,
     MAX_SETTINGS, MAX_VOTERS, Move, NewNode, Replicas, ReplicationFactor, Topology,
 };
+pub use usage::{Measure, SplitLimits, Usage, UsageHistory, Usages};
 pub use value_type::{ValueType, is_root};
 pub use version::ClusterVersion;

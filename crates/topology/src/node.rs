@@ -75,6 +75,13 @@ pub struct Zone(String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName([u8; 20]);
 
+impl Node {
+    /// Whether there is a zone, and the node is in it.
+    pub(crate) fn is_in(&self, zone: Option<&Zone>) -> bool {
+        zone.is_some() && self.zone.as_ref() == zone
+    }
+}
+
 impl NodeState {
     /// Whether a node may change from this state to `to`.
     pub fn may_become(self, to: NodeState) -> bool {

@@ -29,7 +29,7 @@ const WORDS: usize = ShardCount::MAX.get() as usize / u64::BITS as usize;
 pub enum Sharding {
     /// All shards exist from the beginning.
     Fixed(ShardCount),
-    /// The cluster begins with one shard, which is split as nodes join, up to this number.
+    /// The cluster begins with one shard, which is split as nodes, data and load grow, up to this number.
     Growing(ShardCount),
 }
 
@@ -42,7 +42,7 @@ pub struct ShardMap {
 }
 
 impl Sharding {
-    pub const DEFAULT: Sharding = Sharding::Growing(ShardCount::GROWING);
+    pub const DEFAULT: Sharding = Sharding::Growing(ShardCount::MAX);
 
     /// The maximum number of shards.
     pub fn most(self) -> ShardCount {
@@ -76,9 +76,6 @@ impl ShardMap {
     ///
     /// # Panics
     /// If the number is not between 1 and the maximum.
-    ///
-    /// # Panics
-    /// If there may be no such shard.
     pub fn open(&mut self, shard: ShardId) -> bool {
         assert!((1..=self.most().get()).contains(&shard.0), "there is no shard {shard}");
         let (word, bit) = place(shard);
@@ -98,7 +95,19 @@ impl ShardMap {
 
     /// Ordered by their slots.
     pub fn shards(self) -> impl DoubleEndedIterator<Item = ShardId> + Clone {
-        self.most().shards().filter(move |shard| self.is_open(*shard))
+        let shards = std::iter::successors(Some(ShardId(1)), |shard| self.after(*shard));
+        Vec::from_iter(shards).into_iter()
+    }
+
+    /// The next open shard.
+    fn after(&self, shard: ShardId) -> Option<ShardId> {
+        let (mut word, bit) = place(shard);
+        let mut bits = self.open[word] & !(bit | (bit - 1));
+        while bits == 0 {
+            word += 1;
+            bits = *self.open.get(word)?;
+        }
+        Some(shard_at(word, bits.trailing_zeros()))
     }
 
     /// All Raft groups: the meta group, then the shards.
@@ -107,9 +116,14 @@ impl ShardMap {
     }
 
     pub fn shard_of(&self, slot: Slot) -> ShardId {
-        let last = self.most().range_of(slot);
-        let mut numbers = (1..=last.0).rev().map(ShardId);
-        numbers.find(|shard| self.is_open(*shard)).unwrap_or(ShardId(1))
+        let (mut word, bit) = place(self.most().range_of(slot));
+        let mut bits = self.open[word] & (bit | (bit - 1));
+        // Shard 1 is open, so this ends.
+        while bits == 0 {
+            word -= 1;
+            bits = self.open[word];
+        }
+        shard_at(word, bits.ilog2())
     }
 
     /// The slots of a shard; `None` for the meta group and for closed shards.
@@ -126,10 +140,13 @@ impl ShardMap {
         if !self.is_open(shard) {
             return None;
         }
-        let mut after = shard.0 + 1..=self.most().get();
-        let next = after.find(|number| self.is_open(ShardId(*number)));
-        let end = next.unwrap_or(self.most().get() + 1);
+        let end = self.after(shard).map_or(self.most().get() + 1, |next| next.0);
         Some((shard.0..end).map(ShardId))
+    }
+
+    /// The number of ranges that a shard owns; 0 for the meta group and for closed shards.
+    pub fn width(&self, shard: ShardId) -> u16 {
+        self.numbers_of(shard).map_or(0, |numbers| numbers.len() as u16)
     }
 
     /// The shard for a command with these keys.
@@ -160,6 +177,10 @@ impl fmt::Debug for ShardMap {
         write!(f, "of {}: ", self.most())?;
         f.debug_set().entries(self.shards().map(|shard| shard.0)).finish()
     }
+}
+
+fn shard_at(word: usize, bit: u32) -> ShardId {
+    ShardId((word as u32 * u64::BITS + bit + 1) as u16)
 }
 
 fn place(shard: ShardId) -> (usize, u64) {

@@ -41,8 +41,6 @@ pub enum Route {
 }
 
 impl ShardCount {
-    /// The default of growing clusters.
-    pub const GROWING: ShardCount = ShardCount(64);
     pub const MAX: ShardCount = ShardCount(1024);
 
     /// # Errors
@@ -138,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_meta_group_owns_nothing() {
-        let count = ShardCount::GROWING;
+        let count = ShardCount::new(64).unwrap();
         assert_eq!(count.slots_of_range(META_GROUP), None);
         assert_eq!(count.slots_of_range(ShardId(65)), None);
     }

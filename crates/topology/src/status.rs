@@ -113,6 +113,8 @@ pub struct ClusterStatus {
     pub upgrade: Option<Upgrade>,
     pub replication_factor: u8,
     pub meta_leader: Option<u64>,
+    /// The zone that is preferred for leaders.
+    pub leader_zone: Option<String>,
     pub nodes: Vec<NodeStatus>,
     /// The meta group comes first.
     pub shards: Vec<ShardStatus>,
@@ -200,6 +202,10 @@ pub struct NodeStatus {
     pub shards: usize,
     /// The number of groups that the node leads.
     pub leads: usize,
+    /// The sum over the measured shards of which the node is a voter.
+    pub data_bytes: Option<u64>,
+    /// The sum over the measured shards that the node leads.
+    pub commands_per_second: Option<u64>,
     pub keys: Option<u64>,
     pub disk_bytes: Option<u64>,
     pub index_bytes: Option<u64>,
@@ -273,6 +279,10 @@ pub struct ShardStatus {
     pub shard: u16,
     /// As `first-last`.
     pub slots: Option<String>,
+    /// The size of the live records in one replica, estimated from a sample.
+    pub data_bytes: Option<u64>,
+    /// The commands that the leader ran in the last seconds.
+    pub commands_per_second: Option<u64>,
     pub leader: Option<u64>,
     pub term: Option<u64>,
     pub copies: Copies,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aryavarth_replication::{Timeout, Timing};
 use aryavarth_topology::{
-    META_GROUP, NodeId, NodeState, Reachability, Replicas, ShardId, Topology, wanted,
+    MAX_VOTERS, META_GROUP, NodeId, NodeState, Reachability, Replicas, ShardId, Topology, wanted,
 };
 
 use crate::clock::shared_clock::Offset;
@@ -263,7 +263,9 @@ impl Evidence<'_> {
 
     /// The state of a removed node that still has replicas, and what ends it.
     fn removed(&self, node: NodeId, copies: &str) -> (String, String) {
-        let wanted = wanted(self.topology);
+        // With enough nodes no place is kept, and the placement takes long to compute.
+        let has_few = self.topology.nodes_in(NodeState::Active).len() < MAX_VOTERS;
+        let wanted = if has_few { wanted(self.topology) } else { BTreeMap::new() };
         let keeps =
             |shard: &ShardId| wanted.get(shard).is_some_and(|voters| voters.contains(&node));
         let shards = self.topology.groups_of(node).filter(keeps).collect::<Vec<_>>();

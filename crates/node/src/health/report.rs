@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::shared::ProfileGroup;
 use aryavarth_topology::{
-    META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology,
+    META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology, Usage,
 };
 use tokio::time::timeout;
 
@@ -125,6 +125,7 @@ impl<'n> Report<'n> {
         let Evidence { topology, heartbeats, .. } = &self.evidence;
         let recent_heartbeat =
             |node| heartbeats.get(&node).copied().filter(|_| self.evidence.is_reachable(node));
+        let shards: Vec<_> = topology.groups().map(|(id, group)| self.shard(id, group)).collect();
         ClusterStatus {
             cluster: topology.cluster().to_string(),
             epoch: topology.epoch().0,
@@ -134,19 +135,22 @@ impl<'n> Report<'n> {
             upgrade: upgrade::progress(topology, recent_heartbeat),
             replication_factor: topology.replication_factor().get(),
             meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
-            nodes: topology.nodes().map(|node| self.node(node)).collect(),
-            shards: topology.groups().map(|(shard, group)| self.shard(shard, group)).collect(),
+            leader_zone: topology.leader_zone().map(|zone| zone.to_string()),
+            nodes: topology.nodes().map(|node| self.node(node, &shards)).collect(),
+            shards,
             configuration: None,
         }
     }
 
-    fn node(&self, node: &Node) -> NodeStatus {
+    fn node(&self, node: &Node, shards: &[ShardStatus]) -> NodeStatus {
         let Evidence { topology, heartbeats, node_reachability, silent_for, led, .. } =
             &self.evidence;
         let heartbeat = heartbeats.get(&node.id);
         let reachability =
             node_reachability.get(&node.id).copied().unwrap_or(Reachability::Unreachable);
         let silent = silent_for.get(&node.id).filter(|_| reachability != Reachability::Reachable);
+        let held = shards.iter().filter(|shard| shard.voters.contains(&node.id.0));
+        let leading = shards.iter().filter(|shard| shard.leader == Some(node.id.0));
         NodeStatus {
             id: node.id.0,
             name: NodeName::of(topology.cluster(), node.id).to_string(),
@@ -164,6 +168,10 @@ impl<'n> Report<'n> {
             myself: node.id == self.myself,
             shards: topology.groups_of(node.id).count(),
             leads: led.values().filter(|(leader, _)| *leader == node.id).count(),
+            data_bytes: held.filter_map(|it| it.data_bytes).reduce(u64::saturating_add),
+            commands_per_second: leading
+                .filter_map(|it| it.commands_per_second)
+                .reduce(u64::saturating_add),
             keys: heartbeat.map(|heartbeat| heartbeat.keys),
             disk_bytes: heartbeat.map(|heartbeat| heartbeat.disk_bytes),
             index_bytes: heartbeat.map(|heartbeat| heartbeat.index_bytes),
@@ -181,9 +189,14 @@ impl<'n> Report<'n> {
             add: step.add.iter().map(|node| node.0).collect(),
             remove: step.remove.iter().map(|node| node.0).collect(),
         });
+        let is_current =
+            |usage: &Usage| usage.width == self.evidence.topology.shards().width(shard);
+        let usage = led.and_then(|(_, led)| led.usage).filter(is_current).unwrap_or_default();
         ShardStatus {
             shard: shard.0,
             slots: slots.map(|slots| format!("{}-{}", slots.start(), slots.end())),
+            data_bytes: usage.bytes.map(|bytes| bytes.total),
+            commands_per_second: usage.load.map(|load| load.total),
             leader: led.map(|(node, _)| node.0),
             term: led.map(|(_, led)| led.term),
             copies: self.evidence.copies(shard, group),

@@ -24,9 +24,11 @@ pub(crate) mod relay;
 pub(crate) mod sender;
 
 use aryavarth_replication::Timeout;
-use aryavarth_topology::{META_GROUP, NodeId, NodeState, Topology, keeps_place};
+use aryavarth_topology::{META_GROUP, NodeId, NodeState, ShardId, Topology, keeps_place};
+use serde::{Deserialize, Serialize};
 
 use crate::member::Known;
+use crate::peers::messages::Heartbeat;
 
 /// A node that sent no heartbeat for this long counts as unreachable.
 pub(crate) const FAILURE_TIMEOUT: Timeout = Timeout::from_secs(2);
@@ -34,6 +36,30 @@ pub(crate) const FAILURE_TIMEOUT: Timeout = Timeout::from_secs(2);
 pub(crate) fn votes_in_meta(known: &Known, node: NodeId) -> bool {
     let group = known.topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
     group.is_some_and(|group| group.voters.contains(&node))
+}
+
+/// Hashes of what a node knows. The answer to its heartbeat leaves out what is the same.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Digests {
+    /// Of the terms of all groups, which determine their leaders.
+    leaders: u64,
+    reachability: u64,
+}
+
+impl Digests {
+    fn of(known: &Known) -> Digests {
+        let mix =
+            |hash: u64, it: u64| (hash.rotate_left(29) ^ it).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let terms = known.leaders.iter().map(|(shard, it)| it.0 << u16::BITS | u64::from(shard.0));
+        let nodes = known.node_reachability.iter().map(|(node, it)| node.0 << 2 | *it as u64);
+        Digests { leaders: terms.fold(1, mix), reachability: nodes.fold(1, mix) }
+    }
+}
+
+/// Whether the sender of a heartbeat leads a group whose replicas are moving.
+fn leads_a_move(topology: Option<&Topology>, heartbeat: &Heartbeat) -> bool {
+    let mut led = heartbeat.led.iter().filter_map(|led| topology?.replicas(ShardId(led.shard)));
+    led.any(|group| group.running.is_some())
 }
 
 /// Why a node no longer belongs to the cluster. A removed node that is back may go on while a shard

@@ -1,5 +1,7 @@
 //! What this node learns from the heartbeats of other nodes, and from the answers to its own.
 
+use std::collections::BTreeMap;
+
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use tokio::time::Instant;
@@ -7,7 +9,9 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::failure_detector;
 use crate::heartbeat::last_seen::Recorded;
-use crate::heartbeat::{FAILURE_TIMEOUT, relay, removal_notice, votes_in_meta};
+use crate::heartbeat::{
+    Digests, FAILURE_TIMEOUT, leads_a_move, relay, removal_notice, votes_in_meta,
+};
 use crate::member::{Known, Member};
 use crate::peers::messages::{Heartbeat, News};
 use crate::repair::rollback;
@@ -15,9 +19,14 @@ use crate::repair::rollback;
 /// After its start, a node learns within this time whether leaders lack entries that it has.
 const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
 
+/// Only the leader of the meta group needs heartbeats more often than this.
+const PAUSE: Timeout = Timeout::from_millis(400);
+
 /// Records a heartbeat, and answers with what this node knows.
 pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartbeat) -> News {
-    let (epoch, clock) = (heartbeat.epoch, heartbeat.clock);
+    let (digests, clock) = (heartbeat.digests, heartbeat.clock);
+    let is_served = heartbeat.reaches_meta_leader && !member.leads_meta();
+    let epoch = if is_served { u64::MAX } else { heartbeat.epoch };
     let (run, synced) = (heartbeat.run, heartbeat.synced);
     let may_be_outdated = may_be_outdated(member, heartbeat.meta_term);
     let (overdue, lacks_summary) = (heartbeat.overdue.clone(), heartbeat.lacks_summary);
@@ -27,6 +36,13 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
     let (peer, sentinel) = (heartbeat.peer.clone(), heartbeat.sentinel.clone());
     let mut known = member.known();
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
+    // A look at all nodes and shards is too much work for each heartbeat of a large cluster.
+    let is_urgent = from == member.id()
+        || heartbeat.leaving
+        || !known.is_reachable(from)
+        || known.silent_nodes.contains(&from)
+        || leaders.iter().any(|(shard, ..)| known.leaderless.contains_key(shard));
+    let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat);
     let mut end = removal_notice(&known, member.id(), from);
     let taken = match end {
         None => known.last_seen.take(
@@ -38,7 +54,7 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
         Some(_) => Recorded::Ignored,
     };
     let is_copied = known.last_seen.is_copied(from);
-    if failure_detector::look(member, &mut known) {
+    if is_urgent && failure_detector::look(member, &mut known) {
         member.publish(&known);
     }
     drop(known);
@@ -61,7 +77,9 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
                 // The node has moved. Connect to the new address before the topology has it.
                 member.node.roster().set_address(from, peer);
             }
-            member.reconcile_now.notify_one();
+            if is_urgent || (is_awaited && member.leads_meta()) {
+                member.reconcile_now.notify_one();
+            }
         }
         // After a quick restart, the process is accepted only later, but its log grows already.
         Recorded::Ignored if end.is_none() && from != member.id() => {
@@ -75,8 +93,11 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
             ));
         }
     }
-    let mut news = News { synced_before, ..news(member, epoch, end) };
+    let mut news = News { synced_before, ..news(member, epoch, digests, end) };
     let known = member.known();
+    if is_served && !is_urgent && !votes_in_meta(&known, from) {
+        news.pause_ms = u16::try_from(member.timing().of(PAUSE).as_millis()).unwrap_or(u16::MAX);
+    }
     relay::offer(&known, &overdue, &mut news);
     news.relayed_summary = (lacks_summary && news.summary.is_none()).then(|| known.summary.clone());
     news
@@ -89,16 +110,22 @@ fn may_be_outdated(member: &Member, meta_term: u64) -> bool {
         && member.started.elapsed() < member.timing().of(CONTRADICTION_TIMEOUT)
 }
 
-fn news(member: &Member, epoch: u64, end: Option<String>) -> News {
+/// What a node lacks that knows the topology of `epoch`, and has these digests.
+fn news(member: &Member, epoch: u64, digests: Option<Digests>, end: Option<String>) -> News {
     let leads_meta = member.leads_meta();
     let known = member.known();
     let newer = known.topology.as_ref().filter(|topology| topology.epoch().0 > epoch);
+    let own = Digests::of(&known);
+    let lacks_leaders = digests.is_none_or(|it| it.leaders != own.leaders);
+    let lacks_nodes = digests.is_none_or(|it| it.reachability != own.reachability);
+    let leaders = known.leaders.iter().take_while(|_| lacks_leaders);
     News {
         topology: newer.map(|topology| topology.encode()),
-        leaders: known.leaders.iter().map(|(s, (term, node))| (s.0, *term, node.0)).collect(),
+        leaders: leaders.map(|(s, (term, node))| (s.0, *term, node.0)).collect(),
         node_reachability: known
             .node_reachability
             .iter()
+            .take_while(|_| lacks_nodes)
             .map(|(node, reachability)| (node.0, (*reachability).into()))
             .collect(),
         places: places(member, &known),
@@ -139,7 +166,7 @@ fn note_places(member: &Member, from: NodeId, places: Vec<(u64, String)>) {
 
 /// Everything this node knows of all nodes.
 pub(crate) fn overview(member: &Member) -> News {
-    let mut news = news(member, 0, None);
+    let mut news = news(member, 0, None, None);
     let known = member.known();
     let heartbeats = relay::heartbeats(&known);
     let millis = |since: Instant| since.elapsed().as_millis() as u64;
@@ -183,10 +210,10 @@ pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
             }
             member.context.views.sentinels.adopt(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
-            let node_reachability = node_reachability
+            let node_reachability: BTreeMap<_, _> = node_reachability
                 .map(|(node, reachability)| (NodeId(node), reachability.into()))
                 .collect();
-            if known.node_reachability != node_reachability {
+            if !node_reachability.is_empty() && known.node_reachability != node_reachability {
                 known.node_reachability = node_reachability;
                 member.publish(&known);
             }

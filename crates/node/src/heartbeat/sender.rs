@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::clock::shared_clock::{Compared, Demand};
 use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::heartbeat::{failure_detector, receiver, relay, votes_in_meta};
+use crate::heartbeat::{Digests, failure_detector, leads_a_move, receiver, relay, votes_in_meta};
 use crate::leadership::fitness::MAX_LAG;
 use crate::member::Member;
 use crate::membership::moved_nodes::MovedNodeFinder;
@@ -26,7 +26,7 @@ use crate::status::Missing;
 use crate::tasks::{all, spawn};
 use crate::upgrade;
 
-/// Heartbeat interval: usually, and while replicas move.
+/// Heartbeat interval: usually, and while a group moves that this node leads.
 const HEARTBEAT_INTERVAL: Timeout = Timeout::from_millis(500);
 const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 /// Nodes with a shorter `cluster-timeout` must not take this one for unreachable.
@@ -57,7 +57,7 @@ pub(crate) struct HeartbeatSender {
     member: Arc<Member>,
     /// The peer addresses that the operator gave at the start.
     contacts: Arc<[String]>,
-    /// Nodes that have not answered their last heartbeat yet.
+    /// Nodes that have not answered their last heartbeat yet, or have asked for a pause.
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
@@ -96,9 +96,13 @@ impl HeartbeatSender {
                     ));
                 }
             }
+            let interval = match leads_a_move(topology.as_deref(), &heartbeat) {
+                true => HEARTBEAT_INTERVAL_MOVING,
+                false => HEARTBEAT_INTERVAL,
+            };
             tokio::select! {
                 biased;
-                () = self.member.rest(self.member.timing().of(interval(topology.as_deref())).min(MAX_INTERVAL)) => {}
+                () = self.member.rest(self.member.timing().of(interval).min(MAX_INTERVAL)) => {}
                 () = self.member.heartbeat_now.notified() => self.member.rest(GATHERING).await,
             }
         }
@@ -110,6 +114,9 @@ impl HeartbeatSender {
         let (known, id) = (self.member.known(), self.member.id());
         let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
         let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
+        let digests = Some(Digests::of(&known));
+        let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
+        let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
         drop(known);
         Heartbeat {
             run: self.member.run,
@@ -121,6 +128,8 @@ impl HeartbeatSender {
             zone: options.zone.as_ref().map(Zone::to_string),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: topology.map_or(0, |topology| topology.epoch().0),
+            digests,
+            reaches_meta_leader,
             led: self
                 .member
                 .node
@@ -227,18 +236,23 @@ async fn send_heartbeat(
     let asked = Instant::now();
     let answer =
         member.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
-    under_way.lock().remove(&node);
+    let mut pause = Duration::ZERO;
     match answer {
         Ok(PeerResponse::News(news)) => {
             member.shared_clock.note_answer(node, news.clock, asked);
             if !member.shared_clock.is_set() {
                 compare_clocks(&member, member.topology().as_deref());
             }
+            pause = Duration::from_millis(news.pause_ms.into());
             receiver::apply_news(&member, node, *news);
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
     }
+    if let Some(left) = pause.checked_sub(asked.elapsed()).filter(|left| !left.is_zero()) {
+        member.rest(left).await;
+    }
+    under_way.lock().remove(&node);
 }
 
 /// Whether no voter of the meta group has answered for a while.
@@ -284,14 +298,10 @@ fn compare_clocks(member: &Member, topology: Option<&Topology>) {
 /// The state of a group that this node leads.
 pub(crate) fn report_of(member: &Member, group: &Group) -> Option<LeaderReport> {
     let mut led = led(group, &member.context.store, member.timing())?;
+    led.usage = member.usages.lock().get(&group.shard()).copied();
     led.avoided =
         member.failed_transfers.avoided(Instant::now()).into_iter().map(|node| node.0).collect();
     Some(led)
-}
-
-fn interval(topology: Option<&Topology>) -> Timeout {
-    let moving = |topology: &Topology| topology.groups().any(|(_, group)| group.running.is_some());
-    if topology.is_some_and(moving) { HEARTBEAT_INTERVAL_MOVING } else { HEARTBEAT_INTERVAL }
 }
 
 fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {

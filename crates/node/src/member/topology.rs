@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::{Basis, EntryIndex, Error, Group, Roster};
 use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
-use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Topology};
+use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Quantity, Topology};
 use tokio::time::Instant;
 
 use super::Member;
@@ -140,6 +140,11 @@ impl Member {
                 // The value has digests of passwords.
                 Change::SetSetting { name, .. } if name == SHARED_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "cluster-wide settings changed");
+                }
+                Change::SetSetting { name, .. }
+                    if Quantity::ALL.iter().any(|it| it.setting() == name) =>
+                {
+                    tracing::info!(epoch = topology.epoch().0, name, "weights of shards changed");
                 }
                 _ => tracing::info!(epoch = topology.epoch().0, ?change, "topology changed"),
             }

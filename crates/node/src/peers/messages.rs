@@ -19,13 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{
-    ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation,
+    ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation, Usage,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::shared_clock::ClockReading;
 use crate::error::NodeError;
+use crate::heartbeat::Digests;
 use crate::recovery;
 use crate::repair::rollback::Progress;
 use crate::status::{Missing, Summary};
@@ -211,6 +212,9 @@ pub struct Heartbeat {
     pub version: String,
     /// The epoch of the topology that it knows; 0 for none.
     pub epoch: u64,
+    pub digests: Option<Digests>,
+    /// Whether the leader of the meta group has just answered it. Other voters then send no topology.
+    pub reaches_meta_leader: bool,
     /// The groups that it leads.
     pub led: Vec<LeaderReport>,
     /// Shards that it should not lead: it cannot apply an entry.
@@ -303,6 +307,9 @@ pub struct LeaderReport {
     pub held: u64,
     /// Shards that were split off this one.
     pub split_off: BTreeSet<u16>,
+    /// `None` until this leader has measured the shard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
     /// By member: entries that it lacks.
     pub lag: BTreeMap<u64, u64>,
     /// By member: milliseconds since it last answered. A member that never answered is absent.
@@ -337,10 +344,11 @@ impl LeaderReport {
 #[serde(default)]
 pub struct News {
     /// Encoded, if it is newer than the one the sender knows.
+    #[serde(with = "super::base64_field")]
     pub topology: Option<Vec<u8>>,
     /// Shard, term, leader.
     pub leaders: Vec<(u16, u64, u64)>,
-    /// Which nodes answer.
+    /// Which nodes answer. This and the leaders are empty if the sender knows the same.
     #[serde(rename = "sights")]
     pub node_reachability: Vec<(u64, PeerReachability)>,
     /// The addresses of the answering node, and of nodes that moved and are not in the topology
@@ -366,6 +374,8 @@ pub struct News {
     /// The same from another voter, for a node that the leader does not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relayed_summary: Option<Summary>,
+    /// Milliseconds for which the answering node needs no further heartbeat.
+    pub pause_ms: u16,
     /// Why the sender must end, if it must.
     pub end: Option<String>,
     /// How far the sender's log was synced before its process started.

@@ -5,5 +5,6 @@
 //! | `messages.rs` | requests and responses, and their bytes |
 //! | `requests.rs` | sending a request to a node or to the leader of the meta group; answering |
 
+mod base64_field;
 pub(crate) mod messages;
 pub(crate) mod requests;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `reconciler.rs` | on the leader of the meta group: finds the next step and orders it |
 //! | `stalled_copies.rs` | on the leader of the meta group: finds new copies without progress |
+//! | `usage_watch.rs` | on the leader of the meta group: collects the size and load of shards |
 //! | `orders.rs` | on the leader of a shard: carries the step out |
 //!
 //! Which step is next is a pure function of `aryavarth-topology`:
@@ -12,3 +13,4 @@
 pub(crate) mod orders;
 pub(crate) mod reconciler;
 pub(crate) mod stalled_copies;
+mod usage_watch;

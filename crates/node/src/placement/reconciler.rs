@@ -7,8 +7,8 @@
 //!                  └── without shards that have an order in progress, or whose last order failed
 //! ```
 //!
-//! It keeps no state except the shards to leave alone for a moment, so the next leader of the meta
-//! group simply continues.
+//! It keeps no state except the shards to leave alone for a moment and the last samples of their
+//! usage, so the next leader of the meta group simply continues.
 //!
 //! # Invariants
 //! - A shard has at most one order at a time, and a slow order delays no other shard.
@@ -36,6 +36,7 @@ use crate::member::Member;
 use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
 use crate::peers::requests::{MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
 use crate::placement::orders;
+use crate::placement::usage_watch::UsageWatch;
 use crate::tasks::spawn;
 
 /// Interval between two looks, if nothing wakes the reconciler.
@@ -64,6 +65,7 @@ struct MetaLeadership {
     ordered: BTreeMap<ShardId, NodeId>,
     /// The last election that was not ordered, or the election of this node.
     elected: Instant,
+    usage: UsageWatch,
 }
 
 /// The last report of each shard, and the leader that sent it.
@@ -114,6 +116,7 @@ impl Reconciler {
                     leaders: BTreeMap::new(),
                     ordered: BTreeMap::new(),
                     elected: Instant::now(),
+                    usage: UsageWatch::default(),
                 }),
             };
             for _ in 0..STEPS {
@@ -222,7 +225,21 @@ impl MetaLeadership {
             member.log(&change).await?;
             return Ok(Look::Again);
         }
-        let (observed, seen) = self.observe(member, &topology);
+        let (mut observed, seen) = self.observe(member, &topology);
+        let policy = member.context.host.policy();
+        let usages =
+            seen.iter().filter_map(|(shard, (_, led))| Some((*shard, led.usage?))).collect();
+        let changes = self.usage.changes(&topology, &usages, &policy);
+        for change in &changes {
+            // A refused change must not hold up repairs.
+            if let Err(error) = member.log(change).await {
+                tracing::debug!(%error, "weights or zone for leaders not logged");
+            }
+        }
+        if *member.epoch.borrow() > topology.epoch().0 {
+            return Ok(Look::Again);
+        }
+        observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
         let Some(step) = next_step(&topology, &observed, Limits::default()) else {
             return Ok(Look::Nothing);
         };
@@ -295,9 +312,10 @@ impl MetaLeadership {
                 reachability => reachability,
             };
             let is_gone = node.state == NodeState::Gone;
-            let is_back = reachability == Reachability::Reachable && may_return(topology, node.id);
+            let is_back =
+                || reachability == Reachability::Reachable && may_return(topology, node.id);
             let reachability =
-                if (is_gone && !is_back) || lost { Reachability::Lost } else { reachability };
+                if (is_gone && !is_back()) || lost { Reachability::Lost } else { reachability };
             observed.nodes.insert(node.id, reachability);
         }
         let mut seen = Seen::new();
@@ -358,6 +376,11 @@ impl MetaLeadership {
                 tracing::info!(
                     "moving leadership of shard {shard} from node {leader} to node {to}"
                 );
+            }
+            Action::Split { into, .. } => {
+                let usage = led.usage.unwrap_or_default();
+                let [bytes, load] = [usage.bytes, usage.load].map(|it| it.map(|it| it.total));
+                tracing::info!(bytes, load, "splitting shard {into} off shard {shard}");
             }
             action => {
                 tracing::info!(%shard, %leader, ?action, "placement step")

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth_replication::{Group, Lease, RecordsLock, Role};
-use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap};
+use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot};
 use parking_lot::RwLock;
 
 use crate::Slots;
@@ -206,12 +206,15 @@ pub struct LocalShards {
     /// after joining.
     shards: Box<[LocalShard]>,
     slots: Arc<Slots>,
+    /// By range of slots: the commands that this node has run as the leader.
+    commands: Box<[AtomicU64]>,
 }
 
 impl Default for LocalShards {
     fn default() -> LocalShards {
         let shards = (0..=ShardCount::MAX.get()).map(|_| LocalShard::default()).collect();
-        LocalShards { shards, slots: Arc::default() }
+        let commands = (0..=ShardCount::MAX.get()).map(|_| AtomicU64::new(0)).collect();
+        LocalShards { shards, slots: Arc::default(), commands }
     }
 }
 
@@ -227,6 +230,19 @@ impl LocalShards {
     #[inline]
     pub fn slots(&self) -> &Arc<Slots> {
         &self.slots
+    }
+
+    /// Counts a command for the load of its shard.
+    #[inline]
+    pub fn count_command(&self, slot: Slot) {
+        if let Some(ranges) = self.slots.most() {
+            self.commands[usize::from(ranges.range_of(slot).0)].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The commands for a range since the last call.
+    pub(crate) fn take_commands(&self, range: ShardId) -> u64 {
+        self.commands[usize::from(range.0)].swap(0, Ordering::Relaxed)
     }
 
     /// The shards that this node leads now, without the meta group.

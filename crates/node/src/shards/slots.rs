@@ -51,7 +51,8 @@ impl Slots {
         let mut map = self.lock();
         let Some(map) = map.as_mut() else { return false };
         let mut is_news = false;
-        for shard in shards {
+        // From the last one on, so that the owner of a slot is written once.
+        for shard in Vec::from_iter(shards).into_iter().rev() {
             if (1..=map.most().get()).contains(&shard.0) && map.open(shard) {
                 self.note_owner(map, shard);
                 // After the owners: a reader that sees the old number checks the owner again.
@@ -116,7 +117,7 @@ mod tests {
             assert_eq!(slots.shard_of(last), Some(ShardId(1)));
             for shard in order.map(ShardId) {
                 let before = slots.splits();
-                assert!(slots.open([shard]) && !slots.open([shard, ShardId(1), ShardId(900)]));
+                assert!(slots.open([shard]) && !slots.open([shard, ShardId(1), ShardId(1025)]));
                 assert_eq!(slots.splits(), before + 1);
             }
             for slot in 0..Slot::COUNT {

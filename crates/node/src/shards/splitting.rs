@@ -40,7 +40,7 @@ use crate::{LocalShard, reserved};
 const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often this node tries to lead the new shard, before it leaves that to the others.
-const TRIES: usize = 10;
+const TRIES: u32 = 5;
 /// How long the others may take to apply the split, and to vote.
 const ELECTION: Duration = Duration::from_millis(60);
 
@@ -236,8 +236,9 @@ fn is_open(member: &Member, shard: ShardId) -> bool {
 /// Stands for election in the new shard: this node knows first that it exists. Otherwise an
 /// election takes a second.
 async fn have_led(member: Arc<Member>, shard: ShardId) {
-    for _ in 0..TRIES {
-        tokio::time::sleep(ELECTION).await;
+    for attempt in 0..TRIES {
+        // A new attempt voids the votes for the last one, which may only be slow.
+        tokio::time::sleep(ELECTION * (1 << attempt)).await;
         let Ok(group) = member.node.group(shard) else { continue };
         let is_led = group.leadership().borrow().leader.is_some();
         if is_led || group.campaign().is_err() {

@@ -15,6 +15,8 @@ use crate::tasks::spawn;
 
 /// Interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The interval grows with the cluster, whose placement takes longer to compute.
+const NODES_PER_INTERVAL: usize = 6;
 
 /// The task that runs until all replicas have caught up.
 pub(crate) struct StartupCatchUp {
@@ -43,7 +45,9 @@ impl StartupCatchUp {
             if missing == 0 {
                 return;
             }
-            self.member.rest(INTERVAL).await;
+            let nodes = self.member.topology().map_or(1, |topology| topology.nodes().len());
+            let interval = INTERVAL * nodes.div_ceil(NODES_PER_INTERVAL) as u32;
+            self.member.rest(interval).await;
         }
     }
 

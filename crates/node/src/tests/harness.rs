@@ -74,7 +74,7 @@ impl Host for FakeHost {
             scrub_period: None,
             on_damage: OnDamage::Replace,
             finalize_after: None,
-            records_changes: false,
+            ..Policy::of(&aryavarth_settings::Config::default())
         }
     }
 

@@ -278,6 +278,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                         return wait(self.server, self.session);
                     }
                 }
+                if self.server.replicated.is_none() {
+                    cluster.shards.count_command(slot);
+                }
                 Route::Here(needed)
             }
             Authority::Elsewhere(_) | Authority::Unsure if self.may_follow() => {

@@ -151,7 +151,7 @@ impl Sweep {
 /// Frees the cached summaries of collections whose shards this node does not lead.
 fn clear_summaries_of_followed_shards(server: &Server) {
     let Some(cluster) = &server.cluster else { return };
-    for queue_id in server.write_queues.queue_ids() {
+    for queue_id in server.write_queues.in_use() {
         if cluster.shards.of(queue_id.shard()).lease().is_none() {
             server.write_queues.of(queue_id).lock().clear_summaries();
         }

@@ -38,8 +38,9 @@ pub(crate) struct Shards {
 
 impl Shards {
     fn of(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> Shards {
-        let numbers = (0..=map.most().get()).map(ShardId);
-        Shards { map, chosen: numbers.map(|shard| map.is_open(shard) && choose(shard)).collect() }
+        let mut chosen = vec![false; usize::from(map.most().get()) + 1];
+        map.shards().for_each(|shard| chosen[usize::from(shard.0)] = choose(shard));
+        Shards { map, chosen: chosen.into() }
     }
 }
 
@@ -162,10 +163,10 @@ impl Scope {
         }
         // A node may have some from its time as a single server.
         let mut own = u64::from(keyspace.contains(aryavarth_topology::reserved::FUNCTIONS)?);
-        let Scope::Shards(Shards { chosen, .. }) = self else { return Ok(own) };
+        let Scope::Shards(Shards { map, .. }) = self else { return Ok(own) };
         own += u64::from(keyspace.contains(reserved::TOPOLOGY)?);
-        for (number, _) in chosen.iter().enumerate() {
-            for key in reserved::keys_of(ShardId(u16::try_from(number).unwrap_or(u16::MAX))) {
+        for shard in map.groups() {
+            for key in reserved::keys_of(shard) {
                 own += u64::from(keyspace.contains(&key)?);
             }
         }

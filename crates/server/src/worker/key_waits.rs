@@ -47,7 +47,7 @@ impl Worker {
     /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
     pub(super) fn check_awaited_streams(&mut self) {
         let (server, now) = (Arc::clone(&self.server), self.server.store.now());
-        for queue_id in server.write_queues.queue_ids() {
+        for queue_id in server.write_queues.in_use() {
             // A busy queue is checked next time.
             let state = server.write_queues.of(queue_id).try_lock();
             if state.is_some_and(|mut state| {

@@ -24,7 +24,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth_topology::{ShardCount, ShardId, Slot};
+use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot};
 use parking_lot::MutexGuard;
 
 use super::{BatchNumber, Log, Observed, State, WriteQueue};
@@ -204,6 +204,20 @@ impl WriteQueues {
         QueueIds(0..self.routing.count())
     }
 
+    /// The queues of the shards that exist now. Periodic work need not visit the others.
+    pub fn in_use(&self) -> Vec<QueueId> {
+        match &self.routing {
+            Routing::Slots(shards) => shards
+                .slots()
+                .map()
+                .into_iter()
+                .flat_map(ShardMap::shards)
+                .map(QueueId::of)
+                .collect(),
+            _ => self.queue_ids().collect(),
+        }
+    }
+
     #[inline]
     pub fn are_several(&self) -> bool {
         self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
@@ -236,37 +250,47 @@ impl WriteQueues {
     /// Flushes the queues in `touched`, and empties that set.
     #[inline]
     pub fn flush_touched(&self, touched: &TouchedQueues) {
-        let mut bits = touched.0.take();
-        while bits != 0 {
-            let first = bits.trailing_zeros() as usize;
-            self.queue_ids()
-                .skip(first)
-                .step_by(TouchedQueues::BITS)
-                .for_each(|queue_id| self.of(queue_id).flush());
-            bits &= bits - 1;
+        for word in set_bits(touched.used_words.take()) {
+            for bit in set_bits(touched.words[word].take()) {
+                self.all[word * TouchedQueues::BITS + bit].flush();
+            }
         }
     }
 }
 
 /// The queues on whose batches the replies of a worker's round depend. These include all queues
 /// that the round wrote to.
-///
-/// Queues share a bit if there are more than 64. Then one too many is flushed, which is harmless.
 #[derive(Debug, Default)]
-pub struct TouchedQueues(Cell<u64>);
+pub struct TouchedQueues {
+    /// A bit for each queue.
+    words: [Cell<u64>; ShardCount::MAX.get() as usize / TouchedQueues::BITS],
+    /// A bit for each word that is not 0.
+    used_words: Cell<u64>,
+}
 
 impl TouchedQueues {
     const BITS: usize = u64::BITS as usize;
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.get() == 0
+        self.used_words.get() == 0
     }
 
     #[inline]
     pub fn add(&self, queue_id: QueueId) {
-        self.0.set(self.0.get() | 1 << (queue_id.index() % TouchedQueues::BITS));
+        let (word, bit) = (queue_id.index() / Self::BITS, queue_id.index() % Self::BITS);
+        self.words[word].set(self.words[word].get() | 1 << bit);
+        self.used_words.set(self.used_words.get() | 1 << word);
     }
+}
+
+#[inline]
+fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let lowest = bits.trailing_zeros() as usize;
+        bits &= bits.checked_sub(1)?;
+        Some(lowest)
+    })
 }
 
 /// Locks one queue at a time: locking another one releases the first.

@@ -41,7 +41,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
     load.await_more(200);
     cluster.run(chief);
     cluster.add();
-    await_shards(&cluster, 5);
+    await_shards(&cluster, 24);
     load.await_more(300);
     load.judge(&cluster);
 }

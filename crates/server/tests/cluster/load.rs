@@ -68,11 +68,20 @@ impl Load {
         let mut clients: Vec<Client> =
             (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect();
         clients.extend(cluster.addresses().into_iter().map(Client::of));
+        Load::of(cluster, clients, Duration::from_millis(2))
+    }
+
+    /// Only the clients that follow redirects, with a pause after each request.
+    pub fn light(cluster: &Cluster, pause: Duration) -> Load {
+        Load::of(cluster, (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect(), pause)
+    }
+
+    fn of(cluster: &Cluster, clients: Vec<Client>, pause: Duration) -> Load {
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let threads = (0..).zip(clients).map(|(number, client)| {
             let worker =
                 Worker { number, client, stop: Arc::clone(&stop), seen: Arc::clone(&seen) };
-            cluster.spawn(move || worker.run())
+            cluster.spawn(move || worker.run(pause))
         });
         let threads = threads.collect();
         Load { stop, seen, threads }
@@ -137,7 +146,7 @@ impl Load {
 /// All replicas of a key come to have the same value. What is read of it on the way was seen too: from a
 /// follower that may not be behind as from a leader.
 fn compare(cluster: &Cluster, key: &str, seen: &mut Vec<Call<String>>) {
-    let mut client = Client::new(cluster.addresses());
+    let mut client = Client::new(cluster.running());
     let mut replicas = 0;
     for address in cluster.running() {
         let mut replica = Connection::open(&address).unwrap();
@@ -190,7 +199,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self) {
+    fn run(mut self, pause: Duration) {
         let mut turn = self.number;
         while !self.stop.load(Ordering::SeqCst) {
             // No two clients ever write the same value.
@@ -205,7 +214,7 @@ impl Worker {
                 _ => (counter(mixed / 8), Request::Read),
             };
             self.ask(key, request);
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(pause);
         }
     }
 

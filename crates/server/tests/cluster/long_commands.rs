@@ -83,7 +83,7 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
     work.await_sorts();
     cluster.add();
     // And the meta group.
-    cluster.await_status(0, "no shard is split", |it| it["shards"].as_array().unwrap().len() == 5);
+    cluster.await_status(0, "no shard is split", |it| it["shards"].as_array().unwrap().len() == 13);
     for node in 0..2 {
         work.await_sorts();
         cluster.kill(node);

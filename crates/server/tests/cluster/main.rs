@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]
 
 mod backups;
+mod balance;
 mod certificates;
 mod changes;
 mod channels;
@@ -52,6 +53,7 @@ mod rolled_back_disks;
 mod rolling_restarts;
 mod scans;
 mod sentinel;
+mod thirty_nodes;
 mod transactions;
 mod unreliable_connections;
 mod upgrades;

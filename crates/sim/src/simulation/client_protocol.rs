@@ -7,6 +7,7 @@
 //! A *pair* is two keys that are only written together, so that half a batch would be visible: it
 //! has a value if both keys have the same one.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
@@ -15,6 +16,7 @@ use aryavarth_replication::ShardId;
 use aryavarth_script::{self as script, Reply};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_topology::{ShardCount, Slot};
+use parking_lot::Mutex;
 
 use super::collections;
 use super::expiry::{self, Deadline, Terms};
@@ -78,8 +80,11 @@ impl Subject {
 
 /// A hash tag of a shard's keys.
 pub fn tag_of(shards: ShardCount, shard: ShardId) -> String {
+    // With many ranges, the search is long.
+    static FOUND: Mutex<BTreeMap<(ShardCount, ShardId), String>> = Mutex::new(BTreeMap::new());
     let owns = |tag: &String| shards.range_of(Slot::of(tag.as_bytes())) == shard;
-    (0..).map(|tag| format!("t{tag}")).find(owns).unwrap_or_default()
+    let find = || (0..).map(|tag| format!("t{tag}")).find(owns).unwrap_or_default();
+    FOUND.lock().entry((shards, shard)).or_insert_with(find).clone()
 }
 
 /// The answer to a client.

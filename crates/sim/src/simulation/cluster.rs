@@ -50,7 +50,12 @@ impl Cluster {
         let mut random = Random::new(seed ^ 0x005E_ED0F_A11C_E000);
         let network_random = random.fork();
         let is_replicated = seed >= FIRST_REPLICATED_SEED;
-        let counts: &[u16] = if is_replicated { &[1] } else { &[1, 2, 3] };
+        let counts: &[u16] = match seed % 12 {
+            _ if is_replicated => &[1],
+            // Several shards are split at once, while others move.
+            11 => &[6, 8],
+            _ => &[1, 2, 3],
+        };
         let shards = ShardCount::new(*random.pick(counts)).expect("few shards are allowed");
         // A third of the clusters grow. The others are the same as before this option existed.
         let sharding = match seed % 3 {

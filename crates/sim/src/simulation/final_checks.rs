@@ -23,7 +23,7 @@ const SOON: Duration = Duration::from_millis(1_000);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 impl World {
-    fn judge(&self) -> Judge<'_> {
+    pub(super) fn judge(&self) -> Judge<'_> {
         Judge { cluster: &self.cluster, history: &self.history }
     }
 
@@ -47,6 +47,11 @@ impl World {
             self.evict_all().await?;
         }
         agree(&self.cluster).await?;
+        self.check_history()
+    }
+
+    /// What clients saw is linearizable.
+    pub(super) fn check_history(&self) -> Result<(), String> {
         self.cluster.check()?;
         let mut calls = self.history.seen();
         calls.extend(self.history.deadlines().expiries(
@@ -126,7 +131,7 @@ async fn poll(
 }
 
 /// All replicas have the same records, and nodes without a replica have none.
-async fn agree(cluster: &Cluster) -> Result<(), String> {
+pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
     poll(cluster, TICK, lagging).await?;
     let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
     for machine in cluster.machines.values() {

@@ -117,6 +117,10 @@ pub struct Settings {
     pub on_damage: OnDamage,
     /// After how many milliseconds of silence a node is taken for lost; 0 for never.
     pub lost_after: u64,
+    /// The number of zones, which the machines are in by turns; 0 for none.
+    pub zones: u64,
+    /// In bytes; `None` for tiny segments.
+    pub segment_size: Option<u64>,
 }
 
 impl Settings {
@@ -134,6 +138,8 @@ impl Settings {
             routing: *random.pick(&[Routing::Redirect, Routing::Redirect, Routing::Forward]),
             on_damage,
             lost_after: *random.pick(&[0, 0, 0, 2_500, 4_000]),
+            segment_size: None,
+            zones: 0,
         }
     }
 
@@ -146,10 +152,12 @@ impl Settings {
             routing: Routing::Redirect,
             on_damage: OnDamage::Stop,
             lost_after: 0,
+            segment_size: None,
+            zones: 0,
         }
     }
 
-    fn config(self, random: &mut Random) -> Config {
+    fn config(self, machine: MachineId, random: &mut Random) -> Config {
         let mut config = Config::default();
         (config.cluster, config.io_threads) = (Switch::Yes, 1);
         config.reads = *random.pick(&[Reads::Lease, Reads::Lease, Reads::ReadIndex]);
@@ -158,6 +166,8 @@ impl Settings {
         config.on_damage = self.on_damage;
         config.node_lost_after = Span(Duration::from_millis(self.lost_after));
         config.replicated = self.replicated;
+        let zone = machine.0.checked_rem(self.zones);
+        config.zone = zone.and_then(|zone| format!("zone-{zone}").parse().ok());
         config.routing = self.routing;
         config
     }
@@ -226,8 +236,9 @@ pub fn address(machine: MachineId) -> SocketAddr {
     SocketAddr::new(IpAddr::from([10, 0, 0, number]), 7)
 }
 
-fn options(disk: &SimDisk) -> Options {
-    Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()))
+fn options(disk: &SimDisk, settings: Settings) -> Options {
+    let sized = settings.segment_size.map(|bytes| Options::tiny().segment_size(bytes));
+    sized.unwrap_or_else(Options::tiny).durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
 impl Machine {
@@ -496,8 +507,8 @@ impl Machine {
         };
         Setup {
             home: Home::on(Arc::new(self.disk.clone()), HOME),
-            config: self.environment.settings.config(&mut self.random),
-            store: options(&self.disk),
+            config: self.environment.settings.config(self.id, &mut self.random),
+            store: options(&self.disk, self.environment.settings),
             peer: address(self.id),
             client: Address::new(&host_name(self.id), 1).expect("a name without odd letters"),
             timing: self.timing,

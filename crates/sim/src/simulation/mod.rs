@@ -25,6 +25,7 @@
 //! | `supervisor.rs`, `operator.rs`, `background_work.rs` | restarts; replacement of nodes; compaction and checkpoints |
 //! | `raft_checker.rs`, `watched_store.rs` | checks what the groups do to their logs |
 //! | `final_checks.rs`, `judge.rs` | what must hold after healing; the client that checks it |
+//! | `scale.rs` | a large cluster that grows, loses a zone and shrinks |
 //! | `scripted_cluster.rs` | a cluster without faults, for golden scripts |
 //! | `trace.rs` | hash of all events |
 
@@ -46,6 +47,7 @@ mod placement;
 mod queues;
 mod raft_checker;
 mod recovery;
+mod scale;
 mod scripted_cluster;
 mod stream_history;
 mod streams;
@@ -65,6 +67,7 @@ use tokio::runtime::{Builder, Runtime};
 pub use cluster::FIRST_REPLICATED_SEED;
 pub use machine::MachineId;
 pub use network_faults::{LinkFault, LinkFaults};
+pub use scale::Phase;
 pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
 pub use trace::Events;
 use world::World;
@@ -128,14 +131,32 @@ fn paused_runtime() -> Runtime {
 /// # Panics
 /// If the runtime cannot be created.
 pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
+    simulate(seed, bug, || World::new(seed, events), async |world| world.run().await)
+}
+
+/// Grows a cluster to `nodes`, takes a zone away and shrinks it. Reports the end of each phase.
+///
+/// # Panics
+/// If the runtime cannot be created.
+pub fn run_large(seed: u64, nodes: u8, events: Events, report: impl FnMut(Phase)) -> Outcome {
+    let scale = async |world: &mut World| world.scale(nodes.into(), report).await;
+    simulate(seed, None, || World::large(seed, events), scale)
+}
+
+fn simulate(
+    seed: u64,
+    bug: Option<Planted>,
+    create: impl FnOnce() -> World,
+    live: impl AsyncFnOnce(&mut World) -> Result<(), String>,
+) -> Outcome {
     watch_panics();
     PANICS.set(Some(Vec::new()));
     plant(bug);
     // The generator of this thread, with which servers choose keys to evict and random elements.
     fastrand::seed(seed);
     let runtime = paused_runtime();
-    let mut world = runtime.block_on(async { World::new(seed, events) });
-    let judged = caught(|| runtime.block_on(world.run())).flatten();
+    let mut world = runtime.block_on(async { create() });
+    let judged = caught(|| runtime.block_on(live(&mut world))).flatten();
     let ended = caught(|| drop(runtime));
     let (trace, checker) = (world.cluster.trace.clone(), &world.cluster.environment.raft_checker);
     let (count, hash) = trace.sum();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_replication::{NodeId, ShardId};
-use aryavarth_topology::{NodeState, ShardMap, group_size};
+use aryavarth_topology::{NodeState, ShardMap, group_size, wanted_width};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, TICK};
@@ -38,8 +38,8 @@ impl Cluster {
             let known: Vec<_> = topology.nodes().map(|node| (node.id, node.state)).collect();
             return Some(format!("the nodes are {known:?}, and not {members:?}"));
         }
-        let (shards, copies) = (topology.shards(), usize::from(self.factor.get()));
-        if active.len() >= copies && shards.count() < active.len().min(shards.most().get().into()) {
+        let (shards, widest) = (topology.shards(), wanted_width(&topology));
+        if shards.shards().any(|shard| shards.width(shard) > widest) {
             return Some(format!("{} nodes have the shards {shards:?}", active.len()));
         }
         for (shard, group) in topology.groups() {

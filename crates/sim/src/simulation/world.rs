@@ -74,14 +74,19 @@ impl World {
             true => await_repaired(cluster, supervisor).await?,
             false => replace_corrupt(cluster, supervisor, operator).await?,
         }
+        self.stop_clients(clients).await?;
+        self.check_end().await
+    }
+
+    pub(super) async fn stop_clients(&self, clients: Vec<JoinHandle<()>>) -> Result<(), String> {
         self.stop.store(true, Ordering::SeqCst);
         for client in clients {
             client.await.map_err(|error| format!("a client panicked: {error}"))?;
         }
-        self.check_end().await
+        Ok(())
     }
 
-    fn send_clients(&mut self) -> Vec<JoinHandle<()>> {
+    pub(super) fn send_clients(&mut self) -> Vec<JoinHandle<()>> {
         let cluster = &mut self.cluster;
         let habits = Workload {
             shards: cluster.environment.sharding.most(),

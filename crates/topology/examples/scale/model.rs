@@ -15,10 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use aryavarth_topology::{
-    Change, ClusterId, Error, Incarnation, LeaderChoice, LeadingCost, Limits, META_GROUP,
-    Membership, NewNode, NodeId, NodeSet, NodeState, Observed, Reachability, ReplicationFactor,
-    Result, ShardCount, ShardId, ShardObservation, Step, Topology, next_step, spread_leaders,
-    wanted,
+    Change, ClusterId, Error, Incarnation, LeaderChoice, Limits, META_GROUP, Membership, NewNode,
+    NodeId, NodeSet, NodeState, Observed, Reachability, ReplicationFactor, Result, ShardCount,
+    ShardId, ShardObservation, Step, Topology, next_step, spread_leaders, wanted,
 };
 
 /// As the server has them.
@@ -97,7 +96,7 @@ impl Model {
         let placement = wanted(&topology);
         let choice = |(shard, voters): (&ShardId, &NodeSet)| LeaderChoice {
             candidates: voters.clone(),
-            cost: LeadingCost::of(*shard),
+            weight: u64::from(*shard != META_GROUP),
             ..LeaderChoice::default()
         };
         let leaders = spread_leaders(&placement.iter().map(choice).collect::<Vec<_>>());

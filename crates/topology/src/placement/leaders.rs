@@ -5,31 +5,14 @@
 //!  becomes     a c                                        b                                        d
 //! ```
 //!
-//! Along such a chain, one leadership moves from a node with many to a node with at least two
-//! fewer. When no chain is left, no assignment is more even (an optimal semi-matching: a bipartite
-//! semi-matching without a cost-reducing path).
+//! Such a chain relieves its first node, and leaves all others with less load than that node had.
+//! If all groups weigh the same and no chain is left, no assignment is more even.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::node::{NodeId, NodeSet};
-use crate::shards::{META_GROUP, ShardId};
-
-/// How much work it is to lead a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LeadingCost {
-    /// It serves clients: these leaderships are spread.
-    #[default]
-    Clients,
-    /// Almost none: the meta group. If it counted, its leader would lead one of three shards less.
-    /// It is led by a node that leads nothing else, if there is one.
-    None,
-}
-
-impl LeadingCost {
-    pub fn of(shard: ShardId) -> LeadingCost {
-        if shard == META_GROUP { LeadingCost::None } else { LeadingCost::Clients }
-    }
-}
+use crate::placement::weights::ceiling;
 
 /// The possible leaders of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,12 +21,13 @@ pub struct LeaderChoice {
     /// The leader that an operator chose, if it can lead.
     pub pinned: Option<NodeId>,
     pub current: Option<NodeId>,
-    pub cost: LeadingCost,
+    /// The load of leading it. A group without any, the meta group, is led by a node that leads
+    /// nothing else, if there is one.
+    pub weight: u64,
 }
 
 /// A leader for each group that has a candidate.
 ///
-/// No node leads two groups with clients more than another if a chain of candidates allows that.
 /// Pinned leaders are never moved for balance, and neither are leaders of groups without clients.
 pub fn spread_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
     let mut spread = Spread::new(choices);
@@ -53,8 +37,8 @@ pub fn spread_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
 
 /// The next leadership transfer towards an even spread: the group, and its new leader.
 ///
-/// If transfers are executed one by one and recomputed each time, they end: each makes the
-/// spread more even, or leaves it as even and the shortest chain shorter by one.
+/// If transfers are executed one by one and recomputed each time, they end: each shortens the
+/// chain of the busiest node that has one, and makes no other node as busy.
 pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut settled = spread.leaders.iter().zip(choices).enumerate();
@@ -62,14 +46,14 @@ pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
         let to = leader.filter(|_| choice.current.is_some() && choice.current != *leader)?;
         Some((index, to))
     });
-    // The last link comes first: its node has the fewest leaderships.
-    misplaced.or_else(|| spread.shortest_chain()?.first().copied()).or_else(|| spread.idle_node())
+    // The last link comes first: its node has room.
+    misplaced.or_else(|| spread.next_chain()?.first().copied()).or_else(|| spread.idle_node())
 }
 
 struct Spread<'c> {
     choices: &'c [LeaderChoice],
     leaders: Vec<Option<NodeId>>,
-    load: BTreeMap<NodeId, usize>,
+    load: BTreeMap<NodeId, u64>,
 }
 
 /// For each node on a chain: the group that moves to it, and from which node.
@@ -104,18 +88,16 @@ impl<'c> Spread<'c> {
 
     fn lead(&mut self, index: usize, node: NodeId) {
         let before = self.leaders[index].replace(node);
-        if self.choices[index].cost == LeadingCost::None {
-            return;
-        }
+        let weight = self.choices[index].weight;
         if let Some(before) = before {
-            *self.load.get_mut(&before).expect("it led") -= 1;
+            *self.load.get_mut(&before).expect("it led") -= weight;
         }
-        *self.load.get_mut(&node).expect("it is a candidate") += 1;
+        *self.load.get_mut(&node).expect("it is a candidate") += weight;
     }
 
     /// Moves one leadership along one chain, if there is one.
     fn improve(&mut self) -> bool {
-        let chain = self.shortest_chain();
+        let chain = self.next_chain();
         let found = chain.is_some();
         for (index, node) in chain.into_iter().flatten() {
             self.lead(index, node);
@@ -123,48 +105,49 @@ impl<'c> Spread<'c> {
         found
     }
 
-    /// The shortest chain. Among equals, the one from the busiest node.
-    fn shortest_chain(&self) -> Option<Vec<(usize, NodeId)>> {
+    /// The chain of the busiest node that has one.
+    fn next_chain(&self) -> Option<Vec<(usize, NodeId)>> {
+        let lightest = self.choices.iter().map(|it| it.weight).filter(|it| *it > 0).min()?;
         let least = *self.load.values().min()?;
         let mut starts: Vec<_> = self.load.iter().map(|(&node, &load)| (load, node)).collect();
         // From the other nodes no chain can begin. In a balanced cluster that is most of them.
-        starts.retain(|(load, _)| *load >= least + 2);
-        if starts.is_empty() {
-            return None;
-        }
-        starts.sort_unstable_by(|one, other| other.cmp(one));
+        starts.retain(|(load, _)| least + lightest < ceiling(*load));
+        starts.sort_unstable_by_key(|start| Reverse(*start));
         let exits = self.exits();
-        let mut shortest: Option<Vec<_>> = None;
-        for (load, start) in starts {
-            let below = shortest.as_ref().map_or(usize::MAX, Vec::len);
-            shortest = self.chain(&exits, start, load, below).or(shortest);
-        }
-        shortest
+        starts.into_iter().find_map(|(_, start)| self.chain(&exits, start))
     }
 
-    /// The shortest chain with fewer links than `below`, from a node with `load` leaderships to one
-    /// with at least two fewer. The last link comes first: a group and its new leader.
-    fn chain(
-        &self,
-        exits: &Exits<'_>,
-        start: NodeId,
-        load: usize,
-        below: usize,
-    ) -> Option<Vec<(usize, NodeId)>> {
+    /// The shortest chain that relieves a node, by a breadth-first search. The last link comes
+    /// first: a group and its new leader.
+    fn chain(&self, exits: &Exits<'_>, start: NodeId) -> Option<Vec<(usize, NodeId)>> {
+        let ceiling = ceiling(self.load[&start]);
+        let weight = |index: usize| self.choices[index].weight;
         let mut steps = Steps::new();
-        let mut queue = VecDeque::from([(start, 1)]);
-        while let Some((from, links)) = queue.pop_front().filter(|(_, links)| *links < below) {
-            let groups = exits.get(&from).into_iter().flatten();
-            let onward = groups.flat_map(|&(index, to)| to.iter().map(move |&to| (index, to)));
-            for (index, to) in onward {
-                if to == start || steps.contains_key(&to) {
-                    continue;
+        // Nodes, each with the load that it must more than give away.
+        let mut level = vec![(start, 0)];
+        while !level.is_empty() {
+            let mut links = Vec::new();
+            for (from, excess) in level.drain(..) {
+                let groups = exits.get(&from).into_iter().flatten();
+                for &(index, nodes) in groups.filter(|(index, _)| weight(*index) > excess) {
+                    let new = nodes.iter().filter(|&to| *to != start && !steps.contains_key(to));
+                    links.extend(new.map(|&to| (self.load[&to] + weight(index), index, from, to)));
                 }
+            }
+            let ends = links.iter().filter(|(load, ..)| *load < ceiling);
+            let best = ends.min_by_key(|(load, index, ..)| {
+                (Reverse(weight(*index).min(ceiling - load)), *load)
+            });
+            if let Some(&(_, index, from, to)) = best {
                 steps.insert(to, (index, from));
-                if self.load[&to] + 2 <= load {
-                    return Some(walk_back(&steps, start, to));
-                }
-                queue.push_back((to, links + 1));
+                return Some(walk_back(&steps, start, to));
+            }
+            links.sort_unstable();
+            for (load, index, from, to) in links {
+                steps.entry(to).or_insert_with(|| {
+                    level.push((to, load - ceiling));
+                    (index, from)
+                });
             }
         }
         None
@@ -172,8 +155,7 @@ impl<'c> Spread<'c> {
 
     /// A group without clients and a node that leads nothing, if the current leader has clients.
     fn idle_node(&self) -> Option<(usize, NodeId)> {
-        let mut light =
-            self.choices.iter().enumerate().filter(|(_, c)| c.cost == LeadingCost::None);
+        let mut light = self.choices.iter().enumerate().filter(|(_, c)| c.weight == 0);
         light.find_map(|(index, choice)| {
             let busy = self.leaders[index].is_some_and(|leader| self.load[&leader] > 0);
             let idle = choice.candidates.iter().find(|node| self.load[node] == 0);
@@ -185,7 +167,7 @@ impl<'c> Spread<'c> {
     fn exits(&self) -> Exits<'_> {
         let mut exits = Exits::new();
         for (index, (leader, choice)) in self.leaders.iter().zip(self.choices).enumerate() {
-            let weighs = choice.cost == LeadingCost::Clients;
+            let weighs = choice.weight > 0;
             if let Some(leader) = leader.filter(|leader| weighs && choice.pinned != Some(*leader)) {
                 exits.entry(leader).or_default().push((index, &choice.candidates));
             }
@@ -219,7 +201,8 @@ mod tests {
         LeaderChoice {
             candidates: nodes(candidates),
             current: current.map(NodeId),
-            ..LeaderChoice::default()
+            pinned: None,
+            weight: 1,
         }
     }
 
@@ -263,8 +246,7 @@ mod tests {
 
     #[test]
     fn the_meta_group_does_not_count() {
-        let meta =
-            LeaderChoice { cost: LeadingCost::of(META_GROUP), ..choice(&[1, 2, 3], Some(3)) };
+        let meta = LeaderChoice { weight: 0, ..choice(&[1, 2, 3], Some(3)) };
         let shards = |leaders: [u64; 3]| leaders.map(|leader| choice(&[1, 2, 3], Some(leader)));
         let [one, two, three] = shards([1, 1, 2]);
         assert_eq!(next_transfer(&[meta.clone(), one, two, three]), Some((1, NodeId(3))));
@@ -296,7 +278,7 @@ mod tests {
             if first.candidates.is_empty() {
                 return go(rest, load);
             }
-            if first.cost == LeadingCost::None {
+            if first.weight == 0 {
                 return go(rest, load);
             }
             let each = first.candidates.iter().map(|&node| {
@@ -312,13 +294,41 @@ mod tests {
 
     fn any_choice() -> impl Strategy<Value = LeaderChoice> {
         let set = proptest::collection::btree_set((1..=4_u64).prop_map(NodeId), 0..=3);
-        let cost = prop_oneof![4 => Just(LeadingCost::Clients), 1 => Just(LeadingCost::None)];
-        (set, proptest::option::of((1..=4_u64).prop_map(NodeId)), cost).prop_map(
-            |(candidates, current, cost)| LeaderChoice { candidates, pinned: None, current, cost },
+        let weight = prop_oneof![4 => Just(1), 1 => Just(0)];
+        (set, proptest::option::of((1..=4_u64).prop_map(NodeId)), weight).prop_map(
+            |(candidates, current, weight)| LeaderChoice {
+                candidates,
+                pinned: None,
+                current,
+                weight,
+            },
         )
     }
 
+    #[test]
+    fn a_busy_group_gets_a_node_to_itself() {
+        let mut choices = [1, 1, 2, 2, 3, 3].map(|leader| choice(&[1, 2, 3], Some(leader)));
+        choices[0].weight = 3;
+        assert_eq!(led(&spread_leaders(&choices)), [1, 2, 2, 2, 3, 3]);
+    }
+
     proptest! {
+        #[test]
+        fn single_transfers_end_with_any_weights(
+            groups in proptest::collection::vec(([1..10_u64, 1..10, 1..10], 1..1000_u64), 0..40),
+        ) {
+            let weighted = |(nodes, weight): ([u64; 3], u64)| {
+                LeaderChoice { weight, ..choice(&nodes, Some(nodes[0])) }
+            };
+            let mut choices: Vec<_> = groups.into_iter().map(weighted).collect();
+            let mut steps = 0;
+            while let Some((index, to)) = next_transfer(&choices) {
+                choices[index].current = Some(to);
+                steps += 1;
+                prop_assert!(steps <= 4 * choices.len());
+            }
+        }
+
         #[test]
         fn no_assignment_is_more_even(choices in proptest::collection::vec(any_choice(), 0..7)) {
             let leaders = spread_leaders(&choices);
@@ -327,7 +337,7 @@ mod tests {
                 prop_assert_eq!(leader.is_some(), !choice.candidates.is_empty());
                 if let Some(node) = leader {
                     prop_assert!(choice.candidates.contains(node));
-                    *load.entry(*node).or_default() += usize::from(choice.cost == LeadingCost::Clients);
+                    *load.entry(*node).or_default() += usize::from(choice.weight > 0);
                 }
             }
             let most = load.values().copied().max().unwrap_or(0);
@@ -357,7 +367,7 @@ mod tests {
                 steps += 1;
                 prop_assert!(steps <= 4 * choices.len());
             }
-            let weighs = |choice: &&LeaderChoice| choice.cost == LeadingCost::Clients;
+            let weighs = |choice: &&LeaderChoice| choice.weight > 0;
             let able = choices.iter().filter(|choice| !choice.candidates.is_empty());
             let able = able.filter(weighs);
             let mut load = BTreeMap::<NodeId, usize>::new();

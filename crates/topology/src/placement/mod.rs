@@ -12,8 +12,8 @@
 //! if three voters are left.
 //!
 //! **Where.** On active nodes, in as many zones as possible. A node without a zone counts as its
-//! own zone. The numbers of replicas on two nodes differ by at most one, if zones allow that.
-//! Replicas move only for these reasons.
+//! own zone. Each shard has a replica in the zone for leaders. The bytes on two nodes differ by about
+//! one shard at most, if zones allow that. Replicas move only for these reasons.
 //!
 //! While a cluster is too small for its replication factor, replicas are not balanced: the next
 //! node will get a copy of everything anyway.
@@ -22,35 +22,42 @@
 //! |---|---|
 //! | `mod.rs` | [`wanted`]: the voters that each group should have |
 //! | `leaders.rs` | which node should lead each group |
+//! | `weights.rs` | the part of the data and of the load that each shard has |
+//! | `width.rs` | how small shards must be for even shares |
 //! | `drain.rs` | whether a node can be drained without losing copies |
 
 mod drain;
 mod leaders;
 #[cfg(test)]
 mod tests;
+pub(crate) mod weights;
+mod width;
 
+use std::cell::LazyCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::{NodeId, NodeSet, NodeState, Zone};
+use crate::node::{NodeId, NodeSet, NodeState};
+use crate::placement::weights::{Quantity, Weights, ceiling};
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::{Replicas, ReplicationFactor, Topology};
+use crate::topology::{ReplicationFactor, Topology};
 
 pub use drain::check_drain;
-pub use leaders::{LeaderChoice, LeadingCost, next_transfer, spread_leaders};
+pub use leaders::{LeaderChoice, next_transfer, spread_leaders};
+pub use width::wanted_width;
 
 /// The voters that each group should have. Running moves count as done.
 pub fn wanted(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
     let mut plan = Plan::new(topology);
-    if plan.held.is_empty() {
+    if plan.nodes.is_empty() {
         return topology.groups().map(|(shard, group)| (shard, group.outcome())).collect();
     }
     plan.trim();
     plan.fill();
     plan.separate_zones();
-    plan.balance_nodes();
-    plan.keep_places_of_gone_nodes();
+    while plan.balance_nodes() {}
     let shards = topology.groups().map(|(shard, _)| shard);
-    shards.zip(plan.groups.into_iter().map(|planned| planned.voters)).collect()
+    shards.zip(plan.groups.iter().map(|planned| plan.voters(planned))).collect()
 }
 
 /// Whether a group still counts on a gone node, because no other could take its place. If it
@@ -79,21 +86,32 @@ fn odd(count: usize) -> usize {
     if count.is_multiple_of(2) { count.saturating_sub(1) } else { count }
 }
 
-/// A placement in progress.
-struct Plan<'t> {
-    zones: BTreeMap<NodeId, Option<&'t Zone>>,
-    /// By active node: the indexes in `groups` of its replicas.
-    held: BTreeMap<NodeId, BTreeSet<usize>>,
+/// A placement in progress. Nodes and groups are named by their indexes.
+struct Plan {
+    /// The active nodes, ordered by id.
+    nodes: Vec<PlannedNode>,
     groups: Vec<PlannedGroup>,
 }
 
+struct PlannedNode {
+    id: NodeId,
+    /// The first node of its zone.
+    zone: usize,
+    held: BTreeSet<usize>,
+    /// The sum over the groups that it holds.
+    weight: u64,
+}
+
 struct PlannedGroup {
-    /// Nodes that had a replica, active or not.
-    before: NodeSet,
+    /// Active nodes that had a replica.
+    before: Vec<usize>,
     /// Gone nodes whose place may be kept.
     gone: NodeSet,
-    voters: NodeSet,
+    voters: Vec<usize>,
     size: usize,
+    weight: u64,
+    /// The zone in which it needs a replica.
+    leader_zone: Option<usize>,
     balance: Balance,
 }
 
@@ -101,175 +119,180 @@ struct PlannedGroup {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Balance {
     Even,
-    /// The cluster is too small for the replication factor.
+    /// The group has no data, or the cluster is too small for the replication factor.
     Leave,
 }
 
-impl<'t> Plan<'t> {
-    fn new(topology: &'t Topology) -> Plan<'t> {
-        let active = || topology.nodes().filter(|node| node.state == NodeState::Active);
-        let mut plan = Plan {
-            zones: active().map(|node| (node.id, node.zone.as_ref())).collect(),
-            held: active().map(|node| (node.id, BTreeSet::new())).collect(),
-            groups: Vec::new(),
-        };
+impl Plan {
+    fn new(topology: &Topology) -> Plan {
+        let mut plan = Plan { nodes: Vec::new(), groups: Vec::new() };
+        let mut zones = BTreeMap::new();
+        let active = topology.nodes().filter(|node| node.state == NodeState::Active);
+        for (index, node) in active.enumerate() {
+            let zone = node.zone.as_ref().map_or(index, |zone| *zones.entry(zone).or_insert(index));
+            plan.nodes.push(PlannedNode { id: node.id, zone, held: BTreeSet::new(), weight: 0 });
+        }
+        let leader_zone = topology.leader_zone().and_then(|zone| zones.get(&zone).copied());
+        let weights = Weights::recorded(topology, Quantity::Bytes);
         let gone = topology.nodes_in(NodeState::Gone);
         for (index, (shard, group)) in topology.groups().enumerate() {
-            let mut planned = plan.plan_group(topology.factor_of(shard), group, &gone);
-            if shard == META_GROUP && planned.voters.len() >= 3 {
+            let (outcome, factor) = (group.outcome(), topology.factor_of(shard));
+            let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
+            let before: Vec<usize> = outcome.iter().filter_map(find).collect();
+            let mut gone = &outcome & &gone;
+            if shard == META_GROUP && before.len() >= 3 {
                 // The meta group does not need as many voters. A removed node would stay in its
                 // list until another node joins.
-                let gone = gone.iter().copied().filter(|node| !topology.leaves(*node)).collect();
-                planned = plan.plan_group(topology.factor_of(shard), group, &gone);
+                gone.retain(|node| !topology.leaves(*node));
             }
-            planned.voters.iter().for_each(|&node| plan.note(index, node));
-            plan.groups.push(planned);
+            let size = group_size(factor, plan.nodes.len(), before.len(), gone.len());
+            let stays = shard == META_GROUP || (size == 1 && factor != ReplicationFactor::One);
+            plan.groups.push(PlannedGroup {
+                before: before.clone(),
+                gone,
+                voters: Vec::new(),
+                size,
+                weight: weights.of(shard),
+                leader_zone: leader_zone.filter(|_| !stays),
+                balance: if stays { Balance::Leave } else { Balance::Even },
+            });
+            before.into_iter().for_each(|node| plan.give(index, node));
         }
         plan
     }
 
-    fn plan_group(
-        &self,
-        factor: ReplicationFactor,
-        group: &Replicas,
-        gone: &NodeSet,
-    ) -> PlannedGroup {
-        let before = group.outcome();
-        let voters: NodeSet =
-            before.iter().copied().filter(|node| self.held.contains_key(node)).collect();
-        let gone: NodeSet = before.intersection(gone).copied().collect();
-        let size = group_size(factor, self.held.len(), voters.len(), gone.len());
-        let too_small = size == 1 && factor != ReplicationFactor::One;
-        let balance = if too_small { Balance::Leave } else { Balance::Even };
-        PlannedGroup { before, gone, voters, size, balance }
-    }
-
     /// Removes replicas from groups with too many.
     fn trim(&mut self) {
-        for index in 0..self.groups.len() {
-            while self.groups[index].voters.len() > self.groups[index].size {
-                let planned = &self.groups[index];
-                let worst = planned.voters.iter().copied().max_by_key(|&node| {
-                    (self.conflicts(&planned.voters, node), self.load(node), node)
-                });
-                self.take(index, worst.expect("it has more than it should"));
+        for group in 0..self.groups.len() {
+            while self.groups[group].voters.len() > self.groups[group].size
+                && let Some(node) = self.worst_voter(group)
+            {
+                self.take(group, node);
             }
         }
     }
 
     /// Adds replicas to groups with too few.
     fn fill(&mut self) {
-        for index in 0..self.groups.len() {
-            while self.groups[index].voters.len() < self.groups[index].size {
-                let Some(node) = self.best_addition(&self.groups[index].voters) else { break };
-                self.give(index, node);
+        for group in 0..self.groups.len() {
+            while self.groups[group].voters.len() < self.groups[group].size
+                && let Some(node) = self.best_addition(group, None)
+            {
+                self.give(group, node);
             }
         }
     }
 
-    fn best_addition(&self, voters: &NodeSet) -> Option<NodeId> {
-        let others = self.held.keys().copied().filter(|node| !voters.contains(node));
-        others.min_by_key(|&node| (self.conflicts(voters, node), self.load(node), node))
-    }
-
-    /// Moves replicas that needlessly share a zone.
+    /// Moves replicas that needlessly share a zone, or leave out the zone for leaders.
     fn separate_zones(&mut self) {
-        for index in 0..self.groups.len() {
-            while let Some((from, to)) = self.better_zone(&self.groups[index]) {
-                self.take(index, from);
-                self.give(index, to);
+        for group in 0..self.groups.len() {
+            while let Some(from) = self.worst_voter(group)
+                && let now @ 1.. = self.misfit(group, from, Some(from))
+                && let Some(to) = self.best_addition(group, Some(from))
+                && self.misfit(group, to, Some(from)) < now
+            {
+                self.take(group, from);
+                self.give(group, to);
             }
         }
     }
 
-    fn better_zone(&self, planned: &PlannedGroup) -> Option<(NodeId, NodeId)> {
-        let crowded =
-            |&node: &NodeId| (self.conflicts(&planned.voters, node), self.load(node), node);
-        let from = planned.voters.iter().copied().max_by_key(crowded)?;
-        let mut without = planned.voters.clone();
-        without.remove(&from);
-        let to = self.best_addition(&without)?;
-        (self.conflicts(&without, to) < self.conflicts(&without, from)).then_some((from, to))
+    fn worst_voter(&self, group: usize) -> Option<usize> {
+        let voters = self.groups[group].voters.iter().copied();
+        voters.max_by_key(|&node| {
+            let is_spare = self.groups[group].leader_zone != Some(self.nodes[node].zone);
+            (self.misfit(group, node, Some(node)), is_spare, self.rank(node))
+        })
     }
 
-    /// Moves replicas from nodes with many to nodes with few, until no move helps.
-    fn balance_nodes(&mut self) {
-        while let Some((index, from, to)) = self.better_balance() {
-            self.take(index, from);
-            self.give(index, to);
+    fn best_addition(&self, group: usize, replaced: Option<usize>) -> Option<usize> {
+        let others = (0..self.nodes.len()).filter(|it| !self.groups[group].voters.contains(it));
+        others.min_by_key(|&node| (self.misfit(group, node, replaced), self.rank(node)))
+    }
+
+    /// Moves replicas from heavy nodes to light ones. Returns whether it moved any. Each move
+    /// lowers the sum of the squared weights, so repeated calls end.
+    fn balance_nodes(&mut self) -> bool {
+        let mut lightest_first: Vec<usize> = (0..self.nodes.len()).collect();
+        lightest_first.sort_by_key(|&node| self.rank(node));
+        let (mut is_done, mut has_moved) = (vec![false; self.nodes.len()], false);
+        while let Some(&from) = lightest_first.iter().rfind(|&&node| !is_done[node]) {
+            let Some((group, to)) = self.relief(from, &lightest_first) else {
+                is_done[from] = true;
+                continue;
+            };
+            self.take(group, from);
+            self.give(group, to);
+            lightest_first.sort_by_key(|&node| self.rank(node));
+            has_moved = true;
         }
+        has_moved
     }
 
-    fn better_balance(&self) -> Option<(usize, NodeId, NodeId)> {
-        let mut nodes: Vec<_> = self.held.keys().map(|&node| (self.load(node), node)).collect();
-        nodes.sort_unstable();
-        for &(most, from) in nodes.iter().rev() {
-            for &(least, to) in nodes.iter().take_while(|(least, _)| least + 2 <= most) {
-                debug_assert!(least < most);
-                if let Some(index) = self.movable(from, to) {
-                    return Some((index, from, to));
-                }
-            }
-        }
-        None
+    /// A group of a node, and the lightest node that is still lighter after it has taken the group.
+    fn relief(&self, from: usize, lightest_first: &[usize]) -> Option<(usize, usize)> {
+        let held = self.nodes[from].held.iter().map(|&group| (group, &self.groups[group]));
+        let held = held.filter(|(_, planned)| planned.balance == Balance::Even);
+        let smallest = held.clone().map(|(_, planned)| planned.weight).min()?;
+        let ceiling = ceiling(self.nodes[from].weight);
+        let room = |to: usize| ceiling.saturating_sub(self.nodes[to].weight);
+        lightest_first.iter().take_while(|&&to| smallest < room(to)).find_map(|&to| {
+            let movable = held.clone().filter(|&(group, planned)| {
+                planned.weight < room(to)
+                    && !planned.voters.contains(&to)
+                    && self.misfit(group, to, Some(from)) <= self.misfit(group, from, Some(from))
+            });
+            let partners = LazyCell::new(|| self.partners(to));
+            let best = movable.min_by_key(|(_, PlannedGroup { before, voters, weight, .. })| {
+                // A replica that does not exist yet, or that was on the other node, costs nothing.
+                let copies = i8::from(before.contains(&from)) - i8::from(before.contains(&to));
+                let gain = (room(to) - weight).min(*weight);
+                // With many different partners, a node's load and its repair can be spread widely.
+                let shared: usize = voters.iter().map(|&node| partners[node]).sum();
+                (copies, Reverse(gain.checked_ilog2()), shared)
+            });
+            best.map(|(group, _)| (group, to))
+        })
     }
 
-    /// The best group to move from one node to the other: a replica that does not exist yet or that
-    /// was on the other node before costs nothing.
-    fn movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
-        let moves = |planned: &PlannedGroup| {
-            planned.balance == Balance::Even
-                && !planned.voters.contains(&to)
-                && self.zones_allow(planned, from, to)
-        };
-        let cost = |planned: &PlannedGroup| {
-            i8::from(planned.before.contains(&from)) - i8::from(planned.before.contains(&to))
-        };
-        let held = self.held[&from].iter().map(|&index| (index, &self.groups[index]));
-        let candidates = held.filter(|(_, planned)| moves(planned));
-        candidates.min_by_key(|(index, planned)| (cost(planned), *index)).map(|(index, _)| index)
+    /// How many groups each node shares with this one.
+    fn partners(&self, node: usize) -> Vec<usize> {
+        let mut shared = vec![0; self.nodes.len()];
+        let voters = self.nodes[node].held.iter().flat_map(|&group| &self.groups[group].voters);
+        voters.for_each(|&voter| shared[voter] += 1);
+        shared
     }
 
-    fn zones_allow(&self, planned: &PlannedGroup, from: NodeId, to: NodeId) -> bool {
-        if self.zones[&from] == self.zones[&to] && self.zones[&to].is_some() {
-            return true;
-        }
-        let mut without = planned.voters.clone();
-        without.remove(&from);
-        self.conflicts(&without, to) <= self.conflicts(&without, from)
+    /// How badly the zone of a node suits a group, instead of the voter `replaced`: 2 for each other
+    /// voter in that zone, and 1 if no voter is in the zone for leaders.
+    fn misfit(&self, group: usize, node: usize, replaced: Option<usize>) -> usize {
+        let (planned, zone) = (&self.groups[group], self.nodes[node].zone);
+        let others = planned.voters.iter().filter(|&&other| Some(other) != replaced);
+        let count = |zone| others.clone().filter(|&&it| self.nodes[it].zone == zone).count();
+        let lacks_leader = planned.leader_zone.is_some_and(|it| it != zone && count(it) == 0);
+        2 * count(zone) + usize::from(lacks_leader)
+    }
+
+    /// Orders nodes from light to heavy.
+    fn rank(&self, node: usize) -> (u64, usize) {
+        (self.nodes[node].weight, node)
+    }
+
+    fn give(&mut self, group: usize, node: usize) {
+        self.groups[group].voters.push(node);
+        self.nodes[node].held.insert(group);
+        self.nodes[node].weight += self.groups[group].weight;
+    }
+
+    fn take(&mut self, group: usize, node: usize) {
+        self.groups[group].voters.retain(|&voter| voter != node);
+        self.nodes[node].held.remove(&group);
+        self.nodes[node].weight -= self.groups[group].weight;
     }
 
     /// If there are not enough active nodes, gone ones stay in the list.
-    fn keep_places_of_gone_nodes(&mut self) {
-        for planned in &mut self.groups {
-            let missing = planned.size.saturating_sub(planned.voters.len());
-            planned.voters.extend(planned.gone.iter().take(missing));
-        }
-    }
-
-    /// The number of other voters in the zone of the node.
-    fn conflicts(&self, voters: &NodeSet, node: NodeId) -> usize {
-        let Some(zone) = self.zones[&node] else { return 0 };
-        let others = voters.iter().filter(|&&other| other != node);
-        others.filter(|other| self.zones[other] == Some(zone)).count()
-    }
-
-    /// The number of replicas on an active node.
-    fn load(&self, node: NodeId) -> usize {
-        self.held[&node].len()
-    }
-
-    fn give(&mut self, index: usize, node: NodeId) {
-        self.groups[index].voters.insert(node);
-        self.note(index, node);
-    }
-
-    fn take(&mut self, index: usize, node: NodeId) {
-        self.groups[index].voters.remove(&node);
-        self.held.get_mut(&node).expect("only active nodes have replicas").remove(&index);
-    }
-
-    fn note(&mut self, index: usize, node: NodeId) {
-        self.held.get_mut(&node).expect("only active nodes have replicas").insert(index);
+    fn voters(&self, planned: &PlannedGroup) -> NodeSet {
+        let active = planned.voters.iter().map(|&node| self.nodes[node].id);
+        active.chain(planned.gone.iter().copied()).take(planned.size).collect()
     }
 }

@@ -12,9 +12,10 @@ fn voters_of(topology: &Topology) -> Vec<NodeSet> {
     wanted(topology).into_values().collect()
 }
 
+/// The replicas on each node. Those of the meta group weigh nothing.
 fn loads(topology: &Topology, voters: &[NodeSet]) -> Vec<usize> {
     let nodes = topology.nodes_in(NodeState::Active);
-    nodes.iter().map(|node| voters.iter().filter(|set| set.contains(node)).count()).collect()
+    nodes.iter().map(|node| voters[1..].iter().filter(|set| set.contains(node)).count()).collect()
 }
 
 fn spread_of(loads: &[usize]) -> usize {
@@ -86,8 +87,8 @@ fn a_fourth_node_gets_its_share_and_nothing_else_moves() {
     assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 17], "who is joining has nothing yet");
     put(&mut topology, 4, NodeState::Active);
     let voters = voters_of(&topology);
-    // 17 groups of three on four nodes.
-    assert_eq!(loads(&topology, &voters), [13, 13, 13, 12]);
+    // 16 shards of three on four nodes.
+    assert_eq!(loads(&topology, &voters), [12; 4]);
     let moved = voters.iter().filter(|voters| **voters != set(&[1, 2, 3])).count();
     assert_eq!(moved, 12);
 }
@@ -230,7 +231,7 @@ fn fewest_additions(topology: &Topology, sizes: &[usize]) -> usize {
         best
     }
     let groups: Vec<_> = before.iter().zip(sizes.iter().copied()).collect();
-    go(&nodes, &groups, &mut vec![0; nodes.len()], 0)
+    go(&nodes, &groups[1..], &mut vec![0; nodes.len()], 0)
 }
 
 proptest! {
@@ -280,7 +281,7 @@ proptest! {
         let nodes = topology.nodes_in(NodeState::Active);
         prop_assume!(nodes.len() >= 3 && voters.iter().all(|voters| voters.is_subset(&nodes)));
         let sizes: Vec<_> = voters.iter().map(NodeSet::len).collect();
-        let added: usize = topology.groups().zip(&voters)
+        let added: usize = topology.groups().zip(&voters).skip(1)
             .map(|((_, group), voters)| voters.difference(&group.voters).count())
             .sum();
         let best = fewest_additions(&topology, &sizes);

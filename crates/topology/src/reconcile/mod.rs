@@ -35,10 +35,11 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::{Node, NodeId, NodeSet, NodeState};
-use crate::placement::{LeaderChoice, LeadingCost, next_transfer, wanted};
+use crate::node::{Node, NodeId, NodeSet, NodeState, Zone};
+use crate::placement::weights::{Quantity, Weights};
+use crate::placement::{LeaderChoice, next_transfer, wanted};
 use crate::reconcile::running_move::RunningMove;
-use crate::shards::ShardId;
+use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{Change, Corruption, Move, Replicas, Topology};
 
 /// The state of the cluster a short time ago.
@@ -50,6 +51,8 @@ pub struct Observed {
     pub shards: BTreeMap<ShardId, ShardObservation>,
     /// Nodes that made no progress with a new copy. They get no others for now.
     pub stalled: NodeSet,
+    /// Shards with too much data or load.
+    pub outgrown: BTreeSet<ShardId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -266,6 +269,9 @@ impl<'v> View<'v> {
         let busy = self.busy();
         let wanted = wanted(self.topology);
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
+        // After the split, a part of the shard may be enough to copy.
+        let splits = self.due_splits();
+        let idle = idle.filter(|(shard, ..)| !splits.contains_key(shard));
         let moves = idle.filter_map(|(shard, group, observation)| {
             let step = self.move_towards(&group.voters, wanted.get(&shard)?, &busy)?;
             let copies = !step.add.is_empty();
@@ -365,18 +371,35 @@ impl<'v> View<'v> {
 
     /// Transfers one leadership, for balance.
     fn leader(&self) -> Option<Step> {
-        let (shards, choices): (Vec<_>, Vec<_>) = self
-            .seen()
-            .map(|(shard, group, observation)| (shard, self.choice(shard, group, observation)))
-            .unzip();
+        let weights = Weights::recorded(self.topology, Quantity::Load);
+        let zone = self.topology.leader_zone();
+        let choices = self.seen().map(|(shard, group, observation)| {
+            let mut choice = self.choice(weights.of(shard), group, observation);
+            if let Some(zone) = &zone {
+                self.prefer(zone, shard, &mut choice);
+            }
+            (shard, choice)
+        });
+        let (shards, choices): (Vec<_>, Vec<_>) = choices.unzip();
         let (index, to) = next_transfer(&choices)?;
         Some(Step::TransferLeader { shard: shards[index], to })
+    }
+
+    /// Leaves only the candidates in a zone, if there are any, and a pinned one.
+    fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderChoice) {
+        let is_there = |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in(Some(zone)));
+        if shard == META_GROUP {
+            // Its leader's setting names the zone. Nodes with different ones must not take turns.
+            choice.pinned = choice.pinned.or(choice.current);
+        } else if choice.candidates.iter().any(is_there) {
+            choice.candidates.retain(|node| is_there(node) || choice.pinned == Some(*node));
+        }
     }
 
     /// The possible leaders of a group: reachable nodes that stay and have caught up.
     fn choice(
         &self,
-        shard: ShardId,
+        weight: u64,
         group: &Replicas,
         observation: &ShardObservation,
     ) -> LeaderChoice {
@@ -392,7 +415,7 @@ impl<'v> View<'v> {
                 .collect(),
         };
         let current = Some(observation.leader);
-        LeaderChoice { candidates, pinned: group.pinned, current, cost: LeadingCost::of(shard) }
+        LeaderChoice { candidates, pinned: group.pinned, current, weight }
     }
 
     /// Whether a voter can take over: it is reachable and has almost all entries of the leader.

@@ -110,7 +110,9 @@ impl RunningMove<'_> {
             shards.filter(|observation| observation.leader == node).count()
         };
         let leaves = |node| !self.view.stays(node);
-        staying.into_iter().min_by_key(|&node| (leaves(node), led(node), node))
+        let (topology, zone) = (self.view.topology, self.view.topology.leader_zone());
+        let is_preferred = |node| topology.node(node).is_some_and(|it| it.is_in(zone.as_ref()));
+        staying.into_iter().min_by_key(|&node| (leaves(node), !is_preferred(node), led(node), node))
     }
 
     fn reaches(&self, node: NodeId) -> bool {

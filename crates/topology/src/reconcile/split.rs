@@ -1,28 +1,21 @@
-//! When a shard is split: a growing cluster has one shard for each host.
+//! When a shard is split, and where.
 //!
-//! ```text
-//!  1 host,  2 hosts   ├─────────────────── 1 ───────────────────┤
-//!  3 hosts            ├──── 1 ─────┤├──── 22 ─────┤├──── 44 ────┤     of 64
-//!  4 hosts            ├──── 1 ─────┤├─ 22 ─┤├─ 33 ─┤├──── 44 ────┤
-//! ```
-//!
-//! Few shards are fast, because more clients share a log entry. Several shards use the processors
-//! of several machines. Nodes on one host share its processors, so more shards there would only add
-//! cost. There are at least two shards, because tools for Redis Cluster expect several masters, and
-//! enough that each node has a replica. With fewer nodes than the replication factor, everything is
-//! on the first node anyway. Shards are never merged. A replicated server has one shard.
+//! A shard is split if it has more than the [`wanted_width`], or too much data or load. It is cut
+//! in the middle of its ranges: widths that are multiples of each other are easy to spread evenly.
+//! Shards are never merged. A replicated server has one shard.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::mode::Mode;
 use crate::node::NodeState;
-use crate::reconcile::{Membership, ShardObservation, Step, View};
-use crate::shards::{META_GROUP, ShardId};
+use crate::placement::{group_size, wanted_width};
+use crate::reconcile::{ShardObservation, Step, View};
+use crate::shards::ShardId;
 use crate::topology::{Change, Replicas};
 
-/// `redis-benchmark --cluster` needs this many masters.
-const FEWEST_MASTERS: usize = 2;
+/// No split begins while this many groups have no report, as those that are being split.
+const MOST_UNREPORTED: usize = 4;
 
 impl View<'_> {
     /// Logs a split that a group has committed.
@@ -35,52 +28,34 @@ impl View<'_> {
         })
     }
 
-    /// Splits the shard with the most slots, if more shards are wanted and nothing else is running.
+    /// Splits the widest of the shards that are due.
     pub(super) fn new_split(&self) -> Option<Step> {
-        let shards = self.topology.shards();
-        let wanted = self.wanted_shards();
-        let copies = usize::from(self.topology.replication_factor().get());
-        if shards.count() >= wanted || !self.is_idle() {
+        if self.topology.groups().len() - self.seen().count() >= MOST_UNREPORTED {
             return None;
         }
-        let groups = self.seen().filter(|(shard, ..)| *shard != META_GROUP);
-        let parts = groups.filter_map(|(shard, group, observation)| {
-            Some((shard, shards.numbers_of(shard)?, (group, observation)))
-        });
-        let largest = parts.max_by_key(|(shard, numbers, _)| (numbers.len(), Reverse(*shard)));
-        let (shard, mut numbers, (group, observation)) = largest?;
-        // Waits for the largest shard. Splitting a smaller one would leave the sizes uneven
-        // forever.
-        if group.voters.len() != copies || !self.is_whole(group, observation) {
-            return None;
-        }
-        let (share, all) = (numbers.len(), usize::from(shards.most().get()));
-        let pieces = rounded(share * wanted, all).clamp(2, share.max(2));
-        let into = numbers.nth(rounded(share * (pieces / 2), pieces).max(1))?;
+        let (map, due) = (self.topology.shards(), self.due_splits().into_iter());
+        let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.width(*shard)))?;
         Some(Step::Split { shard, into })
     }
 
-    /// One for each host, at least two, and enough for each node to have a replica.
-    fn wanted_shards(&self) -> usize {
-        let active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
-        let hosts: Vec<&str> = active.map(|node| node.peer.host()).collect();
-        let copies = usize::from(self.topology.replication_factor().get());
-        if hosts.len() < copies || self.topology.mode() == Mode::Replicated {
-            return 1;
+    /// The shards that should and can be split now, each with the new shard.
+    pub(super) fn due_splits(&self) -> BTreeMap<ShardId, ShardId> {
+        if self.topology.mode() == Mode::Replicated {
+            return BTreeMap::new();
         }
-        let for_each_node = hosts.len().div_ceil(copies);
-        let for_tools = hosts.len().min(FEWEST_MASTERS);
-        BTreeSet::from_iter(hosts).len().max(for_each_node).max(for_tools)
-    }
-
-    /// Whether all groups have a recent report and nothing moves.
-    fn is_idle(&self) -> bool {
-        self.topology.groups().all(|(shard, group)| {
-            let observation = self.observed.shards.get(&shard);
-            group.running.is_none()
-                && observation
-                    .is_some_and(|observation| observation.membership == Membership::Stable)
-        })
+        let (map, wanted) = (self.topology.shards(), wanted_width(self.topology));
+        let active = self.topology.nodes_in(NodeState::Active).len();
+        let copies = group_size(self.topology.replication_factor(), active, 0, 0);
+        let due = self.stable().filter_map(|(shard, group, observation)| {
+            let width = map.width(shard);
+            let is_due = width > wanted || (width > 1 && self.observed.outgrown.contains(&shard));
+            // The first cut is at a third, if more than two shards are wanted.
+            let is_third = width == map.most().get() && wanted < width.div_ceil(2);
+            let kept = if is_third { (width + 1) / 3 } else { width.div_ceil(2) };
+            (is_due && group.voters.len() == copies && self.is_whole(group, observation))
+                .then_some((shard, ShardId(shard.0 + kept)))
+        });
+        due.collect()
     }
 
     /// Whether all voters are reachable and up to date, and there are no other copies: then the new
@@ -88,13 +63,10 @@ impl View<'_> {
     fn is_whole(&self, group: &Replicas, observation: &ShardObservation) -> bool {
         let is_there = |node| self.observed.reaches(node) && observation.caught_up.contains(&node);
         observation.voters == group.voters
+            && group.running.is_none()
             && observation.learners.is_empty()
             && group.voters.iter().all(|&node| is_there(node) && self.stays(node))
     }
-}
-
-fn rounded(number: usize, by: usize) -> usize {
-    (number + by / 2) / by
 }
 
 #[cfg(test)]
@@ -103,9 +75,9 @@ mod tests {
 
     use super::*;
     use crate::node::{Address, NodeId, NodeSet};
-    use crate::reconcile::{Limits, Observed, Reachability, next_step};
+    use crate::reconcile::{Limits, Membership, Observed, Reachability, next_step};
     use crate::shard_map::{ShardMap, Sharding};
-    use crate::shards::ShardCount;
+    use crate::shards::{META_GROUP, ShardCount};
     use crate::testing::{active, set};
     use crate::topology::Topology;
 
@@ -161,21 +133,27 @@ mod tests {
     }
 
     #[test]
-    fn each_host_has_a_shard_of_about_equal_size() {
+    fn more_hosts_get_more_shards_of_about_equal_size() {
         assert_eq!(grown(2, 64), [64]);
         assert_eq!(grown(3, 64), [21, 22, 21]);
-        assert_eq!(grown(4, 64), [16, 16, 16, 16]);
-        assert_eq!(grown(5, 64), [13, 13, 13, 13, 12]);
         assert_eq!(grown(3, 2), [1, 1]);
         assert_eq!(grown(3, 1), [1]);
-        for nodes in 3..64 {
-            let sizes = grown(nodes, 64);
-            assert_eq!(sizes.len(), nodes);
-            assert!(
-                sizes.iter().max() <= sizes.iter().min().map(|least| least + 2).as_ref(),
-                "{sizes:?}"
-            );
+        for (hosts, shards) in [(3, 3), (4, 12), (5, 24), (9, 24), (12, 48), (30, 192), (100, 384)]
+        {
+            let sizes = grown(hosts, 1024);
+            assert_eq!(sizes.len(), shards, "{hosts} hosts");
+            assert!(sizes.iter().all(|size| size.abs_diff(1024 / shards) <= 1), "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn the_order_of_splits_does_not_change_the_wanted_width() {
+        let mut topology = growing(4, 1024);
+        // Only shard 172, of 170 ranges, is left to split. Shard 1 has 86.
+        for shard in [87, 172, 342, 428, 513, 599, 684, 770, 855, 940] {
+            topology.shards.open(ShardId(shard));
+        }
+        assert_eq!(wanted_width(&topology), 86);
     }
 
     #[test]
@@ -189,32 +167,33 @@ mod tests {
     #[test]
     fn each_node_has_a_replica_even_on_one_host() {
         assert_eq!(grown_on(1, 7, 64), [21, 22, 21]);
-        assert_eq!(grown_on(1, 10, 64), [16, 16, 16, 16]);
+        assert_eq!(grown_on(1, 10, 64), [11, 10, 11, 11, 11, 10]);
     }
 
     #[test]
-    fn the_largest_is_split_when_a_node_joins() {
-        let mut topology = growing(3, 64);
-        for into in [22, 44] {
-            let Some(Step::Split { shard, into: at }) = step(&topology, &all_healthy(&topology))
-            else {
-                panic!("{topology:?}")
+    fn outgrown_shards_are_split_down_to_single_ranges_but_not_in_a_replicated_server() {
+        for (mode, count) in [(Mode::Sharded, 1024), (Mode::Replicated, 1)] {
+            let mut topology = growing(1, 1024);
+            topology.apply(&mode.change()).unwrap();
+            let outgrown = |it: &Topology| Observed {
+                outgrown: it.shards().groups().collect(),
+                ..all_healthy(it)
             };
-            assert_eq!(at, ShardId(into));
-            topology.apply(&Change::Split { shard, into: at }).unwrap();
-            // The larger shard must catch up first: the smaller one is not split instead.
-            let mut behind = all_healthy(&topology);
-            behind.shards.get_mut(&at).unwrap().caught_up.remove(&NodeId(2));
-            assert_eq!(step(&topology, &behind), None);
+            while let Some(Step::Split { shard, into }) = step(&topology, &outgrown(&topology)) {
+                topology.apply(&Change::Split { shard, into }).unwrap();
+            }
+            assert_eq!(topology.shards().count(), count);
         }
-        assert_eq!(step(&topology, &all_healthy(&topology)), None);
-        let mut four = growing(4, 64);
-        four.shards = topology.shards;
-        four.groups = topology.groups;
-        let expected = Step::Split { shard: ShardId(22), into: ShardId(33) };
-        // The meta group still needs the fourth node, which comes first.
-        four.groups.get_mut(&META_GROUP).unwrap().voters = set(&[1, 2, 3]);
-        assert_eq!(step(&four, &all_healthy(&four)), Some(expected));
+    }
+
+    #[test]
+    fn a_shard_is_split_while_another_has_no_leader() {
+        let mut topology = growing(3, 64);
+        topology.apply(&Change::Split { shard: ShardId(1), into: ShardId(22) }).unwrap();
+        let mut observed = all_healthy(&topology);
+        observed.shards.remove(&ShardId(1));
+        let expected = Step::Split { shard: ShardId(22), into: ShardId(44) };
+        assert_eq!(step(&topology, &observed), Some(expected));
     }
 
     #[test]
@@ -223,9 +202,8 @@ mod tests {
         let whole = all_healthy(&topology);
         assert!(step(&topology, &whole).is_some());
         type Harm = fn(&mut Observed);
-        let harms: [Harm; 6] = [
+        let harms: [Harm; 5] = [
             |o| _ = o.nodes.insert(NodeId(2), Reachability::Unreachable),
-            |o| _ = o.shards.remove(&META_GROUP),
             |o| _ = o.shards.remove(&ShardId(1)),
             |o| _ = o.shards.get_mut(&ShardId(1)).unwrap().caught_up.remove(&NodeId(2)),
             |o| _ = o.shards.get_mut(&ShardId(1)).unwrap().learners.insert(NodeId(9)),

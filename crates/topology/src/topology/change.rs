@@ -18,8 +18,8 @@ use crate::node::{Address, Incarnation, Node, NodeId, NodeSet, NodeState, Zone};
 use crate::shards::ShardId;
 use crate::topology::validate::check_setting;
 use crate::topology::{
-    Epoch, MAX_NODES, MAX_SETTINGS, MAX_VOTERS, Move, Replicas, ReplicationFactor, Topology,
-    departures,
+    Epoch, LEADER_ZONE_SETTING, MAX_NODES, MAX_SETTINGS, MAX_VOTERS, Move, Replicas,
+    ReplicationFactor, Topology, departures,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +94,15 @@ pub enum Change {
         name: String,
         value: Option<String>,
     },
+}
+
+impl Change {
+    pub fn set_leader_zone(zone: Option<&Zone>) -> Change {
+        Change::SetSetting {
+            name: LEADER_ZONE_SETTING.to_owned(),
+            value: zone.map(Zone::to_string),
+        }
+    }
 }
 
 impl NewNode {

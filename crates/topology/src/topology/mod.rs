@@ -35,7 +35,7 @@ use std::fmt;
 
 use crate::error::{Error, Result};
 use crate::mode::{Mode, REPLICATED_SETTING};
-use crate::node::{ClusterId, Node, NodeId, NodeSet, NodeState};
+use crate::node::{ClusterId, Node, NodeId, NodeSet, NodeState, Zone};
 use crate::shard_map::ShardMap;
 use crate::shards::{META_GROUP, ShardId};
 use crate::version::{ClusterVersion, VERSION_SETTING};
@@ -51,6 +51,8 @@ pub const MAX_SETTING_NAME: usize = 64;
 pub const MAX_SETTING_VALUE: usize = 512 << 10;
 /// The maximum number of voters after a move.
 pub const MAX_VOTERS: usize = 5;
+
+const LEADER_ZONE_SETTING: &str = "leader-zone";
 
 /// Increases by one with each effective change. The first topology has epoch 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -248,6 +250,11 @@ impl Topology {
     /// The version that decides which features the nodes may use.
     pub fn version(&self) -> ClusterVersion {
         self.settings.get(VERSION_SETTING).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    /// The zone that is preferred for leaders. Each shard has a replica there.
+    pub fn leader_zone(&self) -> Option<Zone> {
+        self.settings.get(LEADER_ZONE_SETTING)?.parse().ok()
     }
 
     /// The settings that all nodes share.

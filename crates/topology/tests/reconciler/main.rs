@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod balance;
 mod world;
 
 use aryavarth_topology::{Change, NodeId, NodeState, ReplicationFactor, ShardId, Step};

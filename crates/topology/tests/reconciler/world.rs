@@ -66,7 +66,7 @@ impl World {
         World::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), factor)
     }
 
-    /// A growing cluster: it begins with one shard and gets one for each node, up to a maximum.
+    /// A growing cluster: it begins with one shard and gets more as nodes join, up to a maximum.
     pub fn growing(most: u16, factor: u8) -> World {
         World::found(Sharding::Growing(ShardCount::new(most).unwrap()), factor)
     }
@@ -243,7 +243,7 @@ impl World {
     pub fn settle(&mut self) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut quiet = 0;
-        let bound = 100 + 40 * self.groups.len() * (self.lives.len() + 1);
+        let bound = |world: &World| 100 + 40 * world.groups.len() * (world.lives.len() + 1);
         while quiet <= 2 * COPYING {
             match self.step(Fate::Done) {
                 Some(step) => {
@@ -256,7 +256,7 @@ impl World {
                 }
             }
             assert!(
-                steps.len() < bound,
+                steps.len() < bound(self),
                 "it does not end: {:?} with {:?}",
                 &steps[steps.len() - 12..],
                 self.groups

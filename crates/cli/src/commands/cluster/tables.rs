@@ -107,6 +107,11 @@ fn summary(status: &ClusterStatus) -> String {
     if let Some(upgrade) = &status.upgrade {
         let _ = writeln!(text, "  {upgrade}\n    -> {}", next_step(upgrade));
     }
+    if let Some(zone) = &status.leader_zone {
+        let has_node = status.nodes.iter().any(|node| node.zone == status.leader_zone);
+        let remark = if has_node { "" } else { ", but has no node: check `leader-zone`" };
+        let _ = writeln!(text, "  zone {zone} is preferred for leaders{remark}");
+    }
     if status.mode == Mode::Replicated {
         return text;
     }
@@ -141,7 +146,18 @@ fn copies(count: u8) -> String {
 
 fn nodes(status: &ClusterStatus, text: &mut String) {
     let mut table = Table::new(&[
-        "NODE", "STATE", "CLIENTS", "NODES", "ZONE", "SHARDS", "LEADS", "KEYS", "DISK", "INDEX",
+        "NODE",
+        "STATE",
+        "CLIENTS",
+        "NODES",
+        "ZONE",
+        "SHARDS",
+        "LEADS",
+        "COMMANDS/S",
+        "KEYS",
+        "DATA",
+        "DISK",
+        "INDEX",
         "VERSION",
     ]);
     for node in &status.nodes {
@@ -153,7 +169,9 @@ fn nodes(status: &ClusterStatus, text: &mut String) {
             node.zone.clone().unwrap_or_else(unknown),
             node.shards.to_string(),
             node.leads.to_string(),
+            node.commands_per_second.map_or_else(unknown, |rate| HumanCount(rate).to_string()),
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
+            node.data_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             node.index_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             release(status, node),
@@ -219,6 +237,8 @@ fn shards(status: &ClusterStatus, text: &mut String) {
         "COMMITTED",
         "BEHIND",
         "LOG",
+        "DATA",
+        "COMMANDS/S",
     ]);
     for shard in &status.shards {
         let behind = shard.lag.iter().filter(|(_, lag)| **lag > 0);
@@ -242,6 +262,8 @@ fn shards(status: &ClusterStatus, text: &mut String) {
             shard.committed.map_or_else(unknown, |index| index.to_string()),
             if behind.is_empty() { unknown() } else { behind.join(", ") },
             shard.log_held.map_or_else(unknown, |held| held.to_string()),
+            shard.data_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
+            shard.commands_per_second.map_or_else(unknown, |rate| HumanCount(rate).to_string()),
         ]);
     }
     table.show(text);

@@ -124,10 +124,10 @@ fn only_touched_queues_are_flushed() {
     assert_eq!(gathered(), [1, 1, 1, 1]);
     touched.add(write_queues.queue_of(&[65]));
     write_queues.flush_touched(&touched);
-    assert_eq!(gathered(), [1, 0, 1, 0], "1 and 65 share a bit");
-    QueueGuard::new(&write_queues).lock_queue_of(&[1]).stage(KEYSPACE, &[1], Effect::Remove);
+    assert_eq!(gathered(), [1, 1, 1, 0]);
+    QueueGuard::new(&write_queues).lock_queue_of(&[65]).stage(KEYSPACE, &[65], Effect::Remove);
     write_queues.flush_touched(&touched);
-    assert_eq!(gathered(), [1, 1, 1, 0], "flushing empties the set");
+    assert_eq!(gathered(), [1, 1, 1, 1], "flushing empties the set");
 }
 
 #[test]

@@ -1,0 +1,114 @@
+//! Measures the size and the load of the shards that this node leads, for its heartbeats.
+//!
+//! ```text
+//!  commands ─▶ a counter for each range ──┬─▶ Usage of each shard ─▶ heartbeat ─▶ reconciler
+//!  records ──▶ a sample (`sizes.rs`) ─────┘
+//! ```
+//!
+//! Both are kept by range, so they stay valid when a shard is split.
+
+mod sizes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Sequence;
+use aryavarth_topology::{Measure, Mode, ShardId, ShardMap, Topology, Usage};
+use tokio::time::Instant;
+
+use self::sizes::Sizes;
+use crate::member::Member;
+use crate::tasks::blocking;
+
+/// Longest interval between two measurements of the load.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a sample of the records is this many times its duration, up to a limit.
+const PAUSE_FACTOR: u32 = 100;
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+/// The error of a measure, in standard deviations.
+const DEVIATIONS: f64 = 3.0;
+
+/// The task that measures shards.
+pub(crate) struct UsageMeter {
+    member: Arc<Member>,
+    sizes: Sizes,
+    /// The last version and the live bytes of the store, and the shards here, at the last sample.
+    sampled: Option<(Sequence, u64, Vec<ShardId>)>,
+    next_sample: Instant,
+    /// The shards that this node led at the last measurement, with their terms.
+    terms: BTreeMap<ShardId, u64>,
+    measured: Instant,
+}
+
+impl UsageMeter {
+    pub(crate) fn new(member: &Arc<Member>) -> UsageMeter {
+        UsageMeter {
+            member: Arc::clone(member),
+            sizes: Sizes::default(),
+            sampled: None,
+            next_sample: Instant::now(),
+            terms: BTreeMap::new(),
+            measured: Instant::now(),
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.member.is_stopping() && self.member.context.options.mode == Mode::Sharded {
+            if let Some(topology) = self.member.topology() {
+                self.sample(&topology).await;
+                self.measure(topology.shards());
+            }
+            let policy = self.member.context.host.policy();
+            self.member.rest(policy.sample_interval.min(INTERVAL)).await;
+        }
+    }
+
+    /// Samples the records, if that is due and they have changed.
+    async fn sample(&mut self, topology: &Topology) {
+        let (member, map, begun) = (Arc::clone(&self.member), topology.shards(), Instant::now());
+        if begun < self.next_sample {
+            return;
+        }
+        let is_complete = |shard: &ShardId| {
+            let local = member.context.shards.of(*shard);
+            topology.replicas(*shard).is_some_and(|group| group.voters.contains(&member.id()))
+                && local.group().is_some_and(|group| group.applied().is_some())
+                && !local.is_receiving()
+        };
+        let held: Vec<ShardId> = map.shards().filter(is_complete).collect();
+        let store = &member.context.store;
+        let state = Some((store.last_version(), store.live_bytes(), held.clone()));
+        if state == self.sampled {
+            return;
+        }
+        let sample =
+            move || Sizes::sample(&member.context.store, map, &held, &|| member.is_stopping());
+        match blocking("measure the shards", sample).await.and_then(|sizes| Ok(sizes?)) {
+            Ok(sizes) => (self.sizes, self.sampled) = (sizes, state),
+            Err(error) => tracing::debug!(%error, "sizes of shards not measured"),
+        }
+        self.next_sample = Instant::now() + (begun.elapsed() * PAUSE_FACTOR).min(LONGEST_PAUSE);
+    }
+
+    fn measure(&mut self, map: ShardMap) {
+        let shards = &self.member.context.shards;
+        let seconds = std::mem::replace(&mut self.measured, Instant::now()).elapsed().as_secs_f64();
+        let rate = |count: f64| (count / seconds).round() as u64;
+        let terms_before = std::mem::take(&mut self.terms);
+        let usages = map.shards().filter_map(|shard| {
+            let term = shards.of(shard).lease()?.term.0;
+            self.terms.insert(shard, term);
+            let counts = map.numbers_of(shard)?.map(|range| shards.take_commands(range) as f64);
+            let (total, peak) = counts.fold((0.0, 0.0), |(sum, peak), it| (sum + it, it.max(peak)));
+            // A new leader has seen only a part of the commands.
+            let load = (terms_before.get(&shard) == Some(&term)).then(|| Measure {
+                total: rate(total),
+                peak: rate(peak),
+                error: rate(DEVIATIONS * f64::sqrt(total)),
+            });
+            Some((shard, Usage { width: map.width(shard), bytes: self.sizes.of(map, shard), load }))
+        });
+        *self.member.usages.lock() = usages.collect();
+    }
+}

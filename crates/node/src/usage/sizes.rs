@@ -1,0 +1,169 @@
+//! Estimates the bytes in each range of slots from a sample of the records.
+//!
+//! All shards share one index, which knows neither slots nor lengths. Its order is that of a hash,
+//! so its first keys are a random sample. A small store is read completely.
+
+use std::collections::BTreeMap;
+
+use aryavarth::{EntryRef, Keyspace, KeyspaceKind, KvStore, Result, ScanPosition};
+use aryavarth_topology::{CHANGES, Measure, ShardId, ShardMap, Slot, is_staged};
+
+use super::DEVIATIONS;
+use crate::reserved::is_reserved;
+
+/// The size of the sample: for each shard here, and its limits.
+const RECORDS_PER_SHARD: u64 = 1 << 10;
+const FEWEST_RECORDS: u64 = 1 << 14;
+const MOST_RECORDS: u64 = 1 << 17;
+/// The sample of a keyspace ends after this many bytes.
+const MOST_BYTES: u64 = 256 << 20;
+/// Records that are read at once.
+const STEP: u64 = 64;
+/// Steps of this part of a circle, the golden ratio, cover it evenly.
+const STRIDE: f64 = 0.618_033_988_75;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Estimate {
+    bytes: f64,
+    variance: f64,
+}
+
+/// The sizes of the ranges that this node has completely.
+#[derive(Debug, Default)]
+pub(super) struct Sizes {
+    ranges: BTreeMap<ShardId, Estimate>,
+    mean_variance: f64,
+}
+
+impl Sizes {
+    /// Estimates the ranges of the shards `held`. Blocks.
+    pub fn sample(
+        store: &KvStore,
+        map: ShardMap,
+        held: &[ShardId],
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Sizes> {
+        let mut estimates = vec![Estimate::default(); usize::from(map.most().get()) + 1];
+        let mut keyspaces = store.keyspaces();
+        keyspaces.retain(|it| it.len > 0 && it.name != CHANGES.name);
+        let records: u64 = keyspaces.iter().map(|it| it.len).sum();
+        let wanted = (RECORDS_PER_SHARD * held.len() as u64).clamp(FEWEST_RECORDS, MOST_RECORDS);
+        for info in keyspaces {
+            let keyspace = store.keyspace(&info.name, info.kind)?;
+            if is_staged(keyspace.number()) {
+                continue;
+            }
+            let wanted = (wanted * info.len / records).max(RECORDS_PER_SHARD);
+            let mut sample = Sample { len: info.len, ..Sample::default() };
+            while sample.visited < wanted.min(info.len) && sample.bytes < MOST_BYTES {
+                if is_cancelled() {
+                    return Ok(Sizes::default());
+                }
+                match info.kind {
+                    KeyspaceKind::Hashed => sample.read_hashed(&keyspace)?,
+                    _ => sample.read_ordered(&keyspace),
+                }
+            }
+            let scale = (info.len as f64 / sample.visited as f64).max(1.0);
+            for (slot, bytes) in sample.records {
+                let estimate = &mut estimates[usize::from(map.most().range_of(slot).0)];
+                estimate.bytes += bytes as f64 * scale;
+                estimate.variance += (bytes as f64).powi(2) * scale * (scale - 1.0);
+            }
+        }
+        let ranges = held.iter().filter_map(|shard| map.numbers_of(*shard)).flatten();
+        let ranges: BTreeMap<_, _> = ranges.map(|it| (it, estimates[usize::from(it.0)])).collect();
+        let variance: f64 = ranges.values().map(|it| it.variance).sum();
+        Ok(Sizes { mean_variance: variance / ranges.len().max(1) as f64, ranges })
+    }
+
+    /// `None` if the shard was not here.
+    pub fn of(&self, map: ShardMap, shard: ShardId) -> Option<Measure> {
+        let (mut total, mut peak, mut variance) = (0.0, 0.0, 0.0);
+        for range in map.numbers_of(shard)? {
+            let estimate = self.ranges.get(&range)?;
+            total += estimate.bytes;
+            peak = estimate.bytes.max(peak);
+            variance += estimate.variance;
+        }
+        // The sample may have missed large records, such as it has found in other shards.
+        let variance = (self.mean_variance * f64::from(map.width(shard))).max(variance);
+        let error = DEVIATIONS * variance.sqrt();
+        Some(Measure { total: total as u64, peak: peak as u64, error: error as u64 })
+    }
+}
+
+/// Records of one keyspace. Expired and corrupt ones count as empty.
+#[derive(Default)]
+struct Sample {
+    /// The number of records in the keyspace.
+    len: u64,
+    visited: u64,
+    bytes: u64,
+    records: Vec<(Slot, u64)>,
+    position: ScanPosition,
+}
+
+impl Sample {
+    fn read_hashed(&mut self, keyspace: &Keyspace) -> Result<()> {
+        match keyspace.scan(self.position, STEP as usize, |entry| self.add(weigh(entry)))?.next {
+            Some(next) => (self.position, self.visited) = (next, self.visited + STEP),
+            None => self.visited = self.len,
+        }
+        Ok(())
+    }
+
+    /// Neighbours in this order have the same slot, so the sample jumps.
+    fn read_ordered(&mut self, keyspace: &Keyspace) {
+        let rank = ((self.visited as f64 * STRIDE).fract() * self.len as f64) as u64;
+        let record = keyspace.in_order(|view| view.entry_at(rank, weigh));
+        self.add(record.ok().flatten().flatten());
+        self.visited += 1;
+    }
+
+    fn add(&mut self, record: Option<(Slot, u64)>) {
+        self.bytes += record.map_or(0, |(_, bytes)| bytes);
+        self.records.extend(record);
+    }
+}
+
+fn weigh(entry: EntryRef<'_>) -> Option<(Slot, u64)> {
+    (!is_reserved(entry.key)).then(|| (Slot::of(entry.key), entry.stored_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::WriteBatch;
+    use aryavarth_topology::{ELEMENTS, Sharding};
+
+    use super::*;
+
+    #[test]
+    fn a_sample_finds_the_bytes_of_keys_and_of_elements() {
+        let store = KvStore::in_memory().unwrap();
+        let mut map = Sharding::DEFAULT.first();
+        [342, 684].into_iter().for_each(|shard| _ = map.open(ShardId(shard)));
+        let mut exact = BTreeMap::<ShardId, u64>::new();
+        let (hashed, ordered) = (Keyspace::hashed(), Keyspace::ordered());
+        for (name, kind, tag) in [("db3", hashed, ""), (ELEMENTS.name, ordered, "{b}")] {
+            let (keyspace, mut batch) = (store.keyspace(name, kind).unwrap(), WriteBatch::new());
+            let keys = (0..30_000).map(|number| (format!("{tag}{number}"), number % 200));
+            keys.clone().for_each(|(key, length)| _ = batch.set(key, vec![0; length]));
+            keyspace.write(&batch).unwrap();
+            for (key, _) in keys {
+                let read = keyspace.reader().read(key.as_bytes(), weigh).unwrap();
+                let (slot, bytes) = read.flatten().unwrap();
+                *exact.entry(map.shard_of(slot)).or_default() += bytes;
+            }
+        }
+        let held = [ShardId(1), ShardId(342)];
+        let sizes = Sizes::sample(&store, map, &held, &|| false).unwrap();
+        for shard in held {
+            let Measure { total, peak, error } = sizes.of(map, shard).unwrap();
+            assert!(total.abs_diff(exact[&shard]) < 2 * error, "{total} {error} {exact:?}");
+            assert!(error < total / 8, "{total} {error}");
+            assert_eq!(peak > total / 2, shard == map.shard_of(Slot::of(b"b")));
+        }
+        assert_eq!(sizes.of(map, ShardId(684)), None);
+    }
+}

@@ -1,0 +1,177 @@
+//! Shards follow the data and the load.
+
+use std::time::{Duration, Instant};
+
+use aryavarth_topology::Slot;
+use aryavarth_topology::status::{ClusterStatus, Condition, ShardStatus};
+
+use crate::client::{Client, Connection, Outcome, Reply};
+use crate::load::Load;
+use crate::nodes::{Cluster, TIMEOUT};
+
+pub fn status(cluster: &Cluster, node: usize) -> Option<ClusterStatus> {
+    cluster.status(node).map(|status| serde_json::from_value(status).unwrap())
+}
+
+pub fn slots(shard: &ShardStatus) -> u64 {
+    let range = shard.slots.as_ref().and_then(|slots| slots.split_once('-'));
+    range
+        .map_or(0, |(first, last)| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
+}
+
+/// The greatest amount, divided by the mean.
+fn imbalance(amounts: impl Iterator<Item = u64> + Clone) -> f64 {
+    let (most, count) = (amounts.clone().max().unwrap(), amounts.clone().count());
+    most as f64 * count as f64 / amounts.sum::<u64>() as f64
+}
+
+pub fn imbalance_of_bytes(status: &ClusterStatus) -> f64 {
+    imbalance(status.nodes.iter().map(|node| node.data_bytes.unwrap_or(0)))
+}
+
+pub fn imbalance_of_led_slots(status: &ClusterStatus) -> f64 {
+    let led = |id| status.shards.iter().filter(move |shard| shard.leader == Some(id));
+    imbalance(status.nodes.iter().map(|node| led(node.id).map(slots).sum()))
+}
+
+/// Whether all is well, nothing moves, and the size of each shard is known.
+pub fn is_measured(status: &ClusterStatus) -> bool {
+    (status.summary.state, status.summary.moves) == (Condition::Ok, 0)
+        && status.shards[1..].iter().all(|shard| shard.data_bytes.is_some())
+}
+
+fn await_measured(cluster: &Cluster, what: &str, is: impl Fn(&ClusterStatus) -> bool) {
+    cluster.await_status(0, what, |status| {
+        let status = serde_json::from_value(status.clone()).unwrap();
+        is_measured(&status) && is(&status)
+    });
+}
+
+fn set_for_all(cluster: &Cluster, name: &str, value: &str) {
+    let outcome = Client::new(cluster.running()).ask(&["CONFIG", "CLUSTER-SET", name, value]);
+    assert!(matches!(outcome, Outcome::Answered(Reply::Text(_))), "{outcome:?}");
+}
+
+/// Keys in the slots before `end`, ordered by slot.
+pub fn keys_before(end: u16, count: usize) -> Vec<String> {
+    let slot = |key: &String| Slot::of(key.as_bytes()).number();
+    let keys = (0..).map(|number| format!("key:{number}"));
+    let mut keys: Vec<String> = keys.filter(|key| slot(key) < end).take(count).collect();
+    keys.sort_by_key(slot);
+    keys
+}
+
+/// Sends a request that may be repeated, until it is answered.
+pub fn insist(client: &mut Client, words: &[&str]) -> Reply {
+    let begun = Instant::now();
+    loop {
+        match client.ask(words) {
+            Outcome::Answered(reply) => return reply,
+            other => assert!(begun.elapsed() < TIMEOUT, "{:?}: {other:?}", &words[..2]),
+        }
+    }
+}
+
+pub fn fill(cluster: &Cluster, keys: &[String], length: usize) {
+    let mut client = Client::new(cluster.running());
+    keys.iter().for_each(|key| _ = insist(&mut client, &["SET", key, &format!("{key:length$}")]));
+}
+
+pub fn assert_filled(cluster: &Cluster, keys: &[String], length: usize) {
+    let mut client = Client::new(cluster.running());
+    for key in keys {
+        let value = Reply::Bytes(format!("{key:length$}").into());
+        assert!(insist(&mut client, &["GET", key]) == value, "{key} is lost");
+    }
+}
+
+#[test]
+fn large_shards_are_split_and_others_are_not() {
+    let mut cluster = Cluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let keys = keys_before(5000, 100);
+    fill(&cluster, &keys, 30_000);
+    set_for_all(&cluster, "shard-split-size", "1mb");
+    await_measured(&cluster, "a large shard is left", |status| {
+        let sizes = status.shards.iter().filter_map(|shard| shard.data_bytes);
+        sizes.clone().max() <= Some(1 << 20) && (3_000_000..3_010_000).contains(&sizes.sum::<u64>())
+    });
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.run(node));
+    assert_filled(&cluster, &keys, 30_000);
+    let shards = status(&cluster, 0).unwrap().shards;
+    assert_eq!(
+        shards.iter().map(|it| it.shard).collect::<Vec<_>>(),
+        [0, 1, 87, 172, 215, 257, 342, 684]
+    );
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
+    let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
+    let cluster = Cluster::plan(3, None).with(settings).begun();
+    let (keys, begun) = (keys_before(5456, 200), Instant::now());
+    let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
+    let open = |address: &String| Connection::open(address).unwrap().patient(TIMEOUT).unwrap();
+    let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
+    loop {
+        // Each node is asked for each key, and its leader answers.
+        let answered = connections.iter_mut().map(|connection| {
+            connection.send_all(&gets).unwrap();
+            gets.iter().filter(|_| connection.reply().unwrap() == Reply::None).count() as u64
+        });
+        let answered: Vec<u64> = answered.collect();
+        if imbalance(answered.iter().copied()) <= 1.25 {
+            break;
+        }
+        assert!(begun.elapsed() < 2 * TIMEOUT, "{answered:?}: {:?}", cluster.status(0));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let shards = status(&cluster, 0).unwrap().shards;
+    assert_eq!(shards.iter().filter(|it| it.shard >= 342).count(), 2, "idle shards stay whole");
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_fourth_host_takes_its_share_of_uneven_data() {
+    let mut cluster = Cluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let load = Load::start(&cluster);
+    cluster.add();
+    await_measured(&cluster, "the shards are not spread", |status| {
+        status.shards.len() == 13 && status.nodes.iter().all(|node| node.shards >= 9)
+    });
+    load.judge(&cluster);
+    // Only the shards of the first node get data.
+    let shards = status(&cluster, 0).unwrap().shards;
+    let mut keys = keys_before(Slot::COUNT, 600);
+    keys.retain(|key| {
+        let range = Slot::of(key.as_bytes()).number() / 16 + 1;
+        shards.iter().rfind(|shard| shard.shard <= range).unwrap().voters.contains(&1)
+    });
+    fill(&cluster, &keys, 30_000);
+    await_measured(&cluster, "the shares are uneven", |status| {
+        let bytes: u64 = status.shards.iter().filter_map(|shard| shard.data_bytes).sum();
+        bytes >= keys.len() as u64 * 30_000
+            && imbalance_of_bytes(status) <= 1.2
+            && imbalance_of_led_slots(status) <= 1.2
+    });
+    assert_filled(&cluster, &keys, 30_000);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
+    let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
+    let mut cluster = Cluster::plan(3, None).with(settings);
+    (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
+    let cluster = cluster.begun();
+    fill(&cluster, &keys_before(Slot::COUNT, 50), 30_000);
+    for node in [2, 1] {
+        let (zone, id) = (format!("zone-{node}"), cluster.id(node));
+        set_for_all(&cluster, "leader-zone", &zone);
+        cluster.await_status(0, "another zone leads", |status| {
+            status["leader_zone"] == *zone && status["shards"][1]["leader"] == id
+        });
+    }
+    assert_eq!(status(&cluster, 0).unwrap().shards.len(), 2);
+}

@@ -1,0 +1,147 @@
+//! Thirty nodes in network namespaces and three zones, under a light load: the cluster grows from
+//! three, loses a zone, and shrinks to six. Prints the figures of `docs/scale.md`.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use aryavarth_topology::Slot;
+
+use crate::balance::{
+    assert_filled, fill, imbalance_of_bytes, imbalance_of_led_slots, insist, is_measured,
+    keys_before, status,
+};
+use crate::client::Client;
+use crate::load::Load;
+use crate::network::Network;
+use crate::nodes::{Cluster, TIMEOUT};
+use crate::report;
+
+const NODES: usize = 30;
+const ZONES: usize = 3;
+const LAST_NODES: usize = 6;
+/// A growing cluster gets 192 shards, which is too much for a debug build on two cores.
+const SHARDS: Option<u16> = if cfg!(debug_assertions) { Some(60) } else { None };
+const KEYS: usize = 10_000;
+const VALUE_LENGTH: usize = 1000;
+/// The nodes share a few cores.
+const SETTINGS: &[&str] = &["--io-threads", "1", "--cluster-timeout", "5s"];
+/// Between two requests of a client.
+const PAUSE: Duration = Duration::from_millis(800);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(1200);
+/// A cluster is at rest if no replica and no leader has moved for this long.
+const REST: Duration = Duration::from_secs(20);
+
+#[test]
+#[ignore = "needs the whole machine"]
+fn thirty_nodes_grow_lose_a_zone_and_shrink() {
+    let mut cluster =
+        Cluster::plan(NODES, SHARDS).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
+    for node in 0..NODES {
+        cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
+    }
+    let begun = Instant::now();
+    (0..ZONES).for_each(|node| cluster.run(node));
+    let mut keys = keys_before(Slot::COUNT, KEYS);
+    std::thread::scope(|scope| {
+        keys.chunks(KEYS / 40)
+            .for_each(|part| _ = scope.spawn(|| fill(&cluster, part, VALUE_LENGTH)));
+    });
+    await_rest(&cluster, &Vec::from_iter(0..ZONES), begun);
+
+    let load = Load::light(&cluster, PAUSE);
+    let (stop, stopped) = mpsc::channel::<()>();
+    let (acknowledge, acknowledged) = mpsc::channel();
+    let mut client = Client::new(cluster.addresses());
+    // Writes new keys, which reach all shards.
+    let writer = cluster.spawn(move || {
+        let goes_on = |_: &u64| stopped.recv_timeout(PAUSE / 4) == Err(RecvTimeoutError::Timeout);
+        for key in (0..).take_while(goes_on).map(|number| format!("new:{number}")) {
+            let begun = Instant::now();
+            insist(&mut client, &["SET", &key, &format!("{key:VALUE_LENGTH$}")]);
+            acknowledge.send((key, begun.elapsed())).unwrap();
+        }
+    });
+    let mut end_phase = |cluster: &Cluster, nodes: &[usize], begun| {
+        await_rest(cluster, nodes, begun);
+        let (written, mut took): (Vec<_>, Vec<_>) = acknowledged.try_iter().unzip();
+        took.sort_unstable();
+        let [median, slow, slowest] = [50, 99, 100].map(|it| took[(took.len() - 1) * it / 100]);
+        let count = took.len();
+        report(&format!(
+            "  {count} writes: median {median:.1?}, 99 % {slow:.1?}, all {slowest:.1?}"
+        ));
+        keys.extend(written);
+    };
+
+    let begun = Instant::now();
+    (ZONES..NODES).for_each(|node| cluster.run(node));
+    end_phase(&cluster, &Vec::from_iter(0..NODES), begun);
+
+    let (lost, left): (Vec<_>, Vec<_>) = (0..NODES).partition(|node| node % ZONES == 0);
+    let begun = Instant::now();
+    lost.iter().for_each(|node| cluster.network().unplug(*node));
+    lost.iter().for_each(|node| cluster.kill(*node));
+    load.await_all_written(TIMEOUT);
+    end_phase(&cluster, &left, begun);
+
+    // The oldest nodes leave, so the meta group moves too.
+    let (leaving, staying) = left.split_at(left.len() - LAST_NODES);
+    let ids: Vec<String> = leaving.iter().map(|node| cluster.id(*node).to_string()).collect();
+    let begun = Instant::now();
+    for id in ids {
+        let (code, said) = cluster.operate(staying[0], &["remove", &id]);
+        assert_eq!(code, Some(0), "{said}");
+    }
+    end_phase(&cluster, staying, begun);
+    leaving.iter().for_each(|node| _ = cluster.await_end(*node));
+
+    drop(stop);
+    writer.join().unwrap();
+    load.judge(&cluster);
+    assert_filled(&cluster, &keys, VALUE_LENGTH);
+}
+
+/// Waits until the cluster has these nodes and rests, and checks its placement.
+fn await_rest(cluster: &Cluster, nodes: &[usize], begun: Instant) {
+    let (mut last, mut since) = (None, Instant::now());
+    let status = loop {
+        std::thread::sleep(Duration::from_secs(4));
+        assert!(begun.elapsed() < PHASE_TIMEOUT, "no rest: {:?}", cluster.status(nodes[0]));
+        let Some(status) = status(cluster, nodes[0]) else { continue };
+        let now = Some((status.epoch, Vec::from_iter(status.shards.iter().map(|it| it.leader))));
+        if now != last || status.nodes.len() != nodes.len() {
+            (last, since) = (now, Instant::now());
+        } else if since.elapsed() >= REST && is_measured(&status) {
+            break status;
+        }
+    };
+    let (bytes, led) = (imbalance_of_bytes(&status), imbalance_of_led_slots(&status));
+    let resident = nodes.iter().map(|node| private_kibibytes(cluster, *node)).max().unwrap();
+    report(&format!(
+        "{} nodes, {} shards after {:.0?}, epoch {}; a node holds {bytes:.2} and leads {led:.2} \
+         times the mean, and has {} MiB of private memory",
+        nodes.len(),
+        status.shards.len() - 1,
+        since - begun,
+        status.epoch,
+        resident >> 10,
+    ));
+    assert!(bytes <= 1.2 && led <= 1.2);
+    let zone = |id: &u64| &status.nodes.iter().find(|node| node.id == *id).unwrap().zone;
+    for shard in &status.shards {
+        let has_copy = |wanted| shard.voters.iter().any(|id| zone(id) == wanted);
+        assert!(status.nodes.iter().all(|node| has_copy(&node.zone)), "{shard:?}");
+    }
+}
+
+fn private_kibibytes(cluster: &Cluster, node: usize) -> u64 {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", cluster.process(node))).unwrap();
+    status
+        .split_whitespace()
+        .skip_while(|word| *word != "RssAnon:")
+        .nth(1)
+        .unwrap()
+        .parse()
+        .unwrap()
+}

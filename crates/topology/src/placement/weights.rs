@@ -1,0 +1,111 @@
+//! How much of the data and of the load each shard has, as the topology records it.
+//!
+//! ```text
+//!  setting   1:500000 342:274000 684:274576       shard:weight, of about `WHOLE` in all
+//! ```
+//!
+//! Without a record, all ranges weigh the same. A shard that was split after the record divides its
+//! weight by ranges.
+
+use std::collections::BTreeMap;
+
+use crate::shard_map::ShardMap;
+use crate::shards::ShardId;
+use crate::topology::{Change, Topology};
+
+/// The weight of all shards together.
+pub(crate) const WHOLE: u64 = 1 << 20;
+
+/// What is balanced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quantity {
+    /// Bytes of records. They place replicas.
+    Bytes,
+    /// Commands per second. They place leaders.
+    Load,
+}
+
+impl Quantity {
+    pub const ALL: [Quantity; 2] = [Quantity::Bytes, Quantity::Load];
+
+    /// The setting of the topology that has the weights.
+    pub fn setting(self) -> &'static str {
+        match self {
+            Quantity::Bytes => "weights.bytes",
+            Quantity::Load => "weights.load",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Weights(BTreeMap<ShardId, u64>);
+
+impl Weights {
+    /// The weights of evenly spread keys.
+    pub fn even(map: ShardMap) -> Weights {
+        let of_range = WHOLE / u64::from(map.most().get());
+        Weights(map.shards().map(|it| (it, of_range * u64::from(map.width(it)))).collect())
+    }
+
+    pub fn recorded(topology: &Topology, quantity: Quantity) -> Weights {
+        let (map, text) = (topology.shards(), topology.settings().get(quantity.setting()));
+        text.and_then(|text| Weights::parse(text, map)).unwrap_or_else(|| Weights::even(map))
+    }
+
+    fn parse(text: &str, map: ShardMap) -> Option<Weights> {
+        let pair = |pair: &str| {
+            let (shard, weight) = pair.split_once(':')?;
+            Some((shard.parse().ok()?, weight.parse().ok()?))
+        };
+        let record: BTreeMap<u16, u32> = text.split(' ').map(pair).collect::<Option<_>>()?;
+        let weigh = |shard: ShardId| {
+            let (first, weight) = record.range(..=shard.0).next_back()?;
+            let end = record.range(shard.0 + 1..).next().map_or(map.most().get() + 1, |it| *it.0);
+            let part = u64::from(*weight) * u64::from(map.width(shard)) / u64::from(end - first);
+            Some((shard, part.max(1)))
+        };
+        map.shards().map(weigh).collect::<Option<_>>().map(Weights)
+    }
+
+    /// The weight of a group. Only that of the meta group is 0.
+    pub fn of(&self, shard: ShardId) -> u64 {
+        self.0.get(&shard).copied().unwrap_or(0)
+    }
+
+    pub fn set(&mut self, shard: ShardId, weight: u64) {
+        self.0.insert(shard, weight.max(1));
+    }
+
+    /// The change that records these weights.
+    pub fn change(&self, map: ShardMap, quantity: Quantity) -> Change {
+        let pairs = self.0.iter().map(|(shard, weight)| format!("{shard}:{weight}"));
+        let value = (*self != Weights::even(map)).then(|| pairs.collect::<Vec<_>>().join(" "));
+        Change::SetSetting { name: quantity.setting().to_owned(), value }
+    }
+}
+
+/// To relieve a node with this weight, other nodes must stay below the result. A smaller gain is
+/// not worth a move.
+pub(super) fn ceiling(weight: u64) -> u64 {
+    weight - weight / 64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard_map::Sharding;
+
+    #[test]
+    fn a_later_split_divides_the_weight() {
+        let mut map = Sharding::DEFAULT.first();
+        [129, 513, 769].into_iter().for_each(|shard| _ = map.open(ShardId(shard)));
+        let weights = Weights::parse("1:800 513:100", map).unwrap();
+        assert_eq!(
+            map.groups().map(|it| weights.of(it)).collect::<Vec<_>>(),
+            [0, 200, 600, 50, 50]
+        );
+        for invalid in ["", "1", "2:5", "1:-1", "1:99999999999"] {
+            assert_eq!(Weights::parse(invalid, map), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The measured size and load of shards, and what follows from them: splits and new weights.
+//!
+//! ```text
+//!  reports of leaders ─▶ the last six samples ─┬─ all above the limit ───────▶ the shard is split
+//!                                              └─ all far from its weight ───▶ new weights are logged
+//! ```
+//!
+//! Placement reads only the logged weights. So noise and short bursts move nothing.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::NodeState;
+use crate::placement::weights::{Quantity, WHOLE, Weights};
+use crate::shard_map::ShardMap;
+use crate::shards::ShardId;
+use crate::topology::{Change, Topology};
+
+/// A shard with less than this part of a node's mean load is small enough to balance leaders.
+const PARTS_OF_A_NODE: u64 = 4;
+
+/// An amount of bytes, or of commands per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measure {
+    pub total: u64,
+    /// The part in the heaviest range, which no split divides.
+    pub peak: u64,
+    /// By how much chance may have changed the total.
+    pub error: u64,
+}
+
+impl Measure {
+    /// Whether it is above a limit, and a split would help.
+    fn exceeds(self, limit: u64) -> bool {
+        self.total > limit.max(self.error) && self.total.saturating_sub(self.peak) > limit / 4
+    }
+}
+
+/// What the leader of a shard has measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The ranges that the shard had. After a split, the figures are void.
+    pub width: u16,
+    pub bytes: Option<Measure>,
+    pub load: Option<Measure>,
+}
+
+/// The usage of shards at one time.
+pub type Usages = BTreeMap<ShardId, Usage>;
+
+/// Above these amounts a shard is split; `None`: never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SplitLimits {
+    pub bytes: Option<u64>,
+    /// Commands per second.
+    pub load: Option<u64>,
+}
+
+/// The last samples, the oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct UsageHistory(VecDeque<Usages>);
+
+type Series<T> = [T; UsageHistory::SAMPLES];
+
+/// A measure in the unit of weights.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Share {
+    weight: u64,
+    error: u64,
+}
+
+impl UsageHistory {
+    /// A load lasts if this many samples in a row have it.
+    pub const SAMPLES: usize = 6;
+
+    pub fn add(&mut self, sample: Usages) {
+        if self.0.len() == Self::SAMPLES {
+            self.0.pop_front();
+        }
+        self.0.push_back(sample);
+    }
+
+    /// The shards that are too large `now`, or were too busy in all samples.
+    pub fn outgrown(
+        &self,
+        topology: &Topology,
+        now: &Usages,
+        limits: SplitLimits,
+    ) -> BTreeSet<ShardId> {
+        let map = topology.shards();
+        let loads = self.0.back().into_iter().flat_map(Usages::values).filter_map(|it| it.load);
+        let load = loads.map(|it| it.total).fold(0, u64::saturating_add);
+        let nodes = topology.nodes_in(NodeState::Active).len().max(1) as u64;
+        let load_limit = limits.load.map(|limit| limit.max(load / nodes / PARTS_OF_A_NODE));
+        let is_large = |shard| {
+            let bytes = measure(now, &map, shard, Quantity::Bytes);
+            bytes.zip(limits.bytes).is_some_and(|(bytes, limit)| bytes.exceeds(limit))
+        };
+        let is_busy = |shard| {
+            let loads = self.series(&map, shard, Quantity::Load).zip(load_limit);
+            loads.is_some_and(|(loads, limit)| loads.iter().all(|it| it.exceeds(limit)))
+        };
+        map.shards().filter(|&shard| is_large(shard) || is_busy(shard)).collect()
+    }
+
+    /// New weights, if all samples of a shard are far above its weight, or all far below.
+    pub fn revision(&self, topology: &Topology, quantity: Quantity) -> Option<Change> {
+        let map = topology.shards();
+        let (mut weights, even) = (Weights::recorded(topology, quantity), Weights::even(map));
+        let mean = WHOLE / map.count() as u64;
+        let is_far = |share: &Share, weight: u64| {
+            let tolerance = weight.max(mean) * tolerated_percent(quantity) / 100;
+            share.weight.abs_diff(weight) > tolerance.max(share.error)
+        };
+        let mut is_outdated = false;
+        for (shard, mut shares) in self.shares(&map, &weights, quantity) {
+            shares.sort_unstable();
+            let (old, median) = (weights.of(shard), shares[Self::SAMPLES / 2]);
+            let agrees = |it: &Share| (it.weight > old) == (median.weight > old);
+            is_outdated |= shares.iter().all(|it| is_far(it, old) && agrees(it));
+            let is_uneven = is_far(&median, even.of(shard));
+            weights.set(shard, if is_uneven { median.weight } else { even.of(shard) });
+        }
+        is_outdated.then(|| weights.change(map, quantity))
+    }
+
+    /// The shards that are in all samples. They share the weight that the others leave.
+    fn shares(
+        &self,
+        map: &ShardMap,
+        recorded: &Weights,
+        quantity: Quantity,
+    ) -> Vec<(ShardId, Series<Share>)> {
+        let (mut measured, mut left) = (Vec::new(), WHOLE);
+        for shard in map.shards() {
+            let base = base(quantity) * f64::from(map.width(shard)) / f64::from(map.most().get());
+            let amounts = |it: Measure| (it.total as f64 + base, it.error as f64);
+            match self.series(map, shard, quantity) {
+                Some(series) => measured.push((shard, series.map(amounts))),
+                None => left = left.saturating_sub(recorded.of(shard)),
+            }
+        }
+        let sums: Series<f64> =
+            std::array::from_fn(|sample| measured.iter().map(|(_, it)| it[sample].0).sum());
+        let share = |(total, error): (f64, f64), sum: f64| {
+            let scale = left as f64 / sum;
+            Share { weight: (total * scale) as u64, error: (error * scale) as u64 }
+        };
+        let shares = |it: Series<_>| std::array::from_fn(|sample| share(it[sample], sums[sample]));
+        measured.into_iter().map(|(shard, series)| (shard, shares(series))).collect()
+    }
+
+    fn series(&self, map: &ShardMap, shard: ShardId, of: Quantity) -> Option<Series<Measure>> {
+        let mut series = Series::default();
+        for (sample, place) in series.iter_mut().enumerate() {
+            *place = measure(self.0.get(sample)?, map, shard, of)?;
+        }
+        Some(series)
+    }
+}
+
+fn measure(usages: &Usages, map: &ShardMap, shard: ShardId, of: Quantity) -> Option<Measure> {
+    let usage = usages.get(&shard).filter(|usage| usage.width == map.width(shard))?;
+    match of {
+        Quantity::Bytes => usage.bytes,
+        Quantity::Load => usage.load,
+    }
+}
+
+/// An amount that is spread over all slots, so that a nearly empty or idle cluster is balanced by
+/// slots.
+fn base(quantity: Quantity) -> f64 {
+    match quantity {
+        Quantity::Bytes => 1e6,
+        Quantity::Load => 200.0,
+    }
+}
+
+fn tolerated_percent(quantity: Quantity) -> u64 {
+    match quantity {
+        Quantity::Bytes => 10,
+        Quantity::Load => 20,
+    }
+}

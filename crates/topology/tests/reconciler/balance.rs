@@ -1,0 +1,167 @@
+//! Nodes get even shares of the data and of the load.
+
+use aryavarth_topology::{
+    Change, Measure, NodeId, NodeState, Quantity, ShardId, Step, Usage, UsageHistory, Zone,
+};
+use proptest::prelude::*;
+
+use crate::world::{Fate, World};
+
+const NO_ZONE: u8 = 9;
+
+/// The most that a node holds or leads, divided by the mean.
+fn imbalance(world: &World, quantity: Quantity, amount: impl Fn(ShardId) -> u64) -> f64 {
+    let topology = world.topology();
+    let has = |node, shard| match quantity {
+        Quantity::Bytes => topology.replicas(shard).unwrap().voters.contains(&node),
+        Quantity::Load => world.leader(shard) == Some(node),
+    };
+    let sum = |node| topology.shards().shards().filter(|it| has(node, *it)).map(&amount).sum();
+    let sums: Vec<u64> = topology.nodes_in(NodeState::Active).into_iter().map(sum).collect();
+    (sums.iter().max().unwrap() * sums.len() as u64) as f64 / sums.iter().sum::<u64>() as f64
+}
+
+fn assert_even(world: &mut World, quantities: &[Quantity]) {
+    world.settle();
+    let (map, nodes) = (world.topology().shards(), world.topology().nodes().len());
+    for &quantity in quantities {
+        let ratio = imbalance(world, quantity, |shard| map.width(shard).into());
+        assert!(ratio <= 1.2, "{quantity:?} on {nodes} nodes: {ratio}, shards {map:?}");
+    }
+}
+
+fn grown(zones: &[u8]) -> World {
+    let mut world = World::growing(1024, 3);
+    zones.iter().for_each(|zone| world.join(*zone));
+    world.settle();
+    world
+}
+
+#[test]
+fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
+    // Older clusters have 64 ranges.
+    for (ranges, factor) in [(1024, 3), (1024, 1), (64, 3)] {
+        let mut world = World::growing(ranges, factor);
+        world.join(NO_ZONE);
+        world.settle();
+        for _ in 3..=12 {
+            world.join(NO_ZONE);
+            assert_even(&mut world, &Quantity::ALL);
+        }
+        for which in 3..12 {
+            world.put(which, NodeState::Draining);
+            assert_even(&mut world, &Quantity::ALL);
+        }
+    }
+}
+
+#[test]
+fn hosts_in_three_zones_have_even_shares() {
+    let mut world = grown(&[1]);
+    world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    for hosts in 3..=12 {
+        world.join((hosts - 1) % 3);
+        // Each zone has all data, however few hosts it has.
+        assert_even(&mut world, if hosts % 3 == 0 { &Quantity::ALL } else { &[Quantity::Load] });
+    }
+}
+
+#[test]
+fn a_new_host_gets_its_share_with_few_other_copies() {
+    let mut world = grown(&[NO_ZONE; 2]);
+    for hosts in 4..=12 {
+        world.join(NO_ZONE);
+        let (steps, map) = (world.settle(), world.topology().shards());
+        let copied = steps.iter().map(|step| match step {
+            Step::AddLearner { shard, .. } => map.width(*shard),
+            _ => 0,
+        });
+        let (copied, share) = (copied.sum::<u16>(), 3 * 1024 / hosts);
+        assert!(copied <= share + share / 4, "{hosts} hosts: {copied} ranges for {share}");
+    }
+}
+
+#[test]
+fn replicas_follow_the_bytes_and_leaders_the_load() {
+    for quantity in Quantity::ALL {
+        let mut world = grown(&[NO_ZONE; 5]);
+        let map = world.topology().shards();
+        let heavy: Vec<_> =
+            map.shards().filter(|it| world.leader(*it) == Some(NodeId(1))).collect();
+        let amount = |shard| if heavy.contains(&shard) { 4 << 30 } else { 1 << 30 };
+        assert!(imbalance(&world, quantity, amount) > 1.3);
+        let usage = |shard| {
+            let measure = Some(Measure { total: amount(shard), ..Measure::default() });
+            (shard, Usage { width: map.width(shard), bytes: measure, load: measure })
+        };
+        let mut history = UsageHistory::default();
+        (0..UsageHistory::SAMPLES).for_each(|_| history.add(map.shards().map(usage).collect()));
+        world.log(&history.revision(world.topology(), quantity).unwrap());
+        world.settle();
+        let ratio = imbalance(&world, quantity, amount);
+        assert!(ratio <= 1.2, "{quantity:?}: {ratio}, {heavy:?} of {:?}", world.topology());
+        assert_eq!(history.revision(world.topology(), quantity), None);
+    }
+}
+
+#[test]
+fn the_preferred_zone_leads_while_it_can() {
+    // There are more zones than replicas. Nodes 2 and 3 are in zone a.
+    let mut world = grown(&[0, 0, 1, 1, 2, 2, NO_ZONE]);
+    world.log(&Change::set_leader_zone(Zone::new("a").ok().as_ref()));
+    let led = |world: &mut World| {
+        world.settle();
+        let shards = world.topology().shards().shards();
+        [2, 3].map(|id| shards.clone().filter(|it| world.leader(*it) == Some(NodeId(id))).count())
+    };
+    assert_eq!((led(&mut world), world.topology().shards().count()), ([12, 12], 24));
+    world.pause(1);
+    assert_eq!(led(&mut world), [0, 12]);
+    world.resume_all();
+    assert_eq!(led(&mut world), [12, 12]);
+    let voters = &world.topology().replicas(ShardId(1)).unwrap().voters;
+    let leader = voters.last().copied();
+    world.log(&Change::PinLeader { shard: ShardId(1), leader });
+    assert_eq!(led(&mut world).iter().sum::<usize>(), 23, "a pin counts more");
+    world.log(&Change::set_leader_zone(None));
+    assert_even(&mut world, &Quantity::ALL);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn shares_are_even_however_fast_hosts_join(
+        pauses in proptest::collection::vec(prop_oneof![0..10, 0..200], 2..12),
+        elections in proptest::collection::vec(any::<(u8, u8)>(), 0..60),
+    ) {
+        let mut world = World::growing(1024, 3);
+        for steps in pauses {
+            world.join(NO_ZONE);
+            for _ in 0..steps {
+                if world.step(Fate::Done).is_none() {
+                    world.tick();
+                }
+            }
+        }
+        assert_even(&mut world, &Quantity::ALL);
+        elections.into_iter().for_each(|(group, node)| world.elect(group, node));
+        assert_even(&mut world, &Quantity::ALL);
+    }
+
+    #[test]
+    fn moves_end_with_any_weights(
+        zones in proptest::collection::vec(0..4_u8, 3..8),
+        roots in proptest::collection::vec(1..60_u32, 16),
+    ) {
+        let mut world = World::new(16, 3);
+        let pairs = (1..).zip(roots).map(|(shard, root)| format!("{shard}:{}", root.pow(3)));
+        let value = Some(pairs.collect::<Vec<_>>().join(" "));
+        for name in Quantity::ALL.map(|it| it.setting().to_owned()) {
+            world.log(&Change::SetSetting { name, value: value.clone() });
+        }
+        zones.into_iter().for_each(|zone| world.join(zone));
+        world.settle();
+        world.assert_as_wanted();
+    }
+}
