@@ -51,6 +51,7 @@ run_built() {
 IGNORED=(
     'long;'                      # long tests
     'needs root'                 # tests that need root
+    'needs the whole machine'    # thirty nodes
     'needs the previous release' # upgrades
     'needs a process of its own' # goals
     # These are helpers, not checks.
@@ -85,6 +86,18 @@ root_tests() {
     need_namespaces
     need_programs ip:iproute2 strace
     marked_tests 'needs root'
+}
+
+thirty_nodes() {
+    need_namespaces
+    need_programs ip:iproute2
+    cargo build --release --workspace --bins --examples
+    must_test cargo test --release --workspace --test cluster -- --ignored thirty_nodes
+}
+
+hundred_nodes() {
+    cargo build --release --workspace --bins --examples
+    "$TARGET/release/aryavarth-sim" --seed 1 --nodes 100
 }
 
 # Goals for time and memory. The machine can only add to a delay, so the best of three runs counts.
