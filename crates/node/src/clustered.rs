@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use aryavarth_replication::{Group, Role, Timing};
-use aryavarth_topology::{META_GROUP, ShardId};
+use aryavarth_topology::ShardId;
 
 use crate::heartbeat::relay;
 use crate::shards::follower_reads;
@@ -55,14 +55,7 @@ impl Clustered {
         match role {
             Role::Stopped => false,
             Role::Leader => group.lease().is_some(),
-            _ => {
-                let view = self.views.newest();
-                // Clients need no link from this node to the leader of the meta group.
-                let reported =
-                    view.leaders.get(&META_GROUP).filter(|_| group.shard() == META_GROUP);
-                (leader || reported.is_some_and(|it| *it != group.node()))
-                    && view.may_be_led(group.shard())
-            }
+            _ => leader && self.views.newest().may_be_led(group.shard()),
         }
     }
 

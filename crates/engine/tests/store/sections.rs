@@ -70,7 +70,7 @@ fn assert_reads(store: &KvStore, expected: &Keys, bytes: impl Fn() -> u64, part:
     let before = bytes();
     assert_eq!(&scan(store).unwrap(), expected);
     let (read, log) = (bytes() - before, store.stats().log_bytes);
-    println!("{read} of {log} bytes");
+    eprintln!("{read} of {log} bytes");
     assert!(read < log / part, "{read} of {log} bytes");
 }
 
@@ -111,7 +111,7 @@ fn a_snapshot_reads_only_the_keys_of_its_sections() {
     let between = disk.bytes_read();
     assert_eq!(snapshot.iter(&store).count(), KEYS as usize);
     let (some, all) = (between - before, disk.bytes_read() - between);
-    println!("{some} of {all} bytes");
+    eprintln!("{some} of {all} bytes");
     assert!(some < all / 8, "{some} of {all} bytes");
     store.compact().unwrap();
     assert_eq!(read().filter(|key| is_wanted(key)).collect::<Keys>(), keys);

@@ -121,7 +121,7 @@ pub(crate) struct Peer {
 
 /// A connection for snapshots, or for forwarded messages.
 pub(crate) enum Bulk {
-    Real(Reconnecting),
+    Real(Box<Reconnecting>),
     #[cfg(feature = "simulation")]
     Simulated(SimBulk),
 }
@@ -329,11 +329,11 @@ impl Peers {
         };
         let bulk = || -> Result<Bulk> {
             let client = Mutex::new(self.client(node, address, Load::Heavy)?);
-            Ok(Bulk::Real(Reconnecting {
+            Ok(Bulk::Real(Box::new(Reconnecting {
                 client,
                 dial: self.dial(node, address, Load::Heavy),
                 opening_since: Mutex::new(Some(Instant::now())),
-            }))
+            })))
         };
         let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
         let (urgent, entries) = (link(Load::Light), link(Load::Heavy));

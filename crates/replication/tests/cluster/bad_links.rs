@@ -94,7 +94,7 @@ impl Link {
     #[track_caller]
     fn assert_repeated_less_than(&self, bytes: u64) {
         let carried = self.carried.load(Ordering::SeqCst);
-        println!("{carried} bytes carried for {SIZE}");
+        eprintln!("{carried} bytes carried for {SIZE}");
         assert!((SIZE * 9 / 10..SIZE + bytes).contains(&carried), "{carried} bytes for {SIZE}");
     }
 }

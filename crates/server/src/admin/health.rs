@@ -122,6 +122,8 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     let leaderless: Vec<String> = cluster
         .shards
         .groups()
+        // Clients notice neither an election in the meta group, nor a cut link to its leader.
+        .filter(|(shard, _)| *shard != META_GROUP || !view.may_be_led(META_GROUP))
         .filter(|(_, group)| !cluster.is_led(group))
         .map(|(shard, _)| shard.to_string())
         .collect();
@@ -130,7 +132,6 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     match leaderless.len() {
         0 if behind > 0 => Some(format!("{behind} replicas have yet to catch up")),
         0 => {
-            // Clients need no leader of the meta group.
             let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
             let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
             Some(format!("leader of shard {shard} unreachable from this node"))

@@ -50,7 +50,7 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
     let reply = write(&cluster, leader);
     assert!(reply.starts_with("UNKNOWN"), "{reply}");
     await_write(&cluster, follower);
-    println!("writes succeed again after {:.1?}", begun.elapsed());
+    eprintln!("writes succeed again after {:.1?}", begun.elapsed());
     await_that("the cause is not logged", || cluster.has_said(leader, "check the MTU") > 0);
     await_risk(&cluster, follower, "large packets lost");
     cluster.network().set_mtu(leader, 1_500);
@@ -67,7 +67,7 @@ fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
     cluster.network().cut(leader, other);
     let begun = Instant::now();
     let reply = ask(&mut connection, "SET key value");
-    println!("{reply}, after {:.1?}", begun.elapsed());
+    eprintln!("{reply}, after {:.1?}", begun.elapsed());
     assert!(reply.starts_with("UNKNOWN") && begun.elapsed() < Duration::from_secs(5), "{reply}");
 }
 
@@ -101,7 +101,7 @@ fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
         cluster.start_process(node);
     }
     await_write(&cluster, 0);
-    println!("round trips of {round_trip:?}: first write after {:.1?}", begun.elapsed());
+    eprintln!("round trips of {round_trip:?}: first write after {:.1?}", begun.elapsed());
     (1..3).for_each(|node| await_write(&cluster, node));
     await_that("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
     cluster.await_whole();

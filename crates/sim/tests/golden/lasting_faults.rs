@@ -136,7 +136,7 @@ fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) 
     for (sent, received) in [(true, true), (true, false), (false, true)] {
         for &victim in &scene.machines {
             let leads = victim == scene.leader(SHARD);
-            println!("{victim}: sent {sent}, received {received}\n{}", scene.cluster.table());
+            eprintln!("{victim}: sent {sent}, received {received}\n{}", scene.cluster.table());
             scene.disturb(fault, |from, to| sent && from == victim || received && to == victim);
             scene.assert_answers(bound_in_seconds);
             // Large entries travel only from the leader to its followers.
@@ -204,7 +204,7 @@ fn one_cut_link_is_a_risk_and_no_outage() {
         let leader = scene.others(meta_leader).into_iter().rfind(has_replica).unwrap();
         scene.transfer(leader);
         for other in scene.others(meta_leader) {
-            println!("{mode:?}: {meta_leader} and {other}\n{}", scene.cluster.table());
+            eprintln!("{mode:?}: {meta_leader} and {other}\n{}", scene.cluster.table());
             let ends = [meta_leader, other];
             scene.disturb(LinkFault::Cut, |from, to| ends.contains(&from) && ends.contains(&to));
             scene.assert_answers(6);
@@ -221,7 +221,7 @@ fn one_cut_link_is_a_risk_and_no_outage() {
 fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
     for mode in [Mode::Sharded, Mode::Replicated] {
         for cluster_timeout in [SECOND, 3 * SECOND] {
-            println!("{mode:?}, {cluster_timeout:?}");
+            eprintln!("{mode:?}, {cluster_timeout:?}");
             let mut scene = Scene::new(mode, 3, cluster_timeout);
             let machines = scene.machines.clone();
             scene.disturb(LinkFault::Delay(cluster_timeout / 4), |_, _| true);

@@ -30,7 +30,7 @@ fn begin(settings: &str) -> Session {
 /// Recovers if that is needed, and returns the plan.
 fn recover(session: &mut Session) -> String {
     let plan = session.perform("!recover");
-    println!("{plan}");
+    eprintln!("{plan}");
     if !plan.contains(NOTHING) {
         expect(session, "!confirm", "OK");
     }
@@ -52,7 +52,7 @@ fn check_keys(session: &mut Session, plan: &str) {
 
 fn crash_at_disk_calls(step: usize) {
     for call in (1..).step_by(step) {
-        println!("call {call}");
+        eprintln!("call {call}");
         let mut session = begin("!shards 2");
         perform(&mut session, "!start 2 3; !sleep 5000ms; !crash 1; !crash 2; @3");
         assert!(session.perform("!recover").contains("continues on node 3"));
@@ -93,7 +93,7 @@ fn lose_nodes_of_a_growing_cluster(seed: u64) {
     let count = random.within(&(2..=all.len() as u64 - 1)) as usize;
     let lost = random.choose(count, &all);
     let left: Vec<u64> = all.iter().copied().filter(|it| !lost.contains(it)).collect();
-    println!("seed {seed}: {lost:?} are lost\n{}", session.perform("!table"));
+    eprintln!("seed {seed}: {lost:?} are lost\n{}", session.perform("!table"));
     let words = |side: &[u64]| side.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
     let (apart, through) = (random.below(2) * random.below(4000), left[left.len() - 1]);
     perform(&mut session, &format!("!cut {} | {}; !sleep {apart}ms", words(&lost), words(&left)));
