@@ -136,9 +136,7 @@ async fn transfer_and_wait(
     loop {
         let leader = member.known().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
-        if leader == to {
-            return Ok(());
-        }
+        // Also if `to` leads: it refuses while an earlier order is taking the shard away from it.
         let action = Action::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(member, leader, term, None, action).await {
             Ok(()) => return Ok(()),
