@@ -134,8 +134,18 @@ async fn poll(
 pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
     poll(cluster, TICK, lagging).await?;
     let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
+    // A takeover or a restart sets the time of a node ahead, and the clocks may have stood still since.
+    let mut horizon = cluster.clocks.horizon();
+    let farthest = aryavarth::UnixMillis(horizon.0 + 1_000);
     for machine in cluster.machines.values() {
-        let mut here = machine.records(cluster.clocks.horizon())?;
+        let Some(now) = machine.process().map(|process| process.store.now()) else { continue };
+        cluster
+            .trace
+            .note(format_args!("m{} is at {}, the horizon at {}", machine.id, now.0, horizon.0));
+        horizon = horizon.max(now.min(farthest));
+    }
+    for machine in cluster.machines.values() {
+        let mut here = machine.records(horizon)?;
         for shard in cluster.groups() {
             if machine.group(shard).is_none() {
                 continue;
