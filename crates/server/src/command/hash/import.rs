@@ -90,6 +90,11 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         return Err(CommandError::WRONG_TYPE);
     }
     let fieldset = cx.session.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
+    // The names are no part of this request, so its own charge does not cover them.
+    let fields = fieldset.with_values(args.from(4)).ok_or(WRONG_COUNT)?;
+    let bytes = fields.map(|(name, value)| name.len() + value.len()).sum();
+    cx.charge_write(bytes)?;
+    let fieldset = cx.session.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     let mut hash = Hash::default();
     for (name, value) in fieldset.with_values(args.from(4)).ok_or(WRONG_COUNT)? {
         hash.set(name, value, None);
