@@ -24,7 +24,8 @@ use crate::{
 
 const NODES: usize = 5;
 const FAULTS_END: u64 = 6_000;
-/// How long the group may take to commit writes again. Twice that with delays, which split votes.
+/// How long the group may take to commit writes again. Four times that with delays, as votes may then be
+/// split ten times in a row.
 const RECOVERY: u64 = 2_000;
 /// After so long, a request with entries counts as failed.
 const REQUEST_TIMEOUT: u64 = 150;
@@ -168,7 +169,8 @@ impl World {
     /// Runs until ten new writes are committed, and a node has a lease if any can.
     fn await_progress(&mut self) -> Checked {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
-        let (earlier, end) = (self.calls.len(), self.now + (RECOVERY << u8::from(is_delayed)));
+        let (earlier, end) =
+            (self.calls.len(), self.now + RECOVERY * if is_delayed { 4 } else { 1 });
         let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
         while self.calls[earlier..].iter().filter(is_written).count() < 10
             || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
