@@ -23,6 +23,7 @@ use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
 use crate::data::context::{After, Context};
+use crate::data::copies::LONG_WRITE;
 use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use crate::resp::{Args, Reply};
 use crate::scripting::running::Allowance;
@@ -160,6 +161,15 @@ fn run_while(
     mut continues: impl FnMut(Allowance) -> bool,
 ) -> CommandResult {
     check_keys(cx, transaction)?;
+    // Many short writes are copied like one long request, and count as in `charge_request`.
+    let mut copies = cx.server().charge(cx.session.sender);
+    if transaction.memory > LONG_WRITE
+        && transaction.may_write()
+        && cx.server().config.hot().clients_memory().is_none()
+        && !copies.take(transaction.memory)
+    {
+        return Err(aborted(NO_MEMORY_TEXT));
+    }
     cx.first_own = cx.queue().gathered().0;
     let undo = UndoPoint::new(cx, reply);
     reply.array(transaction.commands().len());
