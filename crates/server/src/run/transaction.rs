@@ -23,7 +23,7 @@ use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
 use crate::acl::{Denial, LogContext};
 use crate::data::context::{After, Context};
-use crate::data::copies::LONG_WRITE;
+use crate::data::copies::{LONG_WRITE, OVERHEAD};
 use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use crate::resp::{Args, Reply};
 use crate::scripting::running::Allowance;
@@ -163,10 +163,12 @@ fn run_while(
     check_keys(cx, transaction)?;
     // Many short writes are copied like one long request, and count as in `charge_request`.
     let mut copies = cx.server().charge(cx.session.sender);
-    if transaction.memory > LONG_WRITE
+    let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
+    let bytes = transaction.memory + arguments * OVERHEAD;
+    if bytes > LONG_WRITE
         && transaction.may_write()
         && cx.server().config.hot().clients_memory().is_none()
-        && !copies.take(transaction.memory)
+        && !copies.take(bytes)
     {
         return Err(aborted(NO_MEMORY_TEXT));
     }
