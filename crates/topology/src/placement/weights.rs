@@ -16,7 +16,7 @@ use crate::topology::{Change, Topology};
 /// The weight of all shards together.
 pub(crate) const WHOLE: u64 = 1 << 20;
 
-/// What is balanced.
+/// A measure by which placement balances shards over nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quantity {
     /// Bytes of records. They place replicas.
