@@ -18,7 +18,8 @@ circles() {
                 while (match($0, /crate::[a-z_]+/)) {
                     imported = substr($0, RSTART + 7, RLENGTH - 7)
                     $0 = substr($0, RSTART + RLENGTH)
-                    if (imported == module || (module, imported) in place) continue
+                    # `server` holds the state of each feature, so it imports them all.
+                    if (module == "server" || imported == module || (module, imported) in place) continue
                     place[module, imported] = FILENAME ":" FNR
                     from[module, imported] = module
                     to[module, imported] = imported
@@ -103,17 +104,11 @@ layout() {
     while read -r type files; do
         [[ $files -le 5 ]] || complain "$type has methods in $files files, more than 5: make several types of it"
     done < <(methods)
-    # Commands use the handles of data/, which know how a value is stored.
-    ! grep -rnE --include='*.rs' 'Found::(Missing|Small|Large)|is_root|is_large\(|CollectionId' crates/server/src/command |
-        grep -v tests.rs || complain "a command knows how values are stored; only crates/server/src/data may"
-    # Nor do they use the store or a write queue. Tests may; they are at the end of a file.
-    while read -r file; do
-        ! sed '/^mod tests {/,$d' "$file" | grep -nE '\.queue\(\)|\.keyspace\(|EntryRef|write_queues' ||
-            complain "$file uses the store or a write queue; a command must go through data/ or run/"
-    done < <(find crates/server/src/command -name '*.rs' ! -name '*tests.rs' | sort)
     circles >"$SCRATCH/circles"
     [[ ! -s $SCRATCH/circles ]] || complain "$(cat "$SCRATCH/circles")
 modules of the server import each other in a circle; ARCHITECTURE.md has their order"
+    ! sed '/^\[dev-dependencies/,$d' crates/commands/Cargo.toml | grep -E 'aryavarth-(server|write-path|node)' ||
+        complain "commands of the data types can name the server or a write queue"
     # A node knows no commands, sessions or client sockets. The settings split lines as the protocol does.
     ! cargo tree --quiet --package aryavarth-node --edges normal --prefix none | grep -E '^aryavarth-(server|cli) ' &&
         ! grep aryavarth-resp crates/node/Cargo.toml ||

@@ -9,9 +9,10 @@
 //! | `subscriptions` | what a client receives without a request |
 
 pub mod blocked;
+pub(crate) mod eviction;
 mod line;
-pub mod memory;
 pub mod message;
+pub(crate) mod pause;
 pub mod subscriptions;
 
 use std::collections::BTreeMap;
@@ -22,18 +23,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aryavarth_data::ClientFlags;
+use aryavarth_node::clock;
 use aryavarth_topology::{Database, NodeId};
-use parking_lot::{Mutex, MutexGuard, RwLock};
-
-use crate::clock;
-
+pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
 pub use message::{Delivery, Publication};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
-
-/// Never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(pub u64);
 
 /// Where a connection comes from.
 #[derive(Clone, Debug)]
@@ -112,6 +109,7 @@ pub struct Names {
 pub struct Client {
     pub id: ClientId,
     pub origin: Origin,
+    pub flags: Arc<ClientFlags>,
     /// The file descriptor of its socket.
     pub fd: i32,
     pub worker: usize,
@@ -152,10 +150,6 @@ pub struct Client {
     pub blocked: BlockedFlag,
     /// `CLIENT NO-EVICT`.
     pub no_evict: AtomicBool,
-    /// `CLIENT NO-TOUCH`.
-    pub no_touch: AtomicBool,
-    /// Whether the connection is closed, or must be.
-    pub killed: AtomicBool,
     /// A hash of the cluster-wide rules that the client last set for its own user; 0 if none.
     pub own_rules: AtomicU64,
     /// Total bytes received from it.
@@ -217,6 +211,9 @@ pub struct IdChoice {
 
 #[derive(Debug, Default)]
 pub struct Clients {
+    pub eviction: eviction::ClientEviction,
+    /// `CLIENT PAUSE`.
+    pub pause: pause::Pause,
     last_id: AtomicU64,
     by_id: RwLock<BTreeMap<ClientId, Arc<Client>>>,
     count: AtomicUsize,
@@ -282,8 +279,7 @@ impl Clients {
             database: AtomicU16::new(Database::FIRST.0),
             blocked: BlockedFlag::default(),
             no_evict: AtomicBool::new(false),
-            no_touch: AtomicBool::new(false),
-            killed: AtomicBool::new(false),
+            flags: Arc::default(),
             own_rules: AtomicU64::new(0),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),

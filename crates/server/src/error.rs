@@ -1,20 +1,13 @@
 //! Errors of starting and running a server. Each variant names the operator's next move. Errors of
-//! commands are in `command`.
-
-mod command;
+//! commands are in the crate `data`.
 
 use std::io;
 use std::path::PathBuf;
 
-use crate::acl::FileError;
-use crate::cluster::NodeError;
-use crate::config::{ConfigError, Place};
-
-pub use command::{
-    BEYOND_RANGE, CommandError, CommandResult, IN_TRANSACTION, LEADERLESS, LOADING, LONG_REPLY,
-    LOST, NO_MEMORY, NO_MEMORY_TEXT, NO_REPLICAS, OUT_OF_MEMORY, READ_ONLY_REPLICA, RESERVED,
-    SCRIPT_NOT_RUN, WRONG_LENGTH, clipped, whole,
-};
+use aryavarth_acl::FileError;
+use aryavarth_data::databases::OpenError;
+use aryavarth_node::NodeError;
+use aryavarth_settings::{ConfigError, Place};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -61,6 +54,16 @@ impl From<NodeError> for Error {
         match error {
             NodeError::Store(error) => Error::Store(error),
             error => Error::Cluster(error),
+        }
+    }
+}
+
+impl From<OpenError> for Error {
+    fn from(error: OpenError) -> Error {
+        match error {
+            OpenError::Store(error) => error.into(),
+            OpenError::Cluster(error) => error.into(),
+            OpenError::OldData(advice) => Error::OldData(advice.to_owned()),
         }
     }
 }

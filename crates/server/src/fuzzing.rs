@@ -22,23 +22,21 @@ use std::thread::JoinHandle;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-
-use crate::cluster::Start;
-use crate::config::{Bytes, Config, Sources};
-use crate::resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
-use crate::server::Server;
-use crate::startup::{assemble, start_committer};
-use crate::tls::{self, Tls};
-use crate::worker::{IdleState, ManualWorker};
-
-use self::parse::End;
-use self::script::{Script, random};
+use aryavarth_node::Start;
+use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
+use aryavarth_settings::{Bytes, Config, Sources};
 
 pub use self::backup::backup;
 pub use self::data_files::{aof, rdb, replication};
 pub use self::lua::lua;
+use self::parse::End;
 pub use self::redis_conf::redis_conf;
+use self::script::{Script, random};
 pub use self::tunnel::tunnel;
+use crate::server::Server;
+use crate::startup::{assemble, start_committer};
+use crate::tls::{self, Tls};
+use crate::worker::{IdleState, ManualWorker};
 
 /// Small, so that inputs reach them.
 const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: Caller::Known };
@@ -129,13 +127,13 @@ pub fn conversation(bytes: &[u8]) {
 
 /// Closes the store of a server, and checks that it is readable.
 fn stop(server: &Server, committer: JoinHandle<()>) {
-    server.write_queues.flush();
-    server.sync_queue.stop();
+    server.data.write_queues.flush();
+    server.log.sync_queue.stop();
     committer.join().expect("the committer does not panic");
     // Scanning a nearly empty index takes most of the time, so once is enough.
-    let readable = server.store.iter().filter(Result::is_ok).count();
-    assert_eq!(readable as u64, server.store.len(), "entries that can be read");
-    server.store.clone().close().expect("nothing fails on a machine without faults");
+    let readable = server.data.store.iter().filter(Result::is_ok).count();
+    assert_eq!(readable as u64, server.data.store.len(), "entries that can be read");
+    server.data.store.clone().close().expect("nothing fails on a machine without faults");
 }
 
 /// Sends bytes to the Sentinel port. Returns the number of replies.

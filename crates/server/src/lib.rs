@@ -6,38 +6,35 @@
 //!               └── replies ◀── write_path ─ batches ─▶ log: append, sync or replicate, apply
 //! ```
 //!
-//! It uses `engine`, `resp`, `settings` and `node`; no other library may use it. Begin with
-//! [`worker`] for connections, `dispatch` for the way of a request, [`command`] for what commands
-//! do, [`write_path`] for durability, [`server`] for the state that they share, and `startup` for
-//! start and shutdown. ARCHITECTURE.md has the order of the modules: none uses one above it.
+//! This crate is the process. The keys are in the crate `data`, and the commands of the data types in
+//! `commands`. Begin with [`worker`] for connections, `dispatch` for the way of a request, [`server`] for the
+//! state that they share, and `startup` for start and shutdown. ARCHITECTURE.md has the order of the modules.
 
 #![allow(missing_docs, reason = "only our own binaries, tests and simulation use this crate")]
 
-pub mod acl;
 mod admin;
-mod backups;
-mod changes;
+mod backup;
 pub mod clients;
-mod clock;
+mod cluster_wide;
 pub mod command;
-pub mod data;
+mod consumers;
 mod databases;
 mod dispatch;
-mod dump_files;
 mod error;
-mod feed;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod jobs;
+mod loading;
 pub mod logging;
-mod metrics;
 pub mod net;
 mod notify;
 mod os;
+mod proxy;
+mod psync;
+mod rdb_files;
 mod replacement;
 mod replay;
-mod replica;
-mod replicas;
 pub mod restore;
 pub mod run;
 mod scripting;
@@ -47,18 +44,12 @@ pub mod session;
 #[cfg(feature = "simulated-cluster")]
 #[doc(hidden)]
 pub mod simulation;
-pub mod spec;
 mod startup;
 mod stats;
 mod tls;
+mod topology_settings;
 mod version;
 pub mod worker;
-pub mod write_path;
-
-pub use aryavarth_node as cluster;
-pub use aryavarth_resp as resp;
-pub use aryavarth_settings as config;
-pub use aryavarth_values as value;
 
 pub use admin::{ask_addresses, ask_health};
 pub use command::rename_commands;

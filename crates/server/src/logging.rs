@@ -18,14 +18,13 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use aryavarth_settings::{Config, LogFormat, LogLevel};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
-
-use crate::config::{Config, LogFormat, LogLevel};
 
 /// The prefix of the targets of all Aryavarth crates.
 const OURS: &str = "aryavarth";
@@ -190,8 +189,8 @@ mod tests {
     #[test]
     fn our_events_follow_the_level_and_others_do_not() {
         let filter = filter(LogLevel::Debug);
-        assert!(filter.would_enable("aryavarth_server::server", &tracing::Level::DEBUG));
-        assert!(!filter.would_enable("aryavarth_server::server", &tracing::Level::TRACE));
+        assert!(filter.would_enable("crate::server", &tracing::Level::DEBUG));
+        assert!(!filter.would_enable("crate::server", &tracing::Level::TRACE));
         assert!(filter.would_enable("hyper", &tracing::Level::WARN));
         assert!(!filter.would_enable("hyper", &tracing::Level::DEBUG));
     }

@@ -19,12 +19,12 @@ use aryavarth_exit::failure::{
     Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
 };
 use aryavarth_exit::logical_backup;
-use aryavarth_server::cluster::{NodeError, Start};
-use aryavarth_server::config::{
-    Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
-};
+use aryavarth_node::{NodeError, Start};
 use aryavarth_server::signals::Signal;
 use aryavarth_server::{Error, Running, Server, end_process_on_panic, logging, start_node};
+use aryavarth_settings::{
+    Config, LogFormat, Place, ServerArguments, Sources, Task, is_secret, standalone,
+};
 use clap::{Arg, ArgAction, FromArgMatches};
 
 /// Termination signals within this time count as one: a parent process may pass on a signal that
@@ -241,7 +241,7 @@ fn watch_signals() -> io::Result<Arc<Started>> {
 fn greet(running: &Running) {
     let server = running.server();
     let config = server.config.current();
-    let addresses = server.addresses().join(", ");
+    let addresses = server.instance.addresses().join(", ");
     let version = env!("CARGO_PKG_VERSION");
     let peers = config.peer_address.filter(|_| server.cluster.is_some());
     let peers = peers.map_or(String::new(), |peers| format!("  other nodes {peers}\n"));

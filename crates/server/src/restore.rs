@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use aryavarth_archive::{Archive, Error, Plan, Result};
 use aryavarth_resp::{Decoded, Decoder, Limits, cmd};
+use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::reserved::is_reserved;
 
-use crate::backups::SETTINGS_OF_DATA;
-use crate::config::{Config, Sources};
-use crate::dump_files::Applier;
+use crate::backup::SETTINGS_OF_DATA;
+use crate::rdb_files::Applier;
 use crate::server::Server;
 use crate::startup::start_private;
 
@@ -47,10 +47,10 @@ fn fill(server: &Arc<Server>, archive: &Archive, plan: &Plan, prefix: &[u8]) -> 
         writer.run(0, &cmd("FUNCTION").arg("FLUSH").packed())?;
     }
     // Only now, as a key with the prefix may have been renamed from any other.
-    let (snapshot, mut kept) = (server.store.snapshot().map_err(failed)?, 0);
-    let now = server.store.clock().running();
-    for database in server.databases.all() {
-        let keyspace = server.databases.keyspace(database);
+    let (snapshot, mut kept) = (server.data.store.snapshot().map_err(failed)?, 0);
+    let now = server.data.store.clock().running();
+    for database in server.data.databases.all() {
+        let keyspace = server.data.databases.keyspace(database);
         for key in snapshot.iter(keyspace).keys() {
             let key = key.map_err(failed)?;
             if is_reserved(&key) {

@@ -1,7 +1,6 @@
 //! The state of a connection between commands.
 
 pub mod dump;
-pub mod fieldsets;
 pub mod handover;
 pub mod key_wait;
 pub mod loan;
@@ -15,22 +14,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::{AclStore, DelayedError, Login};
+use aryavarth_data::error::{CommandResult, LONG_REPLY};
+use aryavarth_data::fieldsets::Fieldsets;
+use aryavarth_data::{Caller, ReadFrom, Sender};
+use aryavarth_resp::{Args, Protocol};
 use aryavarth_topology::Database;
+use aryavarth_write_path::WatchFlag;
 
-use self::fieldsets::Fieldsets;
 use self::key_wait::KeyWait;
 pub use self::transaction::Transaction;
 use self::waiting::Waiting;
 use self::watched_keys::WatchedKeys;
-use crate::acl::{AclStore, DelayedError, Login};
 use crate::clients::{Client, Receiver};
-use crate::error::{CommandResult, LONG_REPLY};
 use crate::net::Transfer;
 use crate::net::tunnel::Tunnel;
-use crate::resp::{Args, Protocol};
-use crate::spec::{CommandId, Spec};
 use crate::stats::Awaited;
-use crate::write_path::WatchFlag;
 
 /// `CLIENT REPLY`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,41 +49,6 @@ pub enum LoginState {
     /// The client has logged in, or need not.
     Done,
     Needed,
-}
-
-/// Who sends the requests of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sender {
-    /// A client of this node.
-    Client,
-    /// Another node, which forwards requests of its client. The session has that client's user.
-    ForwardingNode,
-    /// Another node on its own behalf, which may read and write every key.
-    Node,
-    /// This server, which loads and saves files, and may do everything.
-    Server,
-}
-
-impl Sender {
-    /// Whether all permissions are granted, and no limit of clients applies. Such requests replay
-    /// writes that were acknowledged elsewhere, so a refusal would lose them.
-    pub fn is_trusted(self) -> bool {
-        matches!(self, Sender::Node | Sender::Server)
-    }
-}
-
-/// Which replicas may answer a client's reads, in a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadFrom {
-    #[default]
-    Leader,
-    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
-    Local,
-    /// Any replica that is fresh enough.
-    Replicas {
-        /// Maximum staleness; `None` for the setting `replica-max-staleness`.
-        max_staleness: Option<Duration>,
-    },
 }
 
 /// What binds a client of a replicated server to a leadership of this node.
@@ -120,7 +85,7 @@ pub struct Announced {
     /// It recognizes the end of a snapshot of unknown length.
     pub finds_end: bool,
     /// The format in which it reads deadlines of hash fields, if it is known to keep them.
-    pub format: Option<crate::value::rdb::Format>,
+    pub format: Option<aryavarth_values::rdb::Format>,
     /// The port on which the replica listens.
     pub port: u16,
 }
@@ -227,6 +192,20 @@ impl Session {
         }
     }
 
+    /// The part that commands of the data types get.
+    #[inline]
+    pub fn caller(&mut self) -> Caller<'_> {
+        let tracking = self.receiver.as_ref().and_then(|receiver| receiver.tracking);
+        Caller {
+            login: &self.login,
+            sender: self.sender,
+            reads: &self.reads,
+            flags: &self.client.flags,
+            author: tracking.is_some_and(|mode| mode.skips_own).then_some(&self.client.id),
+            fieldsets: &mut self.fieldsets,
+        }
+    }
+
     /// Serves the server itself.
     pub fn serve_server(&mut self) {
         self.sender = Sender::Server;
@@ -316,7 +295,7 @@ impl Session {
     #[inline]
     pub fn may_write(&self, spec: &Spec) -> bool {
         spec.may_write()
-            || spec.id == CommandId::EXEC && self.queued().any(|(it, _)| it.may_write())
+            || spec.special == Special::Exec && self.queued().any(|(it, _)| it.may_write())
     }
 
     /// Whether the user no longer needs to log in.

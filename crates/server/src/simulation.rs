@@ -11,31 +11,31 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::{KvStore, Options};
-use aryavarth_replication::simulation::Host;
-use aryavarth_replication::{Group, Secret, Timing};
-use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
-use tokio::sync::Notify;
-
-pub use crate::cluster::simulation::{Simulated, Watcher};
-pub use crate::net::ClientEnd;
-
-use crate::clients::Origin;
-use crate::cluster::{
+use aryavarth_data::{eviction, sweep};
+pub use aryavarth_node::simulation::{Simulated, Watcher};
+use aryavarth_node::{
     AdminRequest, ClusterNode, ClusterOptions, Clustered, Home, LocalShards, NodeContext,
     NodeError, Start, Summary, Views, open_or_replace,
 };
+use aryavarth_replication::simulation::Host;
+use aryavarth_replication::{Group, Secret, Timing};
+use aryavarth_settings::{Config, Sources};
+use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{DurabilityPolicy, SyncQueue};
+use tokio::sync::Notify;
+
+use crate::clients::Origin;
 use crate::command::registry;
-use crate::config::{Config, Sources};
 use crate::dispatch::node_host::ServerHost;
 use crate::error::{Error, Result};
-use crate::metrics::LogMetrics;
+pub use crate::net::ClientEnd;
 use crate::net::{Message, Socket, Wire};
+use crate::server::Server;
 use crate::server::build::{Parts, build};
-use crate::server::{Server, eviction, removed_collections};
 use crate::startup::clustered::{complete_batches, create_write_queues};
 use crate::tls::{self, Tls};
 use crate::worker::serve_simulated;
-use crate::write_path::{DurabilityPolicy, SyncQueue};
 
 /// The parameters of a simulated server.
 #[derive(Clone, Debug)]
@@ -118,8 +118,8 @@ impl SimServer {
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
         machine.spawn(complete_batches(completion_task, &server));
-        machine.spawn(removed_collections::run_simulated(Arc::downgrade(&server)));
-        machine.spawn(eviction::run_simulated(Arc::downgrade(&server)));
+        machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
+        machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
         let host = Arc::new(ServerHost(Arc::downgrade(&server)));
         let context = NodeContext { options: Arc::new(options), store, shards, views, host };
         let node = ClusterNode::start_simulated(context, start).await?;
@@ -132,7 +132,7 @@ impl SimServer {
 
     /// `None` until the node has started.
     pub fn node(&self) -> Option<&Arc<ClusterNode>> {
-        self.server.cluster.as_ref()?.node.get()
+        self.server.cluster.as_deref()?.node.get()
     }
 
     /// Its id; `None` while it belongs to no cluster.
@@ -147,26 +147,29 @@ impl SimServer {
 
     /// The state of the cluster, as it shows it.
     pub fn summary(&self) -> Option<Summary> {
-        Some(self.server.cluster.as_ref()?.views.newest().summary.clone())
+        Some(self.server.cluster.as_deref()?.views.newest().summary.clone())
     }
 
     /// Why its `/readyz` would answer 503, if so.
     pub fn readiness_problem(&self) -> Option<String> {
-        crate::admin::cluster_problem(self.server.cluster.as_ref()?)
+        crate::admin::cluster_problem(self.server.cluster.as_deref()?)
     }
 
     /// The shard of a key, as far as the node knows.
     pub fn shard_of(&self, key: &[u8]) -> Option<ShardId> {
-        Some(crate::cluster::reserved::group_of(self.server.cluster.as_ref()?.shards.slots(), key))
+        Some(aryavarth_node::reserved::group_of(
+            self.server.cluster.as_deref()?.shards.slots(),
+            key,
+        ))
     }
 
     /// The group of a shard, if this node has a replica.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
-        self.server.cluster.as_ref()?.shards.of(shard).group()
+        self.server.cluster.as_deref()?.shards.of(shard).group()
     }
 
     pub fn store(&self) -> &KvStore {
-        &self.server.store
+        &self.server.data.store
     }
 
     /// Limits its data to so many bytes less than there are, so that it evicts keys that expire. `None` ends
@@ -188,7 +191,7 @@ impl SimServer {
         while self.store().is_counting() {
             self.store().count_some(4096);
         }
-        let size = self.server.data_limit.used(&self.server).unwrap_or(0);
+        let size = self.server.data.limit.used(&self.server.data).unwrap_or(0);
         set(size.saturating_sub(excess).max(1), "volatile-random");
     }
 
@@ -222,7 +225,7 @@ impl SimServer {
     pub fn connect(&self) -> ClientEnd {
         let (wire, client) = Wire::new(Arc::clone(&self.waker));
         let origin = Origin::File("simulation".into());
-        let worker = &self.server.workers()[0];
+        let worker = &self.server.workers.all()[0];
         worker.connections().fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         worker.send(Message::Connection(Socket::Wire(wire), origin));
         client

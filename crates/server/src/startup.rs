@@ -6,6 +6,7 @@
 //! ```
 
 pub(crate) mod clustered;
+pub(crate) mod drain;
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
@@ -15,34 +16,36 @@ use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
+use aryavarth_data::{eviction, sweep};
+use aryavarth_node::{
+    ClusterOptions, Home, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
+};
+use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
 use aryavarth_topology::{Mode, Sharding};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{
+    Committer, DurabilityPolicy, LocalLog, Log, QueueId, Routing, SyncQueue, WriteQueues,
+};
 
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
-use crate::backups;
-use crate::cluster::{
-    ClusterOptions, Home, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
-};
+use crate::backup;
+use crate::cluster_wide;
 use crate::command::registry;
-use crate::config::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
-use crate::dump_files::{self, Found, LoadError, own_files, schedule};
+use crate::consumers;
 use crate::error::{Error, Result};
-use crate::metrics::LogMetrics;
 use crate::net::Message;
 use crate::net::listener::{Encryption, Listener};
 use crate::os::process;
 use crate::os::service_manager::{Progress, notify};
+use crate::psync::replica;
+use crate::rdb_files::{self, Found, LoadError, own_files, schedule};
 use crate::replacement;
-use crate::replica;
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
-use crate::server::{consumers, drain, eviction, removed_collections, shared};
 use crate::tls::{self, Tls};
 use crate::worker::{self, Worker, prepare_workers};
-use crate::write_path::{
-    Committer, DurabilityPolicy, LocalLog, Log, QueueId, Routing, SyncQueue, WriteQueues,
-};
 
 pub struct Running {
     server: Arc<Server>,
@@ -77,40 +80,40 @@ impl Running {
     /// # Errors
     /// [`Error::Store`] if the last writes may not be durable.
     pub fn wait(self) -> Result<()> {
-        self.server.wait_for_end();
+        self.server.data.shutdown.wait();
         notify(Progress::Stopping);
         tracing::info!("stopping: finishing accepted requests");
         self.server.replica.stop();
-        let node = self.server.cluster.as_ref().and_then(|cluster| cluster.node.get());
+        let node = self.server.cluster.as_deref().and_then(|cluster| cluster.node.get());
         if let Some(node) = node {
             node.transfer_leaderships();
             drain::await_client_migration(&self.server);
         }
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);
-        self.server.begin_closing();
+        self.server.data.begin_closing();
         drain::recall_forwarded(&self.server);
-        for worker in self.server.workers() {
+        for worker in self.server.workers.all() {
             worker.send(Message::Stop);
         }
         for worker in self.workers {
             worker.join().expect("workers do not panic");
         }
-        if let Some(upkeep) = self.server.upkeep_of_replicas.lock().take() {
+        if let Some(upkeep) = self.server.primary.upkeep.lock().take() {
             upkeep.join().expect("the thread does not panic");
         }
         let script_threads = self.server.jobs.stop();
         for job in self.jobs.into_iter().chain(script_threads) {
             job.join().expect("jobs do not panic");
         }
-        self.server.write_queues.flush();
+        self.server.data.write_queues.flush();
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
             drain::await_last_replies(&self.server);
             node.stop();
         }
-        if let Err(error) = self.server.store.checkpoint() {
+        if let Err(error) = self.server.data.store.checkpoint() {
             tracing::warn!(%error, "checkpoint failed: the next start will take longer");
         }
         // After the checkpoint: a service manager may not wait for the end of a long save.
@@ -118,7 +121,7 @@ impl Running {
             None => schedule::at_shutdown(&self.server),
             Some(_) => Ok(()),
         };
-        let closed = self.server.store.clone().close();
+        let closed = self.server.data.store.clone().close();
         match &closed {
             Ok(()) => tracing::info!("stopped: all data is on disk"),
             Err(error) => tracing::error!(%error, "the store was not closed cleanly"),
@@ -162,7 +165,7 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
-    dump_files::names::check_settings(&config).map_err(Error::OldData)?;
+    rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
     own_files::take_back(&config).map_err(|error| Error::OldData(error.to_string()))?;
     if config.cluster == Switch::Yes {
         refuse_old_data(&config, sources, &directory)?;
@@ -183,7 +186,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     let found = if source.is_some() {
         None
     } else {
-        dump_files::find(&config, sources, &directory).map_err(old_data)?
+        rdb_files::find(&config, sources, &directory).map_err(old_data)?
     };
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
@@ -200,9 +203,9 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
     }
     if let Some(found) = found {
         let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
-        let load = thread.spawn(move || match dump_files::load(&server, &found) {
+        let load = thread.spawn(move || match rdb_files::load(&server, &found) {
             // The next start begins again.
-            Err(_) if server.is_ending() => Ok(()),
+            Err(_) if server.data.shutdown.is_requested() => Ok(()),
             Err(error) => {
                 server.end();
                 Err((error, found))
@@ -216,7 +219,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
 
 /// Fails if the directory has the data of a Redis and no store: a node would start empty beside it.
 fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Result<()> {
-    let Some(found) = dump_files::find(config, sources, directory).map_err(old_data)? else {
+    let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
         return Ok(());
     };
     found.abandon().map_err(old_data)?;
@@ -278,7 +281,7 @@ fn launch(
         return Err(NodeError::Setting { setting: "replicated", detail }.into());
     }
     process::fit_clients(&mut config);
-    let destination = backups::Destination::open(&config)?;
+    let destination = backup::Destination::open(&config)?;
     let start_admin = match config.place_of("admin-address") {
         Place::Default => Admin::start_near,
         _ => Admin::start,
@@ -288,25 +291,25 @@ fn launch(
     tls.expiries.note_clients(&config);
     let listeners = listen(&config, &tls)?;
     let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
-    crate::dump_files::remove_store_copy(server.store.directory());
+    crate::rdb_files::remove_store_copy(server.data.store.directory());
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
-    server.set_addresses(ports);
+    server.instance.set_addresses(ports);
     replacement::supervisor::resume(&server).map_err(|error| {
         Error::OldData(format!("cannot complete the replacement of the data: {error}"))
     })?;
     prepare(&server);
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
-    shared::start::hold_clients(&server);
+    cluster_wide::start::hold_clients(&server);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
         node_builder.start(&server, start)?;
     }
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
-    jobs.push(removed_collections::start(&server).map_err(Error::io("start a thread"))?);
-    jobs.push(eviction::start(&server).map_err(Error::io("start a thread"))?);
+    jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
+    jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     if server.cluster.is_some() {
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
@@ -315,12 +318,12 @@ fn launch(
     if let Some(destination) = destination {
         jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
     }
-    shared::start::admit_clients(&server);
+    cluster_wide::start::admit_clients(&server);
     if let Some(admin) = &admin {
         admin.set_server(&server);
     }
     log_start(&server, admin.as_ref());
-    let queue = Arc::clone(&server.sync_queue);
+    let queue = Arc::clone(&server.log.sync_queue);
     Ok(Running { server, workers: handles, committer, queue, jobs, admin, sentinel, load: None })
 }
 
@@ -328,12 +331,12 @@ fn launch(
 pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
     let tls = Tls::new(tls::load(&config)?);
     let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
-    server.store.clock().unset();
+    server.data.store.clock().unset();
     let workers = start_workers(&server, Vec::new())?;
     let committer = start_committer(&server)?;
     let mut jobs = server.jobs.start(&server).map_err(Error::io("start a thread"))?;
-    jobs.push(removed_collections::start(&server).map_err(Error::io("start a thread"))?);
-    let queue = Arc::clone(&server.sync_queue);
+    jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
+    let queue = Arc::clone(&server.log.sync_queue);
     Ok(Running { server, workers, committer, queue, jobs, admin: None, sentinel: None, load: None })
 }
 
@@ -343,11 +346,11 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
     if config.log_format == LogFormat::Json || !std::io::stderr().is_terminal() {
         tracing::info!(
             version = env!("CARGO_PKG_VERSION"),
-            addresses = server.addresses().join(" "),
+            addresses = server.instance.addresses().join(" "),
             admin = admin.map(|admin| admin.address().to_string()),
             directory = %config.dir.display(),
-            keys = server.databases.key_count(),
-            workers = server.workers().len(),
+            keys = server.data.databases.key_count(),
+            workers = server.workers.all().len(),
             "serving"
         );
     }
@@ -355,7 +358,7 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
     let is_local = |address: &String| {
         address.parse::<SocketAddr>().map_or(true, |address| address.ip().is_loopback())
     };
-    let is_local = server.addresses().iter().all(is_local);
+    let is_local = server.instance.addresses().iter().all(is_local);
     if !is_local && !server.is_protected() && server.acl.default_login().needs_no_authentication() {
         tracing::warn!(
             "every client that reaches this server has full access: to set a password, start it with \
@@ -429,16 +432,16 @@ pub(crate) fn assemble(
 
 /// Starts the committer's thread.
 pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
-    let workers = server.workers().to_vec();
+    let workers = server.workers.all().to_vec();
     let committer = Arc::new(Committer {
-        store: server.store.clone(),
-        queue: Arc::clone(&server.sync_queue),
-        write_queues: server.write_queues.clone(),
+        store: server.data.store.clone(),
+        queue: Arc::clone(&server.log.sync_queue),
+        write_queues: server.data.write_queues.clone(),
         queue_id: QueueId::FIRST,
-        policy: Arc::clone(&server.durability),
+        policy: Arc::clone(&server.log.durability),
         wake: Box::new(move || workers.iter().for_each(|worker| worker.completed())),
     });
-    let _ = server.committer.set(Arc::clone(&committer));
+    let _ = server.log.committer.set(Arc::clone(&committer));
     std::thread::Builder::new()
         .name("aryavarth-sync".to_owned())
         .spawn(move || committer.run())

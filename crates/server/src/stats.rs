@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aryavarth_acl::spec::CommandId;
+use aryavarth_data::Lookups;
 use aryavarth_topology::Database;
+use aryavarth_write_path::metrics::Histogram;
 use parking_lot::Mutex;
 
-use crate::metrics::{Histogram, Outcome};
-use crate::spec::CommandId;
-
 pub mod busy_keys;
+pub(crate) mod diagnostics;
+pub(crate) mod event_log;
 pub mod latency;
 mod rates;
 mod redact;
@@ -63,8 +65,7 @@ pub struct WorkerStats {
     unknown: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     ran: AtomicU64,
-    hits: AtomicU64,
-    misses: AtomicU64,
+    pub lookups: Lookups,
     received: AtomicU64,
     sent: AtomicU64,
     denied_logins: AtomicU64,
@@ -102,6 +103,19 @@ pub struct Counts {
     pub denied_logins: u64,
 }
 
+/// Success or failure, for statistics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Succeeded,
+    Failed,
+}
+
+impl<T, E> From<&Result<T, E>> for Outcome {
+    fn from(result: &Result<T, E>) -> Outcome {
+        if result.is_ok() { Outcome::Succeeded } else { Outcome::Failed }
+    }
+}
+
 /// Adds to a counter. Only one thread may use this function on a counter.
 #[inline]
 fn add_unshared(number: &AtomicU64, more: u64) {
@@ -118,8 +132,7 @@ impl WorkerStats {
             unknown: AtomicU64::new(0),
             errors: Mutex::default(),
             ran: AtomicU64::new(0),
-            hits: AtomicU64::new(0),
-            misses: AtomicU64::new(0),
+            lookups: Lookups::default(),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             denied_logins: AtomicU64::new(0),
@@ -159,12 +172,6 @@ impl WorkerStats {
         }
     }
 
-    /// Records whether a read has found its key.
-    #[inline]
-    pub fn looked_up(&self, found: bool) {
-        add_unshared(if found { &self.hits } else { &self.misses }, 1);
-    }
-
     pub fn received(&self, bytes: u64) {
         add_unshared(&self.received, bytes);
     }
@@ -178,8 +185,8 @@ impl WorkerStats {
     }
 
     fn counters(&self) -> [&AtomicU64; 7] {
-        let WorkerStats { unknown, ran, hits, misses, received, sent, denied_logins, .. } = self;
-        [unknown, ran, hits, misses, received, sent, denied_logins]
+        let WorkerStats { unknown, ran, lookups, received, sent, denied_logins, .. } = self;
+        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, denied_logins]
     }
 
     #[inline]
@@ -242,8 +249,10 @@ impl Stats {
     }
 
     pub fn totals(&self, id: CommandId) -> CommandTotals {
-        let mut totals =
-            CommandTotals { buckets: vec![0; crate::metrics::BUCKETS], ..Default::default() };
+        let mut totals = CommandTotals {
+            buckets: vec![0; aryavarth_write_path::metrics::BUCKETS],
+            ..Default::default()
+        };
         for worker in &self.workers {
             let command = worker.command(id);
             for (sum, count) in totals.buckets.iter_mut().zip(command.nanos.counts()) {
@@ -275,8 +284,8 @@ impl Stats {
         };
         Counts {
             commands: sum(|worker| &worker.ran),
-            hits: sum(|worker| &worker.hits),
-            misses: sum(|worker| &worker.misses),
+            hits: sum(|worker| &worker.lookups.hits),
+            misses: sum(|worker| &worker.lookups.misses),
             received: sum(|worker| &worker.received),
             sent: sum(|worker| &worker.sent),
             denied_logins: sum(|worker| &worker.denied_logins),

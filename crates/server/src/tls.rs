@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aryavarth_replication::{Certificates, Tls as PeerTls};
+use aryavarth_settings::{ClientCertificates, Config, TlsVersion, warn_if_public};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -24,7 +25,6 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion, version};
 
-use crate::config::{ClientCertificates, Config, TlsVersion, warn_if_public};
 use crate::error::Error;
 
 pub mod expiry;

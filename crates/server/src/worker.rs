@@ -28,6 +28,8 @@ mod key_waits;
 #[cfg(feature = "simulation")]
 mod manual;
 mod messages;
+#[cfg(test)]
+mod queue_tests;
 mod ready;
 mod requests;
 mod revoked;
@@ -39,6 +41,8 @@ mod subscriptions;
 mod tests;
 mod tunnel;
 mod waits;
+#[cfg(test)]
+mod write_path_tests;
 
 #[cfg(feature = "simulation")]
 pub(crate) use manual::{IdleState, ManualWorker};
@@ -52,6 +56,9 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_node::clock;
+use aryavarth_resp::Ahead;
+use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};
 
 use self::accept::Acceptor;
@@ -61,16 +68,13 @@ use self::deliver::Deliveries;
 use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
-use crate::clock;
-use crate::data::turn::Turn;
 use crate::error::{Error, Result};
 use crate::net::ColdReads;
 use crate::net::handle::{Message, Waker, WorkerHandle};
 use crate::net::listener::Listener;
-use crate::resp::Ahead;
+use crate::run::Turn;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
-use crate::write_path::TouchedQueues;
 
 /// The token of the waker.
 const WAKER: Token = Token(usize::MAX);
@@ -131,7 +135,7 @@ pub(crate) fn prepare_workers(
     let prepared = (0..count).map(prepare).collect::<io::Result<Vec<_>>>();
     let prepared = prepared.map_err(Error::io("create an event loop"))?;
     let handles = prepared.iter().map(|(_, handle)| Arc::clone(handle)).collect();
-    server.set_workers(handles);
+    server.workers.set(handles);
     Ok(prepared)
 }
 
@@ -260,8 +264,10 @@ impl Worker {
             return Commit::Elsewhere;
         }
         let server = &self.server;
-        let waits =
-            server.sync_queue.push_quietly(|| server.write_queues.flush_touched(&self.touched));
+        let waits = server
+            .log
+            .sync_queue
+            .push_quietly(|| server.data.write_queues.flush_touched(&self.touched));
         if !waits {
             return Commit::Elsewhere;
         }
@@ -270,7 +276,7 @@ impl Worker {
         if self.connections.ready.is_empty() && served.iter().all(is_held) {
             return Commit::Here;
         }
-        server.sync_queue.wake();
+        server.log.sync_queue.wake();
         Commit::Elsewhere
     }
 
@@ -278,8 +284,8 @@ impl Worker {
     fn commit(&self) {
         // The worker checks the replies right afterwards.
         self.connections.handle.ignore_completion();
-        if !self.server.committer.get().is_some_and(|committer| committer.commit_here()) {
-            self.server.sync_queue.wake();
+        if !self.server.log.committer.get().is_some_and(|committer| committer.commit_here()) {
+            self.server.log.sync_queue.wake();
         }
     }
 
@@ -313,7 +319,7 @@ impl Worker {
 
     /// Publishes the events of keys that have expired, for about a [`STEP`].
     fn publish_expired_keys(&mut self) {
-        if self.has_expired_keys && !self.server.is_congested() {
+        if self.has_expired_keys && !self.server.notifier.is_congested() {
             let begun = clock::monotonic();
             while self.has_expired_keys && clock::monotonic().saturating_sub(begun) < STEP {
                 self.has_expired_keys = self.server.notifier.publish_expired();
@@ -348,7 +354,7 @@ impl Worker {
             return 0;
         }
         // After `CLIENT KILL`, no further request of the client may run.
-        if connection.client().killed.load(Ordering::Relaxed) {
+        if connection.client().flags.killed.load(Ordering::Relaxed) {
             self.connections.abandon(token);
             return 0;
         }
@@ -435,9 +441,9 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let released = self.server.released_locks();
+        let released = self.server.data.released_locks();
         let has_ended = std::mem::replace(&mut self.released_locks, released) != released;
-        let paused = self.server.pause.is_on();
+        let paused = self.server.clients.pause.is_on();
         for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             let over = match connection.blocked_on {

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::disk::sim::PanickingDisk;
-use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_node::Start;
 use aryavarth_server::{end_process_on_panic, logging, start_node, start_on};
+use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::{ReplicationFactor, Sharding};
 
 use self::ports::free_port;

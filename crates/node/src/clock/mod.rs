@@ -2,15 +2,16 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `mod.rs` | the monotonic clock of this host |
+//! | `mod.rs` | the clocks of this host: monotonic for durations, wall clock for people |
 //! | `shared_clock.rs` | the clock by which keys expire, kept equal on all nodes |
 //! | `time_marks.rs` | the time up to which a shard may show keys as expired, replicated with the shard |
 
 pub(crate) mod shared_clock;
 pub(crate) mod time_marks;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use aryavarth::UnixMillis;
 use rustix::time::{ClockId, clock_gettime};
 
 /// On Linux the clock that also counts while the host is suspended: data that was fresh before is not fresh after.
@@ -34,4 +35,14 @@ pub fn monotonic() -> Duration {
     }
     let time = clock_gettime(CLOCK);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Time since 1970.
+#[expect(clippy::disallowed_methods, reason = "the one place where the server asks for the time")]
+pub fn wall() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+pub fn wall_millis() -> UnixMillis {
+    UnixMillis(wall().as_millis() as u64)
 }

@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
+use aryavarth_node::{Clustered, NodeError};
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::META_GROUP;
+use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
-use crate::cluster::{Clustered, NodeError};
 use crate::server::Server;
-use crate::write_path::BatchError;
 
 /// Maximum number of shards that a message names.
 const MAX_NAMED: usize = 16;
@@ -64,14 +64,14 @@ impl Health {
         let Some(server) = server.upgrade() else {
             return Health { phase: Phase::Ending, trouble: None, cluster_problem: None };
         };
-        if server.is_ending() {
+        if server.data.shutdown.is_requested() {
             let cluster_problem = server.ended_because().map(ToString::to_string);
             return Health { phase: Phase::Ending, trouble: None, cluster_problem };
         }
         if server.loading.is_active() {
             return Health { phase: Phase::Starting, trouble: None, cluster_problem: None };
         }
-        let cluster_problem = server.cluster.as_ref().and_then(cluster_problem);
+        let cluster_problem = server.cluster.as_deref().and_then(cluster_problem);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
         let trouble = trouble(&server).or_else(of_backup);
         Health { phase: Phase::Serving, trouble, cluster_problem }
@@ -142,15 +142,15 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
 }
 
 pub fn trouble(server: &Server) -> Option<Trouble> {
-    let member = server.cluster.as_ref().and_then(Clustered::member);
+    let member = server.cluster.as_deref().and_then(Clustered::member);
     if member.is_some_and(|member| member.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    if server.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {
+    if server.data.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    let mut queue_ids = server.write_queues.queue_ids();
-    match queue_ids.find_map(|queue_id| server.write_queues.of(queue_id).lock().trouble()) {
+    let mut queue_ids = server.data.write_queues.queue_ids();
+    match queue_ids.find_map(|queue_id| server.data.write_queues.of(queue_id).lock().trouble()) {
         Some(BatchError::DiskFull) => {
             return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
         }
@@ -158,7 +158,7 @@ pub fn trouble(server: &Server) -> Option<Trouble> {
         None => {}
     }
     // If no write waits for syncs, only the next write would report the failure.
-    let failed = server.log_metrics.failed_syncs.load(Ordering::Relaxed);
+    let failed = server.log.metrics.failed_syncs.load(Ordering::Relaxed);
     (failed > 0)
         .then(|| Trouble::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))
 }

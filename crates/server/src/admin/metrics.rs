@@ -20,28 +20,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_node::clock;
 use aryavarth_topology::Database;
+use aryavarth_write_path::metrics::Histogram;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text::encode,
-};
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
+pub(super) use shards::behind;
 
 use super::ServerSlot;
 use super::health::Health;
-use crate::clock;
 use crate::command::registry;
 use crate::command::server::info;
-use crate::metrics::Histogram;
 use crate::os::process;
 use crate::server::Server;
 use crate::stats::CommandTotals;
 use crate::tls::expiry::Expiry;
-
-pub(super) use shards::behind;
 
 /// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
@@ -295,7 +293,7 @@ fn is_plain(text: &str) -> bool {
 }
 
 fn of_log(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let log = &server.log_metrics;
+    let log = &server.log.metrics;
     page.histogram(
         "aryavarth_sync_duration",
         "Time that syncs of the log took",
@@ -326,7 +324,7 @@ fn of_log(page: &mut Page<'_>, server: &Server) -> fmt::Result {
 }
 
 fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let stats = server.store.stats();
+    let stats = server.data.store.stats();
     let bytes = Some(&Unit::Bytes);
     let mut bytes_of = |name, help, value: u64| page.gauge(name, help, bytes, value);
     bytes_of("aryavarth_index", "Memory of the index", stats.index_bytes)?;
@@ -344,15 +342,15 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         "aryavarth_over_maxmemory",
         "1 while commands that store something are refused because of maxmemory",
         None,
-        u64::from(server.data_limit.is_exceeded()),
+        u64::from(server.data.limit.is_exceeded()),
     )?;
     page.counter(
         "aryavarth_evicted_keys",
         "Keys removed because of maxmemory",
         None,
-        server.eviction.evicted.load(Ordering::Relaxed),
+        server.data.eviction.evicted.load(Ordering::Relaxed),
     )?;
-    if let Ok(space) = server.store.space() {
+    if let Ok(space) = server.data.store.space() {
         page.gauge(
             "aryavarth_disk_free",
             "Free space on the disk of the store",
@@ -368,8 +366,8 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
     }
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
-    for database in server.databases.all() {
-        let keys = server.databases.keyspace(database).len();
+    for database in server.data.databases.all() {
+        let keys = server.data.databases.keyspace(database).len();
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;
@@ -389,7 +387,7 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         bytes,
         stats.user_bytes_written,
     )?;
-    let saved = Duration::from_secs(server.last_save.load(Ordering::Relaxed));
+    let saved = Duration::from_secs(server.checkpoints.last_save.load(Ordering::Relaxed));
     page.gauge(
         "aryavarth_checkpoint_age",
         "Time since the last checkpoint that was asked for, or since the start",
@@ -425,7 +423,7 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
         "aryavarth_connections_evicted",
         "Clients disconnected because of maxmemory-clients",
         None,
-        load(&server.memory.evicted),
+        load(&server.clients.eviction.evicted),
     )?;
     page.counter(
         "aryavarth_connections_over_output_limit",
@@ -439,11 +437,11 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
         None,
         load(&clients.over_query_limit),
     )?;
-    let buffers = server.memory.total() as u64;
+    let buffers = server.data.memory.total() as u64;
     page.gauge("aryavarth_client_buffers", "Buffers of all clients", bytes, buffers)?;
     page.counter("aryavarth_network_received", "From clients", bytes, traffic.received)?;
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
-    let uptime = clock::monotonic().saturating_sub(server.started);
+    let uptime = clock::monotonic().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
     of_backups(page, server)?;
     of_certificates(page, &server.tls.expiries.all())

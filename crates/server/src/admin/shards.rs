@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use aryavarth_node::Clustered;
 use aryavarth_replication::{GroupStatus, Role};
 use serde_json::{Value, json};
 
 use super::metrics::behind;
-use crate::cluster::Clustered;
 
 pub(super) fn object(cluster: &Clustered) -> Value {
     let view = cluster.views.newest();

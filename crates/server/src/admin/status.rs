@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_node::clock;
+use aryavarth_write_path::metrics::Histogram;
 use serde_json::{Map, Value, json};
 
 use super::health::{Health, Trouble};
 use super::{ServerSlot, shards};
-use crate::clock;
 use crate::command::registry;
-use crate::metrics::Histogram;
 use crate::os::process;
 use crate::server::Server;
 use crate::tls::expiry::Expiry;
@@ -50,13 +50,13 @@ fn process_object() -> Value {
 
 fn server_object(server: &Server) -> Map<String, Value> {
     let config = server.config.current();
-    let uptime = clock::monotonic().saturating_sub(server.started);
+    let uptime = clock::monotonic().saturating_sub(server.instance.started);
     let object = json!({
-        "run_id": server.run_id,
+        "run_id": server.instance.run_id,
         "uptime_seconds": uptime.as_secs(),
         "directory": config.dir.display().to_string(),
         "durability": server.durability_text(),
-        "addresses": server.addresses(),
+        "addresses": server.instance.addresses(),
         "tls": certificates(server),
         "backup": config.backup_to.reveal().map(|_| backup(server)),
         "store": store(server),
@@ -95,9 +95,9 @@ fn certificates(server: &Server) -> Value {
 }
 
 fn store(server: &Server) -> Value {
-    let (stats, space) = (server.store.stats(), server.store.space().ok());
+    let (stats, space) = (server.data.store.stats(), server.data.store.space().ok());
     json!({
-        "keys": server.databases.key_count(),
+        "keys": server.data.databases.key_count(),
         "live_bytes": stats.live_bytes,
         "stale_bytes": stats.stale_bytes,
         "log_bytes": stats.log_bytes,
@@ -109,12 +109,12 @@ fn store(server: &Server) -> Value {
         "user_bytes_written": stats.user_bytes_written,
         "bytes_written": stats.bytes_written,
         "compaction_debt": stats.compaction_debt,
-        "last_save": server.last_save.load(Ordering::Relaxed),
+        "last_save": server.checkpoints.last_save.load(Ordering::Relaxed),
     })
 }
 
 fn log(server: &Server) -> Value {
-    let metrics = &server.log_metrics;
+    let metrics = &server.log.metrics;
     json!({
         "syncs": metrics.sync_micros.count(),
         "failed_syncs": metrics.failed_syncs.load(Ordering::Relaxed),
@@ -137,10 +137,10 @@ fn clients(server: &Server) -> Value {
         "most": server.config.hot().max_clients(),
         "accepted": server.clients.accepted.load(Ordering::Relaxed),
         "refused": server.clients.refused.load(Ordering::Relaxed),
-        "evicted": server.memory.evicted.load(Ordering::Relaxed),
+        "evicted": server.clients.eviction.evicted.load(Ordering::Relaxed),
         "over_output_limit": server.clients.over_output_limit.load(Ordering::Relaxed),
         "over_query_limit": server.clients.over_query_limit.load(Ordering::Relaxed),
-        "buffer_bytes": server.memory.total(),
+        "buffer_bytes": server.data.memory.total(),
         "received_bytes": traffic.received,
         "sent_bytes": traffic.sent,
     })

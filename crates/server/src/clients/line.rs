@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::spec::CommandList;
+use aryavarth_node::clock;
+
 use super::{Client, Origin};
-use crate::clock;
-use crate::spec::CommandList;
 
 impl Client {
     /// The fields of Redis 7.2 in its order, without the end of the line. Fields without a meaning here
@@ -65,10 +66,10 @@ fn flags(client: &Client) -> String {
         ('t', client.redirection.load(Ordering::Relaxed) >= 0),
         ('R', is(&client.has_broken_redirection)),
         ('B', is(&client.tracks_prefixes)),
-        ('A', is(&client.killed)),
+        ('A', is(&client.flags.killed)),
         ('U', matches!(client.origin, Origin::File(_))),
         ('e', is(&client.no_evict)),
-        ('T', is(&client.no_touch)),
+        ('T', is(&client.flags.no_touch)),
     ];
     let set: String = letters.iter().filter(|(_, set)| *set).map(|(letter, _)| letter).collect();
     if set.is_empty() { "N".to_owned() } else { set }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use aryavarth_resp::{OwnedRequest, Protocol, Reply};
+
 use super::{ClientId, Kind, Receiver};
-use crate::resp::{OwnedRequest, Protocol, Reply};
 
 /// Memory of a delivery in addition to its bytes.
 const OVERHEAD: usize = 64;

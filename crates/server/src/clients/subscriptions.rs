@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::value::glob;
+use aryavarth_values::glob;
 
 /// Memory of a subscription in addition to its name: its entries here and in the registry.
 const OVERHEAD: usize = 512;

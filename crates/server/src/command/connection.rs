@@ -11,20 +11,20 @@ pub(crate) mod client;
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::{LogContext, LogEvent, Reason};
+use aryavarth_data::ReadFrom;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_topology::Database;
+use aryavarth_values::integer;
 
-use super::definition::Command;
-use super::server::databases;
-use crate::acl::{LogContext, LogEvent, Reason};
-use crate::clock;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Protocol, Reply};
-use crate::run::transaction;
+use crate::command::{Command, Registered};
+use crate::run::{ServerContext, transaction};
 use crate::server::Server;
-use crate::session::{LoginState, ReadFrom, ReplyMode};
-use crate::spec::{CommandId, arg};
-use crate::value::integer;
+use crate::session::{LoginState, ReplyMode};
 use crate::version::REDIS_VERSION;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -92,7 +92,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// `PING [message]`
-fn ping(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn ping(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let client = &cx.session.client;
     if args.len() < 3 && cx.session.protocol == Protocol::Two && client.is_subscriber() {
         // An array as messages are, so that clients can read it among them.
@@ -110,13 +110,13 @@ fn ping(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `ECHO message`
-fn echo(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn echo(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.bulk(&args[1]);
     Ok(())
 }
 
 /// `AUTH [username] password`
-fn auth(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn auth(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (name, password): (&[u8], &[u8]) = match args.len() {
         2 => {
             let default = cx.server().acl.default_login();
@@ -138,7 +138,7 @@ fn auth(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// Logs in, or records the failed attempt. `asked_by` is the name of the command as it was sent.
 fn log_in(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     asked_by: &[u8],
     name: &[u8],
     password: &[u8],
@@ -174,8 +174,8 @@ fn log_in(
 }
 
 /// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
-pub(crate) fn is_wrong_login(server: &Server, spec: &Command, args: Args<'_>) -> bool {
-    if spec.id == CommandId::AUTH
+pub(crate) fn is_wrong_login(server: &Server, spec: &Registered, args: Args<'_>) -> bool {
+    if spec.special == Special::Auth
         && args.len() == 2
         && server.acl.default_login().last_seen().needs_no_password()
     {
@@ -186,11 +186,11 @@ pub(crate) fn is_wrong_login(server: &Server, spec: &Command, args: Args<'_>) ->
 }
 
 /// The user and the password, if the request is a login.
-pub(crate) fn credentials<'a>(spec: &Command, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    match (spec.id, args.len()) {
-        (CommandId::HELLO, _) => parse_greeting(args).ok()?.login,
-        (CommandId::AUTH, 2) => Some((b"default", args.get(1)?)),
-        (CommandId::AUTH, _) => args.get(1).zip(args.get(2)),
+pub(crate) fn credentials<'a>(spec: &Registered, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match (spec.special, args.len()) {
+        (Special::Hello, _) => parse_greeting(args).ok()?.login,
+        (Special::Auth, 2) => Some((b"default", args.get(1)?)),
+        (Special::Auth, _) => args.get(1).zip(args.get(2)),
         _ => None,
     }
 }
@@ -240,7 +240,7 @@ fn parse_greeting(args: Args<'_>) -> Result<Greeting<'_>, CommandError> {
 }
 
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
-fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let greeting = parse_greeting(args)?;
     if let Some((name, password)) = greeting.login {
         log_in(cx, &args[0], name, password)?;
@@ -264,7 +264,11 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     reply.field("version").bulk(REDIS_VERSION.as_bytes());
     reply.field("proto").integer(cx.session.protocol.number());
     reply.field("id").integer(cx.session.client.id.0 as i64);
-    reply.field("mode").bulk(if cx.server().is_sharded() { b"cluster" } else { b"standalone" });
+    reply.field("mode").bulk(if cx.server().data.is_sharded() {
+        b"cluster"
+    } else {
+        b"standalone"
+    });
     reply.bulk(b"role");
     let followed = cx.server().replicated.as_ref().and_then(|it| it.followed(cx.session));
     let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
@@ -274,7 +278,7 @@ fn hello(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `RESET`
-fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     transaction::abandon(cx);
     cx.server().notifier.leave(cx.session);
     let login = cx.server().acl.default_login();
@@ -297,22 +301,22 @@ fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
     session.staging = None;
     session.client.set_names(|names| names.name.clear());
     session.client.no_evict.store(false, Ordering::Relaxed);
-    session.client.no_touch.store(false, Ordering::Relaxed);
+    session.client.flags.no_touch.store(false, Ordering::Relaxed);
     reply.set_protocol(Protocol::Two);
     reply.simple("RESET");
     Ok(())
 }
 
 /// `QUIT`
-fn quit(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.session.closing = true;
     reply.ok();
     Ok(())
 }
 
 /// `SELECT index`
-fn select(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let database = databases::parse(cx.server(), &args[1])?;
+fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let database = aryavarth_commands::database::parse(&cx.data(), &args[1])?;
     cx.session.select(cx.session.database.select(database));
     reply.ok();
     Ok(())

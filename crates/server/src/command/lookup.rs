@@ -1,18 +1,19 @@
 //! The command of a request, and the errors for unknown ones.
 
-use super::definition::Command;
+use aryavarth_acl::spec::absent;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, clipped};
+use aryavarth_resp::Args;
+
 use super::{cluster, registry};
-use crate::error::{CommandError, clipped};
-use crate::resp::Args;
-use crate::session::Sender;
-use crate::spec::absent;
+use crate::command::Registered;
 
 /// The command of a request, or its subcommand.
 pub(crate) fn resolve(
     name: &[u8],
     args: Args<'_>,
     sender: Sender,
-) -> Result<&'static Command, CommandError> {
+) -> Result<&'static Registered, CommandError> {
     // Files and sources may use the old name of a renamed command, or the new one.
     let original = || registry::find_original(name).filter(|_| sender.is_trusted());
     let Some(spec) = registry::find(name).or_else(original) else {
@@ -33,7 +34,7 @@ pub(crate) fn resolve(
 }
 
 /// The error for an unknown subcommand: that of Redis, or the reason if only Redis has it.
-fn unknown_subcommand(spec: &Command, name: &[u8]) -> CommandError {
+fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
     let shown = clipped(name);
     let reason = if spec.name == "cluster" { cluster::refusal(name) } else { None };

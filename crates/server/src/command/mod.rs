@@ -1,49 +1,31 @@
-//! The commands, in a folder for each group of Redis' documentation.
+//! The commands that need a session or the server, and the registry of all commands. Those of the data types
+//! are in the crate `commands`.
 //!
-//! ```text
-//!  string/ list/ hash/ set/ sorted_set/ stream/ geo/ bitmap hyperloglog   types
-//!  generic/                                                               any key, all keys
-//!  transactions scripting pubsub connection cluster/ server/              everything else
-//!
-//!  definition   the properties of a command        registry, lookup   all commands, by name
-//! ```
-//!
-//! To add a command, add an entry to the `COMMANDS` of its file and a function below. The function gets
-//! a `Context`, the arguments and the reply. It writes the reply or
-//! returns an error.
+//! To add a command, add an entry to the `COMMANDS` of its file, and a function below. The function gets
+//! a `ServerContext`, the arguments and the reply. It writes the reply or returns an error.
 
-mod bitmap;
+#[cfg(test)]
+mod acl_tests;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 pub(crate) mod client_for_tests;
 pub(crate) mod cluster;
 pub(crate) mod connection;
-mod counts;
-mod definition;
-mod element_scan;
-mod generic;
-mod geo;
-mod hash;
-mod help;
-mod hyperloglog;
-mod keywords;
-mod list;
+#[cfg(test)]
+mod key_spec_tests;
 pub(crate) mod lookup;
+#[cfg(test)]
+mod opening_tests;
 pub(crate) mod pubsub;
-mod random_elements;
 pub mod registry;
 mod renamed;
 mod scripting;
 pub(crate) mod server;
-mod set;
-mod sorted_set;
-mod stream;
-mod string;
 mod transactions;
-#[cfg(test)]
-#[cfg(feature = "simulation")]
-mod work_tests;
+pub(crate) mod wait;
 
 pub use renamed::rename as rename_commands;
 
-pub use definition::Command;
+pub use registry::Registered;
+
+type Command = aryavarth_commands::definition::Definition<crate::run::ServerHandler>;

@@ -10,17 +10,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::definition::Command;
-use super::help;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Channels, arg};
+use aryavarth_commands::help;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Command as Request, Protocol, Reply};
+use aryavarth_values::glob::Pattern;
+
 use crate::clients::{Kind, Publication};
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, NO_MEMORY};
-use crate::replica::sentinels;
-use crate::resp::{Args, Command as Request, Protocol, Reply};
-use crate::session::{Sender, Session};
-use crate::spec::flags::Flags;
-use crate::spec::{Channels, arg};
-use crate::value::glob::Pattern;
+use crate::command::{Command, Registered};
+use crate::psync::replica::sentinels;
+use crate::run::ServerContext;
+use crate::session::Session;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe)
@@ -165,7 +168,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
         )
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
-    Command::new("pubsub|help", |cx, _, reply| help::show(cx, HELP, reply)).arity(2).flags("loading stale").docs(
+    Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, HELP, reply)).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "6.2.0",
         "O(1)",
@@ -175,7 +178,7 @@ const SUBCOMMANDS: &[Command] = &[
 /// Why a connection that receives messages may not run a command. With RESP2, a client could not
 /// distinguish its reply from a message.
 #[cold]
-pub(crate) fn refusal(session: &Session, spec: &Command) -> Option<CommandError> {
+pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
     let is_monitor = session.receiver.as_ref().is_some_and(|receiver| receiver.is_monitor);
     let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
     if is_monitor && (is_of_keys || ["publish", "spublish"].contains(&spec.name)) {
@@ -194,7 +197,11 @@ pub(crate) fn refusal(session: &Session, spec: &Command) -> Option<CommandError>
 }
 
 /// `SUBSCRIBE channel [channel …]`
-fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn subscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if args[1] == *sentinels::HELLO_CHANNEL {
         sentinels::note_connected(cx.server());
     }
@@ -202,12 +209,20 @@ fn subscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// `PSUBSCRIBE pattern [pattern …]`
-fn psubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn psubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     begin(cx, args, Kind::Pattern, reply)
 }
 
 /// `SSUBSCRIBE shardchannel [shardchannel …]`
-fn ssubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn ssubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
@@ -215,26 +230,38 @@ fn ssubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 /// `UNSUBSCRIBE [channel …]`
-fn unsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     end(cx, args, Kind::Channel, reply);
     Ok(())
 }
 
 /// `PUNSUBSCRIBE [pattern …]`
-fn punsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn punsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     end(cx, args, Kind::Pattern, reply);
     Ok(())
 }
 
 /// `SUNSUBSCRIBE [shardchannel …]`
-fn sunsubscribe(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn sunsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     end(cx, args, Kind::Shard, reply);
     Ok(())
 }
 
 /// Begins subscriptions, and confirms each.
 fn begin(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     kind: Kind,
     reply: &mut Reply<'_>,
@@ -258,7 +285,7 @@ fn begin(
 }
 
 /// Ends the named subscriptions, or all of this kind, and confirms each.
-fn end(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
     let registry = &cx.server().notifier.registry;
     let Session { client, receiver, .. } = &mut *cx.session;
     let subscriptions = &mut receiver.get_or_insert_default().subscriptions;
@@ -288,26 +315,35 @@ pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, co
 }
 
 /// `PUBLISH channel message`
-fn publish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     let mut message = server.notifier.registry.address(Kind::Channel, &args[1], &args[2]);
     // Another node sends its messages to each node itself.
-    if server.is_sharded() && cx.session.sender != Sender::Node || server.feed.is_on() {
+    if server.data.is_sharded() && cx.session.sender != Sender::Node || server.primary.feed.is_on()
+    {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     send(cx, message, reply)
 }
 
 /// `SPUBLISH shardchannel message`
-fn spublish(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn spublish(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let mut message = cx.server().notifier.registry.address(Kind::Shard, &args[1], &args[2]);
-    if cx.server().feed.is_on() {
+    if cx.server().primary.feed.is_on() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     send(cx, message, reply)
 }
 
-fn send(cx: &mut Context<'_, '_>, message: Publication, reply: &mut Reply<'_>) -> CommandResult {
+fn send(
+    cx: &mut ServerContext<'_, '_>,
+    message: Publication,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let receivers = message.receivers;
     if receivers > 0 || message.relayed.is_some() {
         let bytes = size_of::<Publication>() + message.size();
@@ -321,20 +357,29 @@ fn send(cx: &mut Context<'_, '_>, message: Publication, reply: &mut Reply<'_>) -
 }
 
 /// `PUBSUB CHANNELS [pattern]`
-fn channels(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn channels(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     list(cx, args, Kind::Channel, reply)
 }
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
 fn shard_channels(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     list(cx, args, Kind::Shard, reply)
 }
 
-fn list(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) -> CommandResult {
+fn list(
+    cx: &ServerContext<'_, '_>,
+    args: Args<'_>,
+    kind: Kind,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if args.len() > 3 {
         return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
     }
@@ -345,14 +390,18 @@ fn list(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>)
 }
 
 /// `PUBSUB NUMPAT`
-fn count_patterns(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn count_patterns(
+    cx: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     reply.count(cx.server().notifier.registry.len(Kind::Pattern));
     Ok(())
 }
 
 /// `PUBSUB NUMSUB [channel …]`
 fn count_subscribers(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -362,7 +411,7 @@ fn count_subscribers(
 
 /// `PUBSUB SHARDNUMSUB [shardchannel …]`
 fn count_shard_subscribers(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -370,7 +419,7 @@ fn count_shard_subscribers(
     Ok(())
 }
 
-fn count(cx: &Context<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+fn count(cx: &ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
     let registry = &cx.server().notifier.registry;
     reply.array(2 * (args.len() - 2));
     for name in args.iter().skip(2) {

@@ -12,85 +12,29 @@
 //! Every request looks its command up here: no allocation and no lock. Only what follows the
 //! sixteenth byte of a name is compared byte by byte.
 
+use std::ops::Deref;
 use std::sync::LazyLock;
 
-use super::connection::client;
-use super::definition::Command;
-use super::generic::{dump, expiry, keyspace, object, random_key, rename, scan, sort, wait};
-use super::list::{items, lpos, moves};
-use super::scripting::functions;
+use aryavarth_acl::spec::flags::{Categories, Flags, same};
+use aryavarth_acl::spec::{CommandId, CommandList, Spec};
+use aryavarth_commands::FAMILIES as DATA_FAMILIES;
+use aryavarth_commands::definition::{Definition, Family, family};
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Arguments, Reply};
+
+use super::connection::{self, client};
+use super::scripting::{self, functions};
 use super::server::{
     acl, changes, config, databases, debug, dump_data, flush, followers, info, introspection,
     latency, lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
 };
-use super::string::{compare, counters, lcs, substrings, whole};
-use super::{
-    bitmap, cluster, connection, geo, hash, hyperloglog, pubsub, renamed, scripting, set,
-    sorted_set, stream, transactions,
-};
-use crate::resp::Arguments;
-use crate::run::Resolver;
-use crate::spec::flags::{Categories, Flags, same};
-use crate::spec::{CommandId, CommandList, Spec};
+use super::{cluster, pubsub, renamed, transactions};
+use crate::command::wait;
+use crate::run::{Entry, Handler, Resolver, ServerHandler};
 
-/// Commands of one file.
-struct Family {
-    /// The group of Redis' documentation.
-    group: &'static str,
-    /// The categories of commands that name none, containers excepted.
-    categories: Categories,
-    commands: &'static [Command],
-}
-
-const fn family(group: &'static str, categories: &str, commands: &'static [Command]) -> Family {
-    Family { group, categories: Categories::parse(categories), commands }
-}
-
-/// Lists of commands, such as those of `COMMAND` and `ACL CAT`, are in this order.
-const FAMILIES: &[Family] = &[
-    family("string", "string", whole::COMMANDS),
-    family("string", "string", substrings::COMMANDS),
-    family("string", "string", counters::COMMANDS),
-    family("string", "string", lcs::COMMANDS),
-    family("string", "string", compare::COMMANDS),
-    family("bitmap", "bitmap", bitmap::COMMANDS),
-    family("list", "list", items::COMMANDS),
-    family("list", "list", lpos::COMMANDS),
-    family("list", "list", moves::COMMANDS),
-    family("stream", "stream", stream::entries::COMMANDS),
-    family("stream", "stream", stream::deletion::COMMANDS),
-    family("stream", "stream", stream::read::COMMANDS),
-    family("stream", "stream", stream::groups::COMMANDS),
-    family("stream", "stream", stream::pending::COMMANDS),
-    family("stream", "stream", stream::claims::COMMANDS),
-    family("stream", "stream", stream::info::COMMANDS),
-    family("hash", "hash", hash::read::COMMANDS),
-    family("hash", "hash", hash::write::COMMANDS),
-    family("hash", "hash", hash::expiry::COMMANDS),
-    family("hash", "hash", hash::lifetime::COMMANDS),
-    family("hash", "hash", hash::import::COMMANDS),
-    family("set", "set", set::members::COMMANDS),
-    family("set", "set", set::random::COMMANDS),
-    family("set", "set", set::algebra::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::members::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::ranges::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::bounds::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::algebra::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::pops::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::moves::COMMANDS),
-    family("sorted-set", "sortedset", sorted_set::browse::COMMANDS),
-    family("geo", "geo", geo::points::COMMANDS),
-    family("geo", "geo", geo::radius::COMMANDS),
-    family("geo", "geo", geo::search::COMMANDS),
-    family("hyperloglog", "hyperloglog", hyperloglog::COMMANDS),
-    family("generic", "keyspace", keyspace::COMMANDS),
-    family("generic", "keyspace", expiry::COMMANDS),
-    family("generic", "keyspace", rename::COMMANDS),
-    family("generic", "keyspace", scan::COMMANDS),
-    family("generic", "keyspace", random_key::COMMANDS),
-    family("generic", "keyspace", object::COMMANDS),
-    family("generic", "keyspace", dump::COMMANDS),
-    family("generic", "set sortedset list dangerous", sort::COMMANDS),
+/// The commands that need more than keys. In lists of commands, they follow those of the data types.
+const FAMILIES: &[Family<ServerHandler>] = &[
     family("generic", "connection", wait::COMMANDS),
     family("transactions", "transaction", transactions::COMMANDS),
     family("scripting", "scripting", scripting::COMMANDS),
@@ -121,72 +65,99 @@ const FAMILIES: &[Family] = &[
     family("cluster", "", cluster::COMMANDS),
 ];
 
-/// How many commands there are: with their subcommands, and without.
-const COUNTS: (usize, usize) = {
-    let (mut all, mut commands, mut number) = (0, 0, 0);
-    while number < FAMILIES.len() {
-        let declared = FAMILIES[number].commands;
-        let mut row = 0;
-        while row < declared.len() {
-            all += 1 + declared[row].declared_subcommands.len();
-            row += 1;
-        }
-        commands += declared.len();
-        number += 1;
-    }
-    (all, commands)
-};
-
 /// How many commands and subcommands there are.
-pub const COUNT: usize = COUNTS.0;
+pub const COUNT: usize = count(DATA_FAMILIES).0 + count(FAMILIES).0;
 
 /// How many commands there are, without their subcommands.
-pub const COMMAND_COUNT: usize = COUNTS.1;
+pub const COMMAND_COUNT: usize = count(DATA_FAMILIES).1 + count(FAMILIES).1;
+
+/// A command or subcommand with its number and all its categories.
+#[derive(Clone, Copy, Debug)]
+pub struct Registered {
+    pub spec: Spec,
+    handler: Handler,
+    subcommand_count: usize,
+}
 
 #[expect(clippy::large_const_arrays, reason = "read by constants, which cannot read a static item")]
-const ROWS: [Command; COUNT] = gather();
-
-/// Each command, followed by its subcommands. The place of a command is its number.
-static ALL: [Command; COUNT] = ROWS;
-
-const fn gather() -> [Command; COUNT] {
-    let mut all = [FAMILIES[0].commands[0]; COUNT];
-    let (mut number, mut count) = (0, 0);
-    while number < FAMILIES.len() {
-        let family = &FAMILIES[number];
-        let mut row = 0;
-        while row < family.commands.len() {
-            let command = family.commands[row];
-            all[count] = complete(command, family, count);
-            count += 1;
-            let mut sub = 0;
-            while sub < command.declared_subcommands.len() {
-                all[count] = complete(command.declared_subcommands[sub], family, count);
-                count += 1;
-                sub += 1;
-            }
-            row += 1;
-        }
+const ROWS: [Registered; COUNT] = {
+    let (spec, handler) = (Spec::new(""), Handler::Data(without_subcommand));
+    let mut all = [Registered { spec, handler, subcommand_count: 0 }; COUNT];
+    let of_data = gather(&mut all, 0, DATA_FAMILIES);
+    let of_server = gather(&mut all, count(DATA_FAMILIES).0, FAMILIES);
+    let mut number = 0;
+    while number < COUNT {
+        all[number].handler = match (of_data[number], of_server[number]) {
+            (Some(run), _) => Handler::Data(run),
+            (_, Some(run)) => Handler::Server(run),
+            (None, None) => handler,
+        };
         number += 1;
     }
     all
+};
+
+/// Each command, followed by its subcommands. The place of a command is its number.
+static ALL: [Registered; COUNT] = ROWS;
+
+fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+    Err(CommandError::WrongArguments(cx.spec.full_name))
 }
 
-/// A command with its number, and with what follows from its family and its flags.
-const fn complete(mut command: Command, family: &Family, number: usize) -> Command {
+/// The number of commands: with their subcommands, and without.
+const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
+    let (mut all, mut commands) = (0, 0);
+    while let [family, later_families @ ..] = families {
+        let mut declared = family.commands;
+        while let [command, later @ ..] = declared {
+            all += 1 + command.declared_subcommands.len();
+            (commands, declared) = (commands + 1, later);
+        }
+        families = later_families;
+    }
+    (all, commands)
+}
+
+/// Fills the rows from `number` on. Returns the functions of these rows.
+const fn gather<H: Copy>(
+    all: &mut [Registered; COUNT],
+    mut number: usize,
+    mut families: &[Family<H>],
+) -> [Option<H>; COUNT] {
+    let mut functions = [None; COUNT];
+    while let [family, later_families @ ..] = families {
+        let mut declared = family.commands;
+        while let [command, later @ ..] = declared {
+            let mut subcommands = command.declared_subcommands;
+            all[number].subcommand_count = subcommands.len();
+            (all[number].spec, functions[number]) =
+                (complete(command, family, number), command.run);
+            while let [sub, rest @ ..] = subcommands {
+                (number, subcommands) = (number + 1, rest);
+                (all[number].spec, functions[number]) = (complete(sub, family, number), sub.run);
+            }
+            (number, declared) = (number + 1, later);
+        }
+        families = later_families;
+    }
+    functions
+}
+
+/// The specification with its number, and with what follows from its family and its flags.
+const fn complete<H: Copy>(command: &Definition<H>, family: &Family<H>, number: usize) -> Spec {
     assert!(number < CommandId::LIMIT, "there are too many commands");
     let own = match command.own_categories {
         Some(own) => own,
         None if command.has_subcommands() => Categories::NONE,
         None => family.categories,
     };
-    let spec = &mut command.spec;
+    let mut spec = command.spec;
     assert!(spec.arity != 0, "a command has no arity");
     assert!(!spec.docs.summary.is_empty(), "a command has no documentation");
     spec.id = CommandId(number as u16);
     spec.docs.group = family.group;
     spec.categories = implied(spec.flags, own).with(own);
-    command
+    spec
 }
 
 /// The categories that follow from flags, for a command with the categories `own`.
@@ -207,45 +178,6 @@ const fn if_any(flags: Flags, flag: Flags, then: Categories) -> Categories {
     if flags.contains(flag) { then } else { Categories::NONE }
 }
 
-/// The number of a command; a name that the registry does not have does not compile.
-const fn id_of(full_name: &str) -> CommandId {
-    let rows = &ROWS;
-    let mut number = 0;
-    while number < rows.len() {
-        if same(full_name.as_bytes(), 0, full_name.len(), rows[number].spec.full_name.as_bytes()) {
-            return rows[number].spec.id;
-        }
-        number += 1;
-    }
-    panic!("there is no such command")
-}
-
-/// Commands that other parts of the server treat in a way of their own.
-impl CommandId {
-    /// `AUTH`
-    pub const AUTH: CommandId = id_of("auth");
-    /// `CLIENT PAUSE`
-    pub const CLIENT_PAUSE: CommandId = id_of("client|pause");
-    /// `CLIENT UNPAUSE`
-    pub const CLIENT_UNPAUSE: CommandId = id_of("client|unpause");
-    /// `EXEC`
-    pub const EXEC: CommandId = id_of("exec");
-    /// `HELLO`
-    pub const HELLO: CommandId = id_of("hello");
-    /// `HIMPORT SET`
-    pub const HIMPORT_SET: CommandId = id_of("himport|set");
-    /// `MULTI`
-    pub const MULTI: CommandId = id_of("multi");
-    /// `READONLY`
-    pub const READONLY: CommandId = id_of("readonly");
-    /// `READWRITE`
-    pub const READWRITE: CommandId = id_of("readwrite");
-    /// `SELECT`
-    pub const SELECT: CommandId = id_of("select");
-    /// `WATCH`
-    pub const WATCH: CommandId = id_of("watch");
-}
-
 /// The specifications of all commands.
 pub fn specs() -> CommandList {
     static SPECS: LazyLock<Vec<&'static Spec>> =
@@ -254,32 +186,50 @@ pub fn specs() -> CommandList {
 }
 
 /// All commands, each followed by its subcommands.
-pub fn all() -> std::slice::Iter<'static, Command> {
+pub fn all() -> std::slice::Iter<'static, Registered> {
     ALL.iter()
 }
 
 /// All commands, without the subcommands.
-pub fn commands() -> impl Iterator<Item = &'static Command> {
+pub fn commands() -> impl Iterator<Item = &'static Registered> {
     all().filter(|command| !command.is_subcommand())
 }
 
-impl Command {
-    /// The subcommands.
-    pub fn subcommands(&self) -> &'static [Command] {
+impl Deref for Registered {
+    type Target = Spec;
+
+    #[inline]
+    fn deref(&self) -> &Spec {
+        &self.spec
+    }
+}
+
+impl Registered {
+    #[inline]
+    pub fn has_subcommands(&self) -> bool {
+        self.subcommand_count > 0
+    }
+
+    /// The specification, and the function that runs the command.
+    pub(crate) fn entry(&'static self) -> Entry {
+        (&self.spec, self.handler)
+    }
+
+    pub fn subcommands(&self) -> &'static [Registered] {
         let first = self.id.index() + 1;
-        &ALL[first..first + self.declared_subcommands.len()]
+        &ALL[first..first + self.subcommand_count]
     }
 }
 
 /// The command of that name, in any case.
 #[inline]
-pub fn find(name: &[u8]) -> Option<&'static Command> {
+pub fn find(name: &[u8]) -> Option<&'static Registered> {
     renamed::meaning(name).unwrap_or_else(|| find_original(name))
 }
 
 /// The command of that name, whatever `rename-command` says.
 #[inline]
-pub(super) fn find_original(name: &[u8]) -> Option<&'static Command> {
+pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
     let head = head_of(name);
     let mut slot = slot_of(head);
     loop {
@@ -298,12 +248,12 @@ pub(super) fn find_original(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// The subcommand of that name, in any case.
-pub fn find_subcommand(command: &Command, name: &[u8]) -> Option<&'static Command> {
+pub fn find_subcommand(command: &Registered, name: &[u8]) -> Option<&'static Registered> {
     command.subcommands().iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The command for a name as access lists and `COMMAND INFO` write it: `get`, `config|get`.
-pub fn find_full(name: &[u8]) -> Option<&'static Command> {
+pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
     match name.iter().position(|byte| *byte == b'|') {
         None => find(name),
         Some(bar) => find_subcommand(find(&name[..bar])?, &name[bar + 1..]),
@@ -312,15 +262,15 @@ pub fn find_full(name: &[u8]) -> Option<&'static Command> {
 
 /// The command of the request `arguments`: the subcommand, if the command has some and one is
 /// named. `None` if either name is unknown.
-pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Command> {
+pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Registered> {
     let command = (arguments.count() > 0).then(|| find(arguments.argument(0))).flatten()?;
     with_subcommand(command, arguments)
 }
 
 fn with_subcommand<A: Arguments + ?Sized>(
-    command: &'static Command,
+    command: &'static Registered,
     arguments: &A,
-) -> Option<&'static Command> {
+) -> Option<&'static Registered> {
     if !command.has_subcommands() || arguments.count() == 1 {
         return Some(command);
     }
@@ -330,11 +280,11 @@ fn with_subcommand<A: Arguments + ?Sized>(
 /// As [`resolve`], for `EXEC`. A file or a source may have queued a renamed command by its old name.
 pub(super) const QUEUED_RESOLVER: Resolver = |args| {
     let name = args.get(0)?;
-    with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Command::entry)
+    with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Registered::entry)
 };
 
 /// As [`resolve`], for scripts.
-pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Command::entry);
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Registered::entry);
 
 /// Bytes of a name that are compared at once.
 const HEAD: usize = 16;
@@ -406,9 +356,10 @@ const fn lowercase(word: u128) -> u128 {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_acl::spec::absent::absent;
+    use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
+
     use super::*;
-    use crate::spec::absent::absent;
-    use crate::spec::arg::{Argument, ArgumentKind};
 
     #[test]
     fn every_command_is_found_in_any_case() {
@@ -448,7 +399,7 @@ mod tests {
     fn no_command_is_absent() {
         assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
         // A rule that denies it would have no effect.
-        assert!(all().all(|it| !crate::spec::absent::is_named_by(it.full_name.as_bytes())));
+        assert!(all().all(|it| !aryavarth_acl::spec::absent::is_named_by(it.full_name.as_bytes())));
     }
 
     #[test]
@@ -472,7 +423,9 @@ mod tests {
         assert!(all().enumerate().all(|(place, command)| command.id.index() == place));
         assert_eq!(all().len(), COUNT);
         assert_eq!(commands().count(), COMMAND_COUNT);
-        assert_eq!(find(b"exec").unwrap().id, CommandId::EXEC);
+        for (name, special) in aryavarth_acl::spec::Special::NAMES {
+            assert_eq!(find_full(name.as_bytes()).unwrap().special, *special);
+        }
     }
 
     #[test]

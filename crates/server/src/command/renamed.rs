@@ -2,11 +2,11 @@
 
 use std::sync::OnceLock;
 
-use super::definition::Command;
 use super::registry::find;
+use crate::command::Registered;
 
 /// The new names, and the old ones without a command. They hold for the whole process.
-static RENAMED: OnceLock<Vec<(String, Option<&'static Command>)>> = OnceLock::new();
+static RENAMED: OnceLock<Vec<(String, Option<&'static Registered>)>> = OnceLock::new();
 
 /// Renames commands. An empty name removes a command. Commands that only Redis has are ignored.
 ///
@@ -16,8 +16,8 @@ pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
     if pairs.is_empty() {
         return Ok(());
     }
-    let mut renamed: Vec<(String, Option<&'static Command>)> = Vec::new();
-    let now = |renamed: &[(String, Option<&'static Command>)], name: &str| {
+    let mut renamed: Vec<(String, Option<&'static Registered>)> = Vec::new();
+    let now = |renamed: &[(String, Option<&'static Registered>)], name: &str| {
         let known = renamed.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(name));
         known.map_or_else(|| find(name.as_bytes()), |(_, command)| *command)
     };
@@ -39,7 +39,7 @@ pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
 
 /// What a name means after the changes. `None` if they do not concern it.
 #[inline]
-pub(super) fn meaning(name: &[u8]) -> Option<Option<&'static Command>> {
+pub(super) fn meaning(name: &[u8]) -> Option<Option<&'static Registered>> {
     let renamed = RENAMED.get()?;
     let known = renamed.iter().rfind(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
     known.map(|(_, command)| *command)

@@ -2,19 +2,20 @@
 
 pub(super) mod functions;
 
-use super::definition::Command;
-use super::help;
-use super::keywords::is_flush_mode;
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_resp::{Args, Reply};
+
 use super::registry::RESOLVER;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
+use crate::command::Command;
+use crate::run::ServerContext;
 use crate::run::script::{Program, run};
 use crate::scripting::COMPILED_ON_WORKER;
 use crate::scripting::cache::Reason;
 use crate::scripting::running::Kind;
 use crate::server::Server;
-use crate::spec::arg;
 
 /// Flags of all commands that run a script.
 pub(crate) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys";
@@ -111,7 +112,7 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Kill the script currently in execution.", "2.6.0", "O(1)"),
-    Command::new("script|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("script|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
@@ -135,7 +136,7 @@ pub(crate) fn check_count(keys: i64, args: Args<'_>) -> Result<usize, CommandErr
 }
 
 /// `EVAL script numkeys [key …] [arg …]`, `EVAL_RO …`
-fn eval(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn eval(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let keys = count_keys(args)?;
     let server = cx.server();
     let script = server.scripting.add(&server.config, &args[1], Reason::Evaluated)?;
@@ -143,14 +144,18 @@ fn eval(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `EVALSHA sha1 numkeys [key …] [arg …]`, `EVALSHA_RO …`
-fn eval_sha(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn eval_sha(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let keys = count_keys(args)?;
     let script = cx.server().scripting.find(&args[1]).ok_or(NO_SCRIPT)?;
     run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
 /// `SCRIPT LOAD script`
-fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let add = |server: &Server, body: &[u8], reply: &mut Reply<'_>| {
         let script = server.scripting.add(&server.config, body, Reason::Loaded)?;
         reply.bulk(script.sha().as_bytes());
@@ -164,7 +169,7 @@ fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `SCRIPT EXISTS sha1 [sha1 …]`
-fn exists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn exists(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.array(args.len() - 2);
     for sha in args.iter().skip(2) {
         reply.integer(i64::from(cx.server().scripting.find(sha).is_some()));
@@ -173,7 +178,7 @@ fn exists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 }
 
 /// `SCRIPT FLUSH [ASYNC|SYNC]`
-fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if !is_flush_mode(args.from(2)) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
@@ -183,7 +188,7 @@ fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `SCRIPT KILL`
-fn kill(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.server().scripting.running.kill(Kind::Script)?;
     reply.ok();
     Ok(())

@@ -1,14 +1,15 @@
 //! `MULTI EXEC DISCARD WATCH UNWATCH`: several commands as one step, and one batch on disk.
 //! [`crate::run::transaction`] runs them.
 
-use super::definition::Command;
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+
 use super::registry::QUEUED_RESOLVER;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
+use crate::command::Command;
+use crate::run::ServerContext;
 use crate::run::transaction::{self, forget_watched};
 use crate::session::Transaction;
-use crate::spec::arg;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)
@@ -56,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// `MULTI`
-fn multi(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn multi(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.session.transaction.is_some() {
         return Err(CommandError::text("ERR MULTI calls can not be nested"));
     }
@@ -66,7 +67,7 @@ fn multi(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `DISCARD`
-fn discard(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn discard(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     };
@@ -78,7 +79,7 @@ fn discard(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `WATCH key [key …]`
-fn watch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn watch(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.session.transaction.is_some() {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
@@ -86,17 +87,44 @@ fn watch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `UNWATCH`
-fn unwatch(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unwatch(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     forget_watched(cx);
     reply.ok();
     Ok(())
 }
 
 /// `EXEC`
-fn exec(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn exec(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
     cx.session.set_transaction(None);
     transaction::run(cx, transaction, QUEUED_RESOLVER, reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use aryavarth_data::handles::batch_limits::MAX_BEFORE_LAST;
+    use aryavarth_resp::OwnedRequest;
+
+    use super::*;
+    use crate::command::client_for_tests::with_client;
+    use crate::command::registry;
+
+    #[test]
+    fn a_refused_write_to_a_watched_key_ends_a_large_transaction() {
+        with_client(|client, refuses| {
+            client.run(&["SET", "a", "1"]);
+            client.run(&["WATCH", "a"]);
+            refuses.store(true, Ordering::SeqCst);
+            let mut transaction = Transaction::default();
+            let request = OwnedRequest::of([&b"SET"[..], b"b", b"1"]);
+            transaction.push(registry::find(b"set").unwrap(), request.args());
+            transaction.memory = MAX_BEFORE_LAST as usize;
+            client.session.set_transaction(Some(transaction));
+            assert_eq!(client.run(&["EXEC"]), "*-1\r\n");
+        });
+    }
 }

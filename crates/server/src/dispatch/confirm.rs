@@ -1,17 +1,18 @@
 //! Checks after the evaluation of a command whether this node still leads the shard of its keys.
 //! Only then may the reply be sent.
 
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::error::LOST;
+use aryavarth_settings::Reads;
+use aryavarth_write_path::QueueId;
+
 use super::evaluate::Wait;
 use super::route::{Route, RoutedRequest, wait};
-use crate::config::Reads;
-use crate::error::LOST;
+use crate::jobs::Job;
 use crate::server::Server;
-use crate::server::jobs::Job;
 use crate::session::Session;
 use crate::session::waiting::{Leading, NeededLeadership};
-use crate::spec::CommandId;
-use crate::spec::flags::Flags;
-use crate::write_path::QueueId;
 
 /// Whether the reply of a command may be sent.
 pub(crate) enum Confirmed {
@@ -28,7 +29,7 @@ impl RoutedRequest<'_, '_> {
             return Confirmed::Yes;
         };
         // A change of the session cannot be repeated.
-        let once = matches!(self.spec.id, CommandId::EXEC | CommandId::WATCH);
+        let once = matches!(self.spec.special, Special::Exec | Special::Watch);
         if !leads(self.server, leading) {
             return if once { Confirmed::No } else { again(self.server, self.session) };
         }
@@ -55,10 +56,10 @@ impl RoutedRequest<'_, '_> {
         match needed {
             NeededLeadership::Of(leading)
                 if !self.spec.needs_lock()
-                    && (self.turn.queue(queue_id).term() != leading.term
+                    && (self.turn.access.queue(queue_id).term() != leading.term
                         || !leads(self.server, leading)) =>
             {
-                self.turn.guard.release();
+                self.turn.access.guard.release();
                 again(self.server, self.session)
             }
             _ => Confirmed::Yes,
@@ -79,7 +80,7 @@ pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
 /// Whether this node still leads a shard: in the same term, with a valid lease, and without a split
 /// since.
 fn leads(server: &Server, leading: Leading) -> bool {
-    server.cluster.as_ref().is_some_and(|cluster| {
+    server.cluster.as_deref().is_some_and(|cluster| {
         let lease = cluster.shards.of(leading.shard).lease();
         lease.is_some_and(|lease| lease.term == leading.term)
             && cluster.shards.slots().splits() == leading.splits

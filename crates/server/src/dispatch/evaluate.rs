@@ -10,29 +10,32 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{
+    CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY,
+};
+use aryavarth_data::eviction::limit::Storing;
+use aryavarth_data::handles::access::Source;
+use aryavarth_data::handles::context::{Mode, Visibility};
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_write_path::{BatchId, QueueId, QueueIds, State};
+
 use super::confirm::{Confirmed, still_leading};
 use super::locked_keys::is_locked_out;
 use super::permit::takes_memory;
 use super::route::{Route, RoutedRequest};
-use crate::clock;
 use crate::command::lookup::resolve;
-use crate::command::{Command, pubsub};
-use crate::data::context::{After, Context, Mode, Visibility};
-use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY};
-use crate::metrics::Outcome;
+use crate::command::{Registered, pubsub};
 use crate::net::{MAX_FETCHES, Output};
-use crate::resp::{Args, OwnedRequest, Reply};
-use crate::run::timing;
+use crate::run::{After, ServerContext, Turn, timing};
 use crate::scripting::running::{Kind as ScriptKind, busy};
 use crate::server::Server;
-use crate::server::data_limit::Storing;
 use crate::session::waiting::{Leading, NeededLeadership};
-use crate::session::{ReplyMode, Sender, Session};
-use crate::spec::CommandId;
-use crate::spec::flags::Flags;
-use crate::stats::Kind;
-use crate::write_path::{BatchId, QueueId, QueueIds, State};
+use crate::session::{ReplyMode, Session};
+use crate::stats::{Kind, Outcome};
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +72,7 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// How to run a request.
 struct Prepared {
-    spec: &'static Command,
+    spec: &'static Registered,
     needed: NeededLeadership,
     queue_id: QueueId,
     visibility: Visibility,
@@ -88,7 +91,7 @@ enum WriteAccess {
 
 /// Whether clients may send a command while a snapshot is loaded. Operators can still manage a cluster.
 #[cold]
-fn runs_while_loading(spec: &Command) -> bool {
+fn runs_while_loading(spec: &Registered) -> bool {
     let is_about_keys = spec.is_about_all_keys || spec.may_write();
     spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
 }
@@ -96,10 +99,15 @@ fn runs_while_loading(spec: &Command) -> bool {
 impl Turn<'_> {
     /// Starts a job that reads the keys of a request if some are not in memory. Returns whether it
     /// did.
-    fn fetches(&mut self, session: &mut Session, spec: &'static Command, args: Args<'_>) -> bool {
-        self.select(session.database);
+    fn fetches(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> bool {
+        self.access.select(session.database);
         let is_cold = |key: usize| {
-            let is_resident = self.reader.is_resident(&args[key]);
+            let is_resident = self.access.reader.is_resident(&args[key]);
             if is_resident {
                 self.cold_reads.found();
             }
@@ -112,7 +120,7 @@ impl Turn<'_> {
         session.fetches += 1;
         self.cold_reads.missed(self.began);
         let keys = OwnedRequest::of(spec.keys(&args).map(|key| &args[key]));
-        let keyspace = self.keyspace.clone();
+        let keyspace = self.access.keyspace.clone();
         let fetch = move |_: &Arc<Server>, _: &mut Reply<'_>| {
             for key in keys.args().iter() {
                 // The command reports errors when it is retried.
@@ -130,14 +138,14 @@ impl Turn<'_> {
         &self,
         needed: NeededLeadership,
         session: &Session,
-        spec: &'static Command,
+        spec: &'static Registered,
         args: Args<'_>,
     ) -> QueueId {
         if let NeededLeadership::Of(Leading { shard, .. }) = needed {
             return QueueId::of(shard);
         }
-        let write_queues = &self.server.write_queues;
-        if spec.id == CommandId::EXEC {
+        let write_queues = &self.server.data.write_queues;
+        if spec.special == Special::Exec {
             return self.queue_of_transaction(session);
         }
         let queue_id = write_queues.queue_by(|| args.get(spec.keys(&args).next()?));
@@ -152,7 +160,7 @@ impl Turn<'_> {
 
     /// The queue of a transaction's keys, or else of the watched keys.
     fn queue_of_transaction(&self, session: &Session) -> QueueId {
-        let write_queues = &self.server.write_queues;
+        let write_queues = &self.server.data.write_queues;
         let watched = || session.watched.iter().next().map(|(_, key, _)| key);
         let queue_id =
             write_queues.queue_by(|| session.queued_keys().first().copied().or_else(watched));
@@ -179,7 +187,7 @@ impl Turn<'_> {
         };
         let prepared = self.prepare(session, output, name, args);
         let flow = prepared.map_or_else(|flow| flow, |it| self.run(session, output, args, it));
-        (self.source, self.records_lock) = (Source::Single, None);
+        (self.access.source, self.access.records_lock) = (Source::Single, None);
         match flow {
             // It will be evaluated again, and counts once.
             Flow::Retry(_) => {
@@ -234,7 +242,7 @@ impl Turn<'_> {
             self.reject(session, output, Some(spec), &NO_REPLICAS);
             return Err(Flow::Next);
         }
-        if spec.flags.contains(Flags::PUBSUB) && self.server.is_congested() {
+        if spec.flags.contains(Flags::PUBSUB) && self.server.notifier.is_congested() {
             return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
         }
         if session.receiver.is_some()
@@ -262,10 +270,10 @@ impl Turn<'_> {
             }
         };
         // Read once: the eviction changes it at any moment.
-        let storing = self.server.data_limit.storing();
+        let storing = self.server.data.limit.storing();
         if storing != Storing::Allowed && takes_memory(session, spec) {
             if storing == Storing::Waiting
-                || !self.server.data_limit.refuses(self.server, self.read_at)
+                || !self.server.data.limit.refuses(&self.server.data, self.read_at)
             {
                 return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
             }
@@ -278,7 +286,7 @@ impl Turn<'_> {
             self.enqueue(session, output, spec, args);
             return Err(Flow::Next);
         }
-        if self.cold_reads.is_active(self.began) && self.fetches(session, spec, args) {
+        if self.is_cold() && self.fetches(session, spec, args) {
             return Err(Flow::Retry(Wait::Job));
         }
         let queue_id = self.queue_of(needed, session, spec, args);
@@ -296,10 +304,10 @@ impl Turn<'_> {
                 }
             }
             let are_interrupted = |state: &mut State| state.waiters().are_interrupted();
-            if self.guard.locked().is_some_and(are_interrupted)
+            if self.access.guard.locked().is_some_and(are_interrupted)
                 && self.follows_waiters(session, spec, args)
             {
-                self.guard.release();
+                self.access.guard.release();
                 return Err(Flow::Retry(Wait::Until(clock::monotonic() + WRITE_RETRY_DELAY)));
             }
             // A pause that began meanwhile lets no further write through.
@@ -324,35 +332,35 @@ impl Turn<'_> {
     ) -> Flow {
         let (start, protocol) = (output.end(), session.protocol);
         let kind = timing::kind_of(session, spec);
-        let has_script = spec.id == CommandId::EXEC
+        let has_script = spec.special == Special::Exec
             && session.transaction.as_ref().is_some_and(|transaction| transaction.has_script());
         if let NeededLeadership::Of(leading) = needed {
-            self.source = Source::Leader(leading.term);
+            self.access.source = Source::Leader(leading.term);
         }
         self.serve_waiters();
         // Both after the lock of the queue: other writes, or `SWAPDB`, may have run while this
         // command waited for it.
-        self.reader.refresh_time();
-        self.select(session.database);
+        self.access.reader.refresh_time();
+        self.access.select(session.database);
         session.client.last_command.store(spec.id.index() + 1, Ordering::Relaxed);
         let mut context =
-            Context::new(self, session, spec.entry(), queue_id, (Mode::Single, visibility));
+            ServerContext::new(self, session, spec.entry(), queue_id, (Mode::Single, visibility));
         let server = context.server();
         let sender = context.session.sender;
-        let most = start.saturating_add(server.longest_reply(sender));
-        let mut reply = server.reply(output.buffer(), protocol, sender).up_to(most);
+        let most = start.saturating_add(server.data.longest_reply(sender));
+        let mut reply = server.data.reply(output.buffer(), protocol, sender).up_to(most);
         let mut result = context.run(args, &mut reply);
         let is_cut = reply.is_cut();
-        server.memory.hand_over(&reply);
-        let (depends, after) = (context.depends, context.after);
+        server.data.memory.hand_over(&reply);
+        let (depends, after) = (context.call.depends, context.after);
         if is_cut && result.is_ok() {
             output.truncate(start);
             result = session.end_with_long_reply();
         }
-        let reads_elements = session.waiting.reads_elements
-            && self.source == Source::Follower
-            && self.records_lock.is_none();
+        session.uses_elements |= std::mem::take(&mut self.access.has_found_collection);
+        let reads_elements = std::mem::take(&mut self.access.needs_records_lock);
         if reads_elements || matches!(after, After::Turn) {
+            session.waiting.reads_elements |= reads_elements;
             output.truncate(start);
             self.published.clear();
             return Flow::Retry(Wait::Until(clock::monotonic()));
@@ -362,7 +370,7 @@ impl Turn<'_> {
             // It cannot be undone. The subscription ends if another node leads now.
             None if spec.subscribes => Confirmed::Yes,
             // The job has the transaction, and confirms the leadership itself.
-            _ if spec.id == CommandId::EXEC && matches!(after, After::Job(_)) => Confirmed::Yes,
+            _ if spec.special == Special::Exec && matches!(after, After::Job(_)) => Confirmed::Yes,
             None => request.confirm(needed),
             Some(_) => request.confirm_uncommitted(needed, queue_id),
         };
@@ -414,8 +422,8 @@ impl Turn<'_> {
             output.note_wait(request);
         }
         self.serve_waiters();
-        if let Some(state) = self.guard.locked().filter(|state| state.has_much_gathered()) {
-            self.reader.interrupted(|| state.propose_gathered());
+        if let Some(state) = self.access.guard.locked().filter(|state| state.has_much_gathered()) {
+            self.access.reader.interrupted(|| state.propose_gathered());
             self.held_back.end();
         }
         match after {
@@ -463,28 +471,29 @@ impl Turn<'_> {
         &mut self,
         queue_id: QueueId,
         session: &Session,
-        spec: &'static Command,
+        spec: &'static Registered,
         args: Args<'_>,
     ) -> Result<WriteAccess, CommandError> {
         let queue_ids = if spec.writes_all_keys() {
-            self.server.write_queues.queue_ids()
+            self.server.data.write_queues.queue_ids()
         } else {
             QueueIds::only(queue_id)
         };
-        let (server, is_congested) = (self.server, self.server.is_congested());
-        let share = || server.memory_for_writes() / server.write_queues.queue_ids().count();
+        let (server, is_congested) = (self.server, self.server.notifier.is_congested());
+        let share =
+            || server.data.memory_for_writes() / server.data.write_queues.queue_ids().count();
         for queue_id in queue_ids {
-            let state = self.queue(queue_id);
+            let state = self.access.queue(queue_id);
             let locks = state.locks();
             if locks.are_held() && is_locked_out(locks, session, spec, args) {
                 let script_since = locks.script_since();
-                self.guard.release();
+                self.access.guard.release();
                 let wait = |since| self.wait_for_script(since, session.sender);
                 return script_since.map_or(Ok(WriteAccess::Locked), wait);
             }
             if state.is_full(share) || is_congested {
                 // Batches can complete only while the queue is not locked.
-                self.guard.release();
+                self.access.guard.release();
                 return Ok(WriteAccess::Full);
             }
             if !spec.flags.contains(Flags::WRITE) {
@@ -518,7 +527,7 @@ impl Turn<'_> {
         &mut self,
         session: &mut Session,
         output: &mut Output,
-        spec: &'static Command,
+        spec: &'static Registered,
         args: Args<'_>,
     ) {
         let limit = self.server.config.hot().max_queued_commands();

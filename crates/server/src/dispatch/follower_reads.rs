@@ -1,13 +1,13 @@
 //! Reads from the replica on this node if another node leads the shard, after `READONLY`.
 
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::ReadFrom;
+use aryavarth_node::Authority;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::Wait;
 use super::route::{POLL_INTERVAL, Route, RoutedRequest, wait};
-use crate::cluster::Authority;
-use crate::session::ReadFrom;
 use crate::session::waiting::NeededLeadership;
-use crate::spec::flags::Flags;
 
 impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.
@@ -63,8 +63,8 @@ impl RoutedRequest<'_, '_> {
             return Route::Here(NeededLeadership::None);
         };
         let local = cluster.shards.of(shard);
-        self.turn.records_lock = local.lock_records();
-        if self.turn.records_lock.is_some() {
+        self.turn.access.records_lock = local.lock_records();
+        if self.turn.access.records_lock.is_some() {
             return Route::Here(NeededLeadership::None);
         }
         match (wait(self.server, self.session), local.authority()) {

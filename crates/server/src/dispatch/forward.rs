@@ -11,21 +11,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::Sender;
+use aryavarth_data::error::LONG_REPLY;
+use aryavarth_node::Slots;
+use aryavarth_resp::{Args, Command as Words, Protocol, cmd};
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::{Flow, Wait};
 use super::route::RoutedRequest;
 use crate::clients::Client;
-use crate::cluster::Slots;
-use crate::command::Command;
-use crate::error::LONG_REPLY;
-use crate::resp::{Args, Command as Words, Protocol, cmd};
+use crate::command::Registered;
+use crate::proxy::leader_client::{ForwardedRequests, Harm, after_line, forward, forward_waiting};
 use crate::run::timing::kind_of;
 use crate::server::Server;
-use crate::server::leader_client::{ForwardedRequests, Harm, after_line, forward, forward_waiting};
-use crate::session::{Sender, Session};
-use crate::spec::CommandId;
-use crate::spec::flags::Flags;
+use crate::session::Session;
 
 /// Interval between checks whether a client has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +48,7 @@ enum Joining {
 }
 
 /// Follows the command's tips for clients of a cluster. `None` if the command cannot be split.
-fn joining(spec: &Command) -> Option<Joining> {
+fn joining(spec: &Registered) -> Option<Joining> {
     match spec.tips {
         ["request_policy:multi_shard"] => Some(Joining::List),
         ["request_policy:multi_shard", "response_policy:agg_sum"] => Some(Joining::Sum),
@@ -56,7 +57,7 @@ fn joining(spec: &Command) -> Option<Joining> {
 }
 
 /// Splits a command by shard; `None` if it cannot be split.
-pub(crate) fn parts(spec: &'static Command, args: Args<'_>, slots: &Slots) -> Option<Vec<Part>> {
+pub(crate) fn parts(spec: &'static Registered, args: Args<'_>, slots: &Slots) -> Option<Vec<Part>> {
     joining(spec)?;
     let mut parts: Vec<Part> = Vec::new();
     for key in spec.keys(&args) {
@@ -76,7 +77,7 @@ impl RoutedRequest<'_, '_> {
         let kind = kind_of(self.session, self.spec);
         let mut requests = Vec::new();
         let mut skipped = 0;
-        if self.spec.id == CommandId::EXEC {
+        if self.spec.special == Special::Exec {
             let queue = self.session.transaction.take().unwrap_or_default();
             self.session.set_transaction(None);
             cmd("MULTI").pack_into(&mut requests);
@@ -86,7 +87,7 @@ impl RoutedRequest<'_, '_> {
             }
             skipped += 1;
         }
-        if self.spec.id == CommandId::HIMPORT_SET
+        if self.spec.special == Special::HimportSet
             && let Some(fieldset) =
                 self.args.get(3).and_then(|name| self.session.fieldsets.get(name))
         {
@@ -180,7 +181,7 @@ fn portable(server: &Server, args: Args<'_>) -> Words {
 }
 
 async fn has_left(client: &Client) {
-    while !client.killed.load(Ordering::Relaxed) {
+    while !client.flags.killed.load(Ordering::Relaxed) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -189,7 +190,7 @@ fn user(session: &Session) -> Option<Box<[u8]>> {
     Some(session.login.last_seen().name().into())
 }
 
-fn harm(spec: &'static Command) -> Harm {
+fn harm(spec: &'static Registered) -> Harm {
     if spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice }
 }
 
@@ -209,7 +210,7 @@ async fn gather(
     }
     let mut total = 0;
     let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
-    let (mut refused, mut done, mut charge) = (None, 0, server.charge(Sender::Client));
+    let (mut refused, mut done, mut charge) = (None, 0, server.data.charge(Sender::Client));
     while let Some(answer) = asked.join_next().await {
         let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
         if reply.first() == Some(&b'-') {

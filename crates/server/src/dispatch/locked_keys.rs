@@ -1,24 +1,25 @@
 //! Decides whether a request waits for a [write lock](Locks) before its worker evaluates it.
 
-use crate::command::Command;
-use crate::data::work::moves_at_once;
-use crate::resp::Args;
+use aryavarth_acl::spec::Special;
+use aryavarth_data::handles::work::moves_at_once;
+use aryavarth_resp::Args;
+use aryavarth_write_path::Locks;
+
+use crate::command::Registered;
 use crate::run::transaction::is_long;
 use crate::session::Session;
-use crate::spec::CommandId;
-use crate::write_path::Locks;
 
 /// Whether a request has to wait for one of the locks that are held.
 #[cold]
 pub(super) fn is_locked_out(
     locks: &mut Locks,
     session: &Session,
-    spec: &'static Command,
+    spec: &'static Registered,
     args: Args<'_>,
 ) -> bool {
     // Requests with many arguments take a lock themselves on another thread, and so does `FLUSHALL`. They
     // wait here only for a lock of all keys.
-    let transaction = session.transaction.as_ref().filter(|_| spec.id == CommandId::EXEC);
+    let transaction = session.transaction.as_ref().filter(|_| spec.special == Special::Exec);
     let Some(transaction) = transaction else {
         let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };
         return locks.delay(keys);

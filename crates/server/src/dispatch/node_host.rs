@@ -3,30 +3,31 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use aryavarth_node::{Host, Later, NodeError, Policy};
 use aryavarth_replication::Messages;
+use aryavarth_resp::Protocol;
+use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId, Topology};
+use aryavarth_write_path::QueueId;
 use bytes::Bytes;
 
-use crate::cluster::{Host, Later, NodeError, Policy};
-use crate::config::Config;
-use crate::resp::Protocol;
-use crate::server::leader_client::{ForwardedRequests, Harm, answer_peer_requests, forward};
-use crate::server::shared::{adopt, compare};
-use crate::server::{Server, replicated};
-use crate::write_path::QueueId;
+use crate::cluster_wide::{adopt, compare};
+use crate::proxy::leader_client::{ForwardedRequests, Harm, answer_peer_requests, forward};
+use crate::proxy::replicated;
+use crate::server::Server;
 
 pub(crate) struct ServerHost(pub Weak<Server>);
 
 impl Host for ServerHost {
     fn is_quiet(&self, shard: ShardId) -> bool {
         let Some(server) = self.0.upgrade().filter(|_| shard != META_GROUP) else { return true };
-        server.write_queues.of(QueueId::of(shard)).lock().is_quiet()
+        server.data.write_queues.of(QueueId::of(shard)).lock().is_quiet()
     }
 
     fn renew(&self, shard: ShardId) {
         if let Some(server) = self.0.upgrade() {
-            server.write_queues.of(QueueId::of(shard)).lock().renew();
+            server.data.write_queues.of(QueueId::of(shard)).lock().renew();
         }
     }
 
@@ -91,7 +92,7 @@ impl Host for ServerHost {
 
     fn note_sync(&self, took: Duration, outcome: &aryavarth::Result<()>) {
         if let Some(server) = self.0.upgrade() {
-            server.log_metrics.sync(took, outcome.into());
+            server.log.metrics.sync(took, outcome);
         }
     }
 }

@@ -3,28 +3,29 @@
 
 use std::time::Duration;
 
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::{Attempt, LogContext};
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Switch;
+use aryavarth_values::integer;
+
 use super::evaluate::Flow;
-use crate::acl::{Attempt, LogContext};
 use crate::command::connection::credentials;
-use crate::command::{Command, registry};
-use crate::config::Switch;
-use crate::data::turn::Turn;
-use crate::error::{CommandError, CommandResult};
+use crate::command::{Registered, registry};
 use crate::net::Output;
-use crate::resp::{Args, Reply};
-use crate::run::{denial, transaction};
-use crate::session::{LoginState, ReplyMode, Sender, Session, Transaction};
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
-use crate::value::integer;
+use crate::run::{Turn, denial, transaction};
+use crate::session::{LoginState, ReplyMode, Session, Transaction};
 
 impl Turn<'_> {
     /// The time until which `CLIENT PAUSE` delays a command.
     #[inline]
-    pub(super) fn paused(&self, session: &Session, spec: &Command) -> Option<Duration> {
-        let until = self.server.pause.until(|| session.may_write(spec))?;
+    pub(super) fn paused(&self, session: &Session, spec: &Registered) -> Option<Duration> {
+        let until = self.server.clients.pause.until(|| session.may_write(spec))?;
         let is_exempt = session.sender.is_trusted()
-            || matches!(spec.id, CommandId::CLIENT_UNPAUSE | CommandId::CLIENT_PAUSE);
+            || matches!(spec.special, Special::ClientUnpause | Special::ClientPause);
         (!is_exempt).then_some(until)
     }
 
@@ -68,7 +69,8 @@ impl Turn<'_> {
             && spec.full_name == "select"
         {
             let number = args.get(1).and_then(integer::parse_i64);
-            queued.selected = number.and_then(|it| self.server.databases.find(it)).or(selected);
+            queued.selected =
+                number.and_then(|it| self.server.data.databases.find(it)).or(selected);
         }
         Ok(())
     }
@@ -78,7 +80,7 @@ impl Turn<'_> {
     pub(super) fn delay_login(
         &self,
         session: &mut Session,
-        spec: &'static Command,
+        spec: &'static Registered,
         args: Args<'_>,
     ) -> Option<Duration> {
         let (user, password) = credentials(spec, args)?;
@@ -143,13 +145,13 @@ impl Turn<'_> {
         &mut self,
         session: &mut Session,
         output: &mut Output,
-        spec: &'static Command,
+        spec: &'static Registered,
         error: &CommandError,
     ) {
-        if spec.id != CommandId::EXEC {
+        if spec.special != Special::Exec {
             return self.reject(session, output, Some(spec), error);
         }
-        self.guard.release();
+        self.access.guard.release();
         transaction::abort(session, self.server);
         self.stats.command(spec.id).reject();
         self.reject(session, output, None, error);
@@ -161,20 +163,20 @@ impl Turn<'_> {
         &mut self,
         session: &mut Session,
         output: &mut Output,
-        spec: Option<&'static Command>,
+        spec: Option<&'static Registered>,
         error: &CommandError,
     ) {
         let aborted = match spec {
-            Some(spec) if spec.id == CommandId::EXEC => {
+            Some(spec) if spec.special == Special::Exec => {
                 // `abort` locks the queue to unwatch the keys.
-                self.guard.release();
+                self.access.guard.release();
                 transaction::abort(session, self.server);
                 Some(transaction::aborted(&error.to_string()))
             }
             _ => None,
         };
         let error = aborted.as_ref().unwrap_or(error);
-        let is_multi = spec.is_some_and(|spec| spec.id == CommandId::MULTI);
+        let is_multi = spec.is_some_and(|spec| spec.special == Special::Multi);
         if is_multi && session.sender != Sender::Client {
             // The whole transaction was forwarded. Its commands follow, and must not run alone.
             session.set_transaction(Some(Transaction::default()));
@@ -200,10 +202,10 @@ impl Turn<'_> {
 /// Whether a command waits or is refused while the data exceeds `maxmemory`. As in Redis, `MULTI` queues
 /// nothing then. Scripts only wait: their commands are checked one by one.
 #[cold]
-pub(super) fn takes_memory(session: &Session, spec: &Command) -> bool {
+pub(super) fn takes_memory(session: &Session, spec: &Registered) -> bool {
     match &session.transaction {
         _ if session.sender.is_trusted() => false,
-        Some(queued) if spec.id == CommandId::EXEC => queued.has(Flags::DENYOOM),
+        Some(queued) if spec.special == Special::Exec => queued.has(Flags::DENYOOM),
         Some(_) if !spec.runs_in_multi => true,
         _ => spec.flags.contains(Flags::DENYOOM) || spec.runs_script(),
     }

@@ -11,25 +11,25 @@
 //! - A connection is served by one leader in one term. It is closed when that term ends, as its
 //!   watched keys, subscriptions and cached values would be wrong at the next leader.
 
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::ReadFrom;
+use aryavarth_data::error::CommandError;
+use aryavarth_node::{Clustered, clock};
 use aryavarth_replication::Timeout;
+use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
 use super::evaluate::Wait;
 use super::route::{KeyLocation, POLL_INTERVAL, Route, wait};
-use crate::clock;
-use crate::cluster::Clustered;
-use crate::command::Command;
+use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::command::connection::is_wrong_login;
-use crate::error::CommandError;
 use crate::net::tunnel::Owner;
-use crate::resp::Args;
+use crate::proxy::replicated::{Replicated, SHARD};
 use crate::server::Server;
-use crate::server::replicated::{Replicated, SHARD};
 use crate::session::handover::Handover;
-use crate::session::{ReadFrom, Session, Tie};
-use crate::spec::CommandId;
-use crate::spec::flags::Flags;
+use crate::session::{Session, Tie};
 
 /// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
@@ -55,7 +55,7 @@ enum Need {
     Data,
 }
 
-fn need(server: &Server, session: &Session, spec: &Command) -> Need {
+fn need(server: &Server, session: &Session, spec: &Registered) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
@@ -90,12 +90,12 @@ impl<'s> Router<'s> {
     /// `None` unless the server is replicated.
     #[inline]
     pub fn of(server: &'s Server) -> Option<Router<'s>> {
-        let (replicated, cluster) = (server.replicated.as_ref()?, server.cluster.as_ref()?);
+        let (replicated, cluster) = (server.replicated.as_ref()?, server.cluster.as_deref()?);
         Some(Router { server, cluster, replicated })
     }
 
     /// Where a command runs. All keys count as keys of one slot.
-    pub fn locate(&self, session: &mut Session, spec: &Command, args: Args<'_>) -> KeyLocation {
+    pub fn locate(&self, session: &mut Session, spec: &Registered, args: Args<'_>) -> KeyLocation {
         let leadership = &self.replicated.leadership;
         if session.tie.term().is_some_and(|term| !leadership.continues(term)) {
             return KeyLocation::Decided(close(session));
@@ -125,7 +125,7 @@ impl<'s> Router<'s> {
     fn locate_on_node(
         &self,
         session: &mut Session,
-        spec: &Command,
+        spec: &Registered,
         args: Args<'_>,
         need: Need,
     ) -> KeyLocation {
@@ -139,7 +139,7 @@ impl<'s> Router<'s> {
             (tie, _) => tie,
         };
         // The leader may have users that this node lacks: newer ones, or those of its own file.
-        if matches!(spec.id, CommandId::AUTH | CommandId::HELLO)
+        if matches!(spec.special, Special::Auth | Special::Hello)
             && let Some(leader) = leadership.other_leader()
             && is_wrong_login(self.server, spec, args)
         {
@@ -187,7 +187,7 @@ pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
     if session
         .waiting
         .since
-        .is_some_and(|since| now.saturating_sub(since) < server.timing().of(LEADER_TIMEOUT))
+        .is_some_and(|since| now.saturating_sub(since) < server.data.timing().of(LEADER_TIMEOUT))
     {
         return Route::Later(Wait::Until(now + POLL_INTERVAL));
     }

@@ -12,27 +12,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
+use aryavarth_data::handles::access::Source;
+use aryavarth_data::scope::Scope;
+use aryavarth_data::{ReadFrom, Sender};
+use aryavarth_node::{Authority, clock, reserved};
 use aryavarth_replication::{ReadPolicy, Timeout};
+use aryavarth_resp::Args;
+use aryavarth_settings::{Reads, Routing};
 use aryavarth_topology::{NodeId, ShardId, Slot};
+use aryavarth_write_path::{QueueId, Readiness};
 
 use super::evaluate::Wait;
 use super::forward::{Part, parts};
 use super::replicated::{self, Router};
-use crate::clock;
-use crate::cluster::{Authority, reserved};
-use crate::command::Command;
+use crate::command::Registered;
 use crate::command::cluster::without_cluster;
-use crate::config::{Reads, Routing};
-use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, LEADERLESS, LOADING, RESERVED};
-use crate::resp::Args;
+use crate::run::Turn;
 use crate::server::Server;
-use crate::server::scope::Scope;
+use crate::session::Session;
 use crate::session::waiting::{Leading, NeededLeadership};
-use crate::session::{ReadFrom, Sender, Session};
-use crate::spec::CommandId;
-use crate::spec::flags::{Categories, Flags};
-use crate::write_path::{QueueId, Readiness};
 
 /// How long a command waits for its shard to have a leader.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
@@ -68,7 +69,7 @@ pub(super) struct RoutedRequest<'r, 's> {
     pub turn: &'r mut Turn<'s>,
     pub server: &'s Arc<Server>,
     pub session: &'r mut Session,
-    pub spec: &'static Command,
+    pub spec: &'static Registered,
     pub args: Args<'r>,
 }
 
@@ -77,7 +78,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     pub fn new(
         turn: &'r mut Turn<'s>,
         session: &'r mut Session,
-        spec: &'static Command,
+        spec: &'static Registered,
         args: Args<'r>,
     ) -> Self {
         RoutedRequest { server: turn.server, turn, session, spec, args }
@@ -116,7 +117,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
                 Route::Here(NeededLeadership::None) => {
-                    self.turn.source = Source::Follower;
+                    self.turn.access.source = Source::Follower;
                     let reads_several = self.spec.keys(&self.args).nth(1).is_some()
                         || reads_often(self.spec)
                         || self.session.waiting.reads_elements;
@@ -152,7 +153,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Number of splits of shards, as far as this node knows.
     fn splits(&self) -> u32 {
-        self.server.cluster.as_ref().map_or(0, |cluster| cluster.shards.slots().splits())
+        self.server.cluster.as_deref().map_or(0, |cluster| cluster.shards.slots().splits())
     }
 
     /// In a simulation, delays a read after the check of the lease, as a thread may be descheduled.
@@ -183,21 +184,21 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let map = cluster.shards.slots();
         if map.most().is_none() {
             let has_keys =
-                self.spec.id != CommandId::EXEC && self.spec.keys(&self.args).next().is_some();
+                self.spec.special != Special::Exec && self.spec.keys(&self.args).next().is_some();
             return if has_keys {
                 Err(without_cluster(self.server))
             } else {
                 Ok(KeyLocation::Nowhere)
             };
         }
-        if self.spec.id == CommandId::EXEC
+        if self.spec.special == Special::Exec
             && self.session.transaction.as_ref().is_none_or(|it| it.has_errors)
         {
             // It is refused in any case.
             return Ok(KeyLocation::Nowhere);
         }
-        let (queued, watched) = match self.spec.id {
-            CommandId::EXEC => (self.session.queued_keys(), Some(&self.session.watched)),
+        let (queued, watched) = match self.spec.special {
+            Special::Exec => (self.session.queued_keys(), Some(&self.session.watched)),
             _ => (Vec::new(), None),
         };
         let keys = self.spec.key_names(&self.args).chain(queued);
@@ -226,13 +227,14 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     fn misses_keys(&self) -> bool {
         let is_of_leaders =
             self.session.reads == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
-        let is_about_all = match self.spec.id {
-            CommandId::EXEC => self.session.queued().any(|(it, _)| it.is_about_all_keys),
+        let is_about_all = match self.spec.special {
+            Special::Exec => self.session.queued().any(|(it, _)| it.is_about_all_keys),
             _ => self.session.transaction.is_none() && self.spec.is_about_all_keys,
         };
         is_about_all
             && is_of_leaders
-            && (Scope::is_hindered(self.server) || Scope::is_advertised_wrongly(self.server))
+            && (Scope::is_hindered(&self.server.data)
+                || Scope::is_advertised_wrongly(&self.server.data))
     }
 
     /// Whether commands of this session are forwarded.
@@ -262,7 +264,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
                 // `EXEC` reads only once, so a majority is asked first.
                 let reads =
-                    self.spec.id == CommandId::EXEC || self.spec.flags.contains(Flags::READONLY);
+                    self.spec.special == Special::Exec || self.spec.flags.contains(Flags::READONLY);
                 if reads
                     && self.server.config.hot().reads() == Reads::ReadIndex
                     && !self.session.waiting.take_confirmation(shard)
@@ -272,9 +274,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 if self.spec.needs_lock() {
                     let queue_id = QueueId::of(shard);
                     // Locked first, so that a transfer cannot find the queue quiet before this write.
-                    let state = self.turn.queue(queue_id);
+                    let state = self.turn.access.queue(queue_id);
                     if local.is_closed() || state.lead(lease.term) == Readiness::Pending {
-                        self.turn.guard.release();
+                        self.turn.access.guard.release();
                         return wait(self.server, self.session);
                     }
                 }
@@ -320,12 +322,12 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             let moved = format!("MOVED {slot} {host}:{port}");
             return Route::Refused(CommandError::Retry(moved.into()));
         }
-        if self.spec.id == CommandId::WATCH || !self.session.watched.is_empty() {
+        if self.spec.special == Special::Watch || !self.session.watched.is_empty() {
             return Route::Refused(CommandError::new(format!(
                 "ERR WATCH is not passed on: connect to the node that leads the key's shard, {host}:{port}"
             )));
         }
-        if self.spec.id == CommandId::EXEC
+        if self.spec.special == Special::Exec
             && self.session.queued().any(|(it, _)| it.changes_session())
         {
             return Route::Refused(CommandError::text(
@@ -354,7 +356,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 }
 
 /// Whether the command may read a key several times, as a script does.
-fn reads_often(spec: &Command) -> bool {
+fn reads_often(spec: &Registered) -> bool {
     spec.categories.contains(Categories::SCRIPTING)
 }
 
@@ -366,7 +368,7 @@ pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
     }
     let now = clock::monotonic();
     let since = *session.waiting.since.get_or_insert(now);
-    match now.saturating_sub(since) < server.timing().of(LEADER_TIMEOUT) {
+    match now.saturating_sub(since) < server.data.timing().of(LEADER_TIMEOUT) {
         true => Route::Later(Wait::Until(now + POLL_INTERVAL)),
         false => Route::Refused(LEADERLESS),
     }

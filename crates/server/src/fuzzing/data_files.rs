@@ -9,19 +9,18 @@ use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::ValueType;
+use aryavarth_values::append_only::{Commands, files_of_manifest};
+use aryavarth_values::rdb::{Entry, Item, Snapshot, Value};
 
 use super::parse::{self, End};
-use crate::dump_files::command_for;
-use crate::replica::fuzzing::{discover, follow};
+use crate::psync::replica::fuzzing::{discover, follow};
+use crate::rdb_files::command_for;
 use crate::server::Server;
-use crate::spec::flags::Flags;
 use crate::startup::start_committer;
-use crate::value::append_only::{Commands, files_of_manifest};
-use crate::value::rdb::{Entry, Item, Snapshot, Value};
 use crate::worker::{IdleState, ManualWorker};
-use crate::write_path;
 
 /// Maximum length of a value, in bytes.
 const LONGEST: usize = 1 << 16;
@@ -88,7 +87,7 @@ pub fn replication(bytes: &[u8]) -> usize {
 /// A loader waits for one reply to each command. So the server must find as many requests.
 pub(super) fn check_count(packed: &[u8], count: u64) {
     let mut found = (0, 0);
-    write_path::Commands::each(packed, |words, packed| {
+    aryavarth_write_path::Commands::each(packed, |words, packed| {
         found = (found.0 + u64::from(!words.is_empty()), found.1 + packed.len());
     });
     assert_eq!(found, (count, packed.len()), "{}", packed.escape_ascii());
@@ -133,7 +132,7 @@ impl Destination {
     /// could reach the real disk or the network.
     fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
         let (mut writes, mut keys) = (Vec::new(), BTreeSet::new());
-        write_path::Commands::each(packed, |words, packed| {
+        aryavarth_write_path::Commands::each(packed, |words, packed| {
             let Some(spec) = self.server.acl.commands.of_request(words) else { return };
             if spec.flags.contains(Flags::WRITE) && spec.accessed_keys(&words).next().is_some() {
                 writes.extend_from_slice(packed);
@@ -154,7 +153,7 @@ impl Destination {
         let is_listening = self.connection.send(packed) == IdleState::Listening;
         let output = self.connection.take_output();
         assert_ne!(parse::replies(&output).1, End::Malformed, "{}", output.escape_ascii());
-        let is_as_new = is_listening && self.server.databases.key_count() == 0;
+        let is_as_new = is_listening && self.server.data.databases.key_count() == 0;
         self.inputs_left = if is_as_new { self.inputs_left - 1 } else { 0 };
     }
 }

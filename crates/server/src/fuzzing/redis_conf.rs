@@ -1,7 +1,7 @@
 //! The configuration file of `redis-server`.
 
-use crate::config::{Config, LiveConfig, RedisArguments, Sources};
-use crate::resp::split_inline;
+use aryavarth_resp::split_inline;
+use aryavarth_settings::{Config, LiveConfig, RedisArguments, Sources};
 
 /// Loads the settings, and shows them as `CONFIG GET *` does. Returns their number.
 pub fn redis_conf(bytes: &[u8]) -> usize {

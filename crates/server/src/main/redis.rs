@@ -9,8 +9,8 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use aryavarth_exit::arguments::given;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
-use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
+use aryavarth_node::Start;
+use aryavarth_settings::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
 use aryavarth_topology::Address;
 
 /// The names of the program.

@@ -4,17 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
+use aryavarth_acl::Login;
+use aryavarth_resp::Protocol;
 use aryavarth_topology::{Database, NodeId};
+use aryavarth_write_path::{BatchId, QueueId};
 use parking_lot::Mutex;
 
 use super::peer_requests::PeerRequests;
 use super::socket::Socket;
 use super::tunnel::Tunnel;
-use crate::acl::Login;
 use crate::clients::{ClientId, Delivery, Origin, UnblockReply};
-use crate::resp::Protocol;
 use crate::stats::Unfinished;
-use crate::write_path::{BatchId, QueueId};
 
 pub enum Message {
     /// Serve this connection.

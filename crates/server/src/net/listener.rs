@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_settings::{Absence, Config};
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener};
 use mio::{Interest, Registry, Token};
@@ -16,7 +17,6 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepa
 use super::socket::Socket;
 use super::tls_socket::TlsSocket;
 use crate::clients::Origin;
-use crate::config::{Absence, Config};
 use crate::error::Error;
 use crate::tls::SharedTls;
 

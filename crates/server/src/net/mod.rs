@@ -12,6 +12,8 @@ pub(crate) mod handle;
 pub mod listener;
 mod output;
 mod peer_requests;
+#[cfg(test)]
+mod queue_tests;
 mod shared_parts;
 pub(crate) mod socket;
 mod tls_socket;
@@ -20,6 +22,7 @@ pub mod tunnel;
 mod waits;
 #[cfg(feature = "simulated-cluster")]
 mod wire;
+pub(crate) mod workers;
 
 pub use cold_reads::{ColdReads, MAX_FETCHES};
 pub use handle::{JobDone, Message, WorkerHandle};
@@ -27,5 +30,6 @@ pub use output::Output;
 pub use peer_requests::{PeerReplies, PeerRequests};
 pub use socket::has_peer_left;
 pub use transfer::{Next, Transfer};
+pub use workers::Workers;
 #[cfg(feature = "simulated-cluster")]
 pub use {socket::Socket, wire::ClientEnd, wire::Wire};

@@ -16,12 +16,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_resp::{OwnedRequest, Protocol, Reply};
+use aryavarth_write_path::{BatchError, BatchId, BatchNumber, QueueId, WriteQueues};
+
 use super::shared_parts::SharedParts;
 use super::waits::{Answered, KeptWrite, Waits};
 use crate::clients::Publication;
-use crate::resp::{OwnedRequest, Protocol, Reply};
 use crate::stats::Awaited;
-use crate::write_path::{BatchError, BatchId, BatchNumber, QueueId, WriteQueues};
 
 /// Buffer capacity that an idle connection keeps.
 const KEPT: usize = 512;
@@ -334,9 +335,10 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_write_path::fake::write_queues;
+
     use super::*;
     use crate::stats::Kind;
-    use crate::write_path::fake::write_queues;
 
     fn reply(output: &mut Output, text: &str, batch: Option<u64>) {
         let start = output.end();

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::resp::OwnedRequest;
+use aryavarth_resp::OwnedRequest;
+
 use crate::stats::{Awaited, Kind};
 
 /// Maximum number of writes of a connection that are kept for `SLOWLOG` until they are committed.

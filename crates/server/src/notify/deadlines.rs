@@ -20,12 +20,12 @@ use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, Operation, ScanPosition, UnixMillis,
     WriteBatch,
 };
+use aryavarth_data::databases::Databases;
 use aryavarth_topology::CHANGES;
+use aryavarth_values::types::ValueType;
 use parking_lot::Mutex;
 
 use super::expiry::{Expired, Expiry, has_expired_fields};
-use crate::databases::Databases;
-use crate::value::types::ValueType;
 
 /// How far ahead deadlines are known after a scan, in milliseconds.
 const HORIZON: u64 = 600_000;
@@ -284,10 +284,10 @@ fn find(
 #[cfg(test)]
 mod tests {
     use aryavarth::ValueTag;
+    use aryavarth_values::hash::Hash;
+    use aryavarth_values::types::Collection;
 
     use super::*;
-    use crate::value::hash::Hash;
-    use crate::value::types::Collection;
 
     const NOW: UnixMillis = UnixMillis(1_000_000);
 

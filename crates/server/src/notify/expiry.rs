@@ -9,9 +9,8 @@
 use std::cmp::Reverse;
 
 use aryavarth::{UnixMillis, ValueTag};
-
-use crate::config::KeyEvents;
-use crate::value::types;
+use aryavarth_settings::KeyEvents;
+use aryavarth_values::types;
 
 /// The part of a key that has expired: all of it, or fields of its hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,9 +101,10 @@ impl Expiry {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_values::hash::Hash;
+    use aryavarth_values::types::{Collection, ValueType};
+
     use super::*;
-    use crate::value::hash::Hash;
-    use crate::value::types::{Collection, ValueType};
 
     const START: Option<UnixMillis> = Some(UnixMillis(0));
 

@@ -12,15 +12,14 @@
 
 use std::sync::Arc;
 
+use aryavarth_resp::OwnedRequest;
+use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 
 use super::registry::Audience;
 use super::{Notifier, SHORT_BACKLOG};
 use crate::clients::message::{Content, Unaddressed};
 use crate::clients::{Delivery, Kind, Publication};
-use crate::config::KeyEvents;
-use crate::resp::OwnedRequest;
-use crate::write_path::Note;
 
 /// Number of compared patterns and of recipients after which the workers address further events.
 const ADDRESSED_AT_ONCE: usize = 4096;
@@ -28,20 +27,6 @@ const ADDRESSED_AT_ONCE: usize = 4096;
 const DEFERRED_TOGETHER: usize = 256 << 10;
 
 impl Notifier {
-    /// Adds an event to `notes`, if clients can subscribe to its class.
-    pub(crate) fn note_event(
-        &self,
-        notes: &mut Vec<Note>,
-        class: KeyEvents,
-        event: &'static str,
-        database: Database,
-        key: &[u8],
-    ) {
-        if self.events().wants(class) && !database.is_staged() {
-            notes.push(Note::Event { class, event, database, key: key.into() });
-        }
-    }
-
     /// Publishes an event to the clients of this node.
     pub(crate) fn notify(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]) {
         let mut events = Events::new(self);
@@ -118,7 +103,7 @@ impl<'n> Events<'n> {
     /// Sends the events so far.
     pub fn send(&mut self) {
         if !self.deferred.args().is_empty() {
-            let workers = self.notifier.workers.get().map_or(1, Vec::len);
+            let workers = self.notifier.workers.all().len().max(1);
             // The clone has no spare capacity.
             let (words, newest) = (self.deferred.clone(), self.notifier.registry.newest());
             self.deferred = OwnedRequest::default();

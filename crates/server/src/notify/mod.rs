@@ -25,6 +25,7 @@
 //! - If no client subscribes, tracks or monitors, a command costs a few relaxed loads.
 
 pub(crate) mod deadlines;
+pub(crate) mod expired_keys;
 mod expiry;
 mod key_events;
 pub(crate) mod monitors;
@@ -32,11 +33,16 @@ mod prefixes;
 pub(crate) mod registry;
 pub(crate) mod tracking;
 
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
+use aryavarth_data::Parts;
+use aryavarth_data::databases::Databases;
+use aryavarth_data::memory::ClientMemory;
+use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{CHANGES, ELEMENTS, ShardId, is_staged};
+use aryavarth_write_path::{Note, Observed, Observer};
 use parking_lot::Mutex;
 
 use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
@@ -44,16 +50,16 @@ use self::key_events::Events;
 use self::monitors::Monitors;
 use self::registry::Registry;
 use self::tracking::Tracking;
-use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, Delivery, Kind, Publication, Receiver};
-use crate::config::KeyEvents;
-use crate::databases::Databases;
-use crate::net::{Message, WorkerHandle};
+use crate::net::{Message, Workers};
 use crate::session::Session;
-use crate::write_path::{Note, Observed, Observer};
 
 /// Bytes of undelivered messages that need no precautions.
 pub(crate) const SHORT_BACKLOG: usize = 1 << 20;
+/// Bytes of undelivered messages above which publishers and writers wait.
+const MAX_BACKLOG: usize = 64 << 20;
+/// Publishers also wait if the backlog exceeds the memory limit of clients divided by this.
+const BACKLOG_PART: usize = 4;
 /// Maximum number of expired keys whose events are sent in one step.
 const EXPIRED_AT_ONCE: usize = 128;
 
@@ -66,13 +72,12 @@ pub struct Notifier {
     store: KvStore,
     databases: Arc<Databases>,
     observed: Arc<Observed>,
-    workers: OnceLock<Vec<Arc<WorkerHandle>>>,
+    workers: Arc<Workers>,
+    config: Arc<LiveConfig>,
     /// Bytes of messages on their way to workers.
     backlog: AtomicUsize,
     /// The backlog counts as memory of clients.
     memory: Arc<ClientMemory>,
-    /// `notify-keyspace-events`
-    events: AtomicU16,
     /// Held while it is decided and applied whether all writes are observed.
     switching: Mutex<()>,
     /// The shards that this node led when it was last checked, and since when.
@@ -82,25 +87,21 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Observes the writes of these queues.
-    pub(crate) fn new(
-        store: KvStore,
-        databases: Arc<Databases>,
-        memory: Arc<ClientMemory>,
-        observed: &Arc<Observed>,
-    ) -> Arc<Notifier> {
+    /// Observes the writes to this data.
+    pub(crate) fn new(data: &Parts, workers: Arc<Workers>) -> Arc<Notifier> {
+        let observed = data.write_queues.observed();
         let notifier = Arc::new(Notifier {
             registry: Registry::default(),
             tracking: Tracking::default(),
             monitors: Monitors::default(),
             deadlines: Deadlines::default(),
-            store,
-            databases,
+            store: data.store.clone(),
+            databases: Arc::clone(&data.databases),
             observed: Arc::clone(observed),
-            workers: OnceLock::new(),
+            workers,
+            config: Arc::clone(&data.config),
             backlog: AtomicUsize::new(0),
-            memory,
-            events: AtomicU16::new(0),
+            memory: Arc::clone(&data.memory),
             switching: Mutex::new(()),
             led: Mutex::new(None),
             expired_keys: Mutex::default(),
@@ -110,22 +111,16 @@ impl Notifier {
         notifier
     }
 
-    /// Called once, when the workers exist.
-    pub(crate) fn set_workers(&self, workers: &[Arc<WorkerHandle>]) {
-        // Only the first ones are kept.
-        let _ = self.workers.set(workers.to_vec());
-    }
-
     /// Applies `notify-keyspace-events`.
     pub(crate) fn set_events(&self, events: KeyEvents) {
-        self.events.store(events.bits(), Ordering::Relaxed);
+        self.observed.set_events(events);
         self.switch();
     }
 
     /// The keyspace events that clients can subscribe to.
     #[inline]
     pub(crate) fn events(&self) -> KeyEvents {
-        KeyEvents::from_bits(self.events.load(Ordering::Relaxed))
+        self.observed.events()
     }
 
     /// Observes all writes while somebody needs that. Called after each change of who does.
@@ -148,6 +143,14 @@ impl Notifier {
         self.backlog.load(Ordering::Relaxed)
     }
 
+    /// Whether workers cannot keep up with the messages. Publishers and writers must wait then.
+    #[inline]
+    pub(crate) fn is_congested(&self) -> bool {
+        let limit = || self.memory.budget(self.config.hot().clients_memory()).limit;
+        let backlog = self.backlog();
+        backlog > SHORT_BACKLOG && backlog > MAX_BACKLOG.min(limit() / BACKLOG_PART)
+    }
+
     fn add_backlog(&self, deliveries: &[Delivery]) {
         let bytes = deliveries.iter().map(Delivery::size).sum();
         self.backlog.fetch_add(bytes, Ordering::Relaxed);
@@ -157,7 +160,7 @@ impl Notifier {
     /// Sends messages to the clients of this node.
     pub(crate) fn send(&self, publication: Publication) {
         for (worker, deliveries) in publication.deliveries {
-            let worker = self.workers.get().and_then(|workers| workers.get(worker));
+            let worker = self.workers.all().get(worker);
             let Some(worker) = worker.filter(|worker| !worker.has_ended()) else { continue };
             self.add_backlog(&deliveries);
             worker.send(Message::Deliver(deliveries));
@@ -317,23 +320,14 @@ impl Observer for Notifier {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth::Options;
-    use aryavarth::disk::sim::SimDisk;
+    use aryavarth_data::testing::{RefusingLog, parts_with_log};
 
     use super::*;
     use crate::clients::{Clients, Origin};
 
     #[test]
     fn a_client_that_stops_to_track_does_not_switch_off_another() {
-        let options = Options::default().disk(Arc::new(SimDisk::new()));
-        let store = KvStore::open_with("/store", options).unwrap();
-        let databases = Arc::new(Databases::open(&store, 1).unwrap());
-        let notifier = Notifier::new(
-            store,
-            databases,
-            Arc::new(ClientMemory::new(u64::MAX)),
-            &Arc::new(Observed::default()),
-        );
+        let notifier = Notifier::new(&parts_with_log(RefusingLog::new).0, Arc::default());
         let clients = Clients::default();
         let [one, other] = [0, 0].map(|worker| clients.add(Origin::File("x".into()), 0, worker));
         for round in 0..20_000 {

@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use aryavarth_node::clock;
+use aryavarth_resp::Args;
 use parking_lot::RwLock;
 
 use crate::clients::message::Content;
 use crate::clients::{Client, ClientId, Delivery, Origin, Publication};
-use crate::clock;
-use crate::resp::Args;
 use crate::stats::redacted;
 
 /// Length of a line at which the rest of the command is left out, in bytes. Each further byte takes up
@@ -114,9 +114,10 @@ fn quote(word: &[u8], line: &mut String) {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_resp::OwnedRequest;
+
     use super::*;
     use crate::clients::Clients;
-    use crate::resp::OwnedRequest;
 
     #[test]
     fn commands_are_shown_as_redis_does() {

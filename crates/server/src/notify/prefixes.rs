@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::value::glob::{self, Prefix};
+use aryavarth_values::glob::{self, Prefix};
 
 /// Longest beginning that is indexed, in bytes. So each channel needs a few searches at most.
 const LONGEST: usize = 31;

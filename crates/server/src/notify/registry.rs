@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use aryavarth_values::glob::Pattern;
 use parking_lot::RwLock;
 
 use super::prefixes::Prefixes;
 use crate::clients::message::{Content, words};
 use crate::clients::{Client, ClientId, Delivery, Kind, Publication};
-use crate::value::glob::Pattern;
 
 #[derive(Default)]
 pub struct Registry {

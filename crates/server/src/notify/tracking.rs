@@ -22,11 +22,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use aryavarth_write_path::Note;
 use parking_lot::Mutex;
 
 use crate::clients::message::{Content, array};
 use crate::clients::{Client, ClientId, Delivery, Publication};
-use crate::write_path::Note;
 
 /// Maximum number of keys in an invalidation. More keys are sent in several.
 const MAX_KEYS: usize = 4096;
@@ -397,7 +397,7 @@ impl Table {
         // Those that have stopped to track are not among them any more.
         for tracker in clients.iter().filter_map(|client| self.trackers.get(client)) {
             let Tracker { client, target, .. } = tracker;
-            let is_gone = |target: &&Arc<Client>| target.killed.load(Ordering::Relaxed);
+            let is_gone = |target: &&Arc<Client>| target.flags.killed.load(Ordering::Relaxed);
             if let Some(gone) = target.as_ref().filter(is_gone) {
                 client.has_broken_redirection.store(true, Ordering::Relaxed);
                 let (to, content) = ([client.id].into(), Content::BrokenRedirection(gone.id));
@@ -566,7 +566,7 @@ mod tests {
         tracking.start(&clients[0], Some(Arc::clone(&clients[1])));
         read(&tracking, &clients[0], "a");
         assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[])), [(2, "a".to_owned())]);
-        clients[1].killed.store(true, Ordering::Relaxed);
+        clients[1].flags.killed.store(true, Ordering::Relaxed);
         read(&tracking, &clients[0], "a");
         assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[]))[0].0, 1);
         assert!(clients[0].has_broken_redirection.load(Ordering::Relaxed));

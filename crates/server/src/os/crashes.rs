@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::OnceLock;
 
-use crate::config::{Config, LogFormat};
+use aryavarth_settings::{Config, LogFormat};
 
 const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGABRT, "SIGABRT (out of memory, or a failed check)"),

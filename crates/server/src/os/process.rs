@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use aryavarth_settings::Config;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::Config;
 use crate::os::system::{self, kibibytes, read};
 
 /// Files besides client connections: segments of the log, listeners, event loops and others.
@@ -90,10 +90,9 @@ pub fn usable_memory() -> u64 {
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
 }
 
-/// Maximum memory for one value, command or transaction of a file or a source, in bytes. The limits
-/// for clients do not apply to them, and the server needs at least two more copies.
+/// Maximum memory for one value, command or transaction of a file or a source, in bytes.
 pub fn memory_for_input() -> u64 {
-    usable_memory() / 3
+    aryavarth_data::memory::memory_for_input(usable_memory())
 }
 
 /// The limit of `ulimit -v` in bytes, if there is one.

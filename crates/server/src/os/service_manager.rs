@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use crate::clock;
+use aryavarth_node::clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {

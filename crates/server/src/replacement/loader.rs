@@ -3,21 +3,21 @@
 use std::io;
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::{Flags, KeyFlags};
+use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, cmd};
 use aryavarth_topology::Database;
+use aryavarth_values::integer;
+use aryavarth_write_path::Commands;
 
 use super::mark::{self, Mark, Phase};
 use super::step::InPhase;
-use crate::dump_files::{Applier, Refused};
-use crate::error::{CommandError, CommandResult};
+use crate::rdb_files::{Applier, Refused};
 use crate::replay;
 use crate::scripting::functions::MAX_BYTES;
 use crate::server::Server;
 use crate::session::staging::Staging;
-use crate::spec::Spec;
-use crate::spec::flags::{Flags, KeyFlags};
-use crate::value::integer;
-use crate::write_path::Commands;
 
 pub(crate) struct Loader<'s> {
     server: &'s Arc<Server>,
@@ -95,14 +95,14 @@ impl<'s> Loader<'s> {
     }
 
     fn select(&mut self, number: &[u8], offset: u64) -> CommandResult {
-        let (databases, number) = (&self.server.databases, integer::parse_i64(number));
+        let (databases, number) = (&self.server.data.databases, integer::parse_i64(number));
         self.database = number.and_then(|number| databases.find(number)).ok_or_else(|| {
             CommandError::new(format!(
                 "ERR the new data has database {}, which this server lacks: raise `databases`",
                 number.unwrap_or(-1)
             ))
         })?;
-        databases.open_staged(&self.server.store, self.database)?;
+        databases.open_staged(&self.server.data.store, self.database)?;
         self.applier.add(&cmd("SELECT").number(self.database.0.into()), offset);
         Ok(())
     }

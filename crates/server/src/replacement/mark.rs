@@ -5,19 +5,20 @@
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
+use aryavarth_data::error::{CommandError, CommandResult};
 pub(super) use aryavarth_topology::replacement::Phase;
 use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
 use aryavarth_topology::{Database, NodeId};
+use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ENDED;
 use crate::clients::UnblockReply;
-use crate::error::{CommandError, CommandResult};
-use crate::server::loading::Access;
-use crate::server::{Server, topology_settings};
+use crate::loading::Access;
+use crate::server::Server;
 use crate::session::staging::Staging;
-use crate::write_path::QueueId;
+use crate::topology_settings;
 
 /// The setting of the topology with the id of the last committed replacement.
 const GENERATION_SETTING: &str = "data-generation";
@@ -66,17 +67,17 @@ impl Mark {
 }
 
 pub(super) fn this_node(server: &Server) -> NodeId {
-    server.cluster.as_ref().and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+    server.cluster.as_deref().and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
 }
 
 /// Changes when the data of a cluster is replaced. A backup of several shards compares it before and after.
 pub(crate) fn generation(server: &Server) -> Option<String> {
-    topology_settings::get(server.cluster.as_ref()?, GENERATION_SETTING)
+    topology_settings::get(server.cluster.as_deref()?, GENERATION_SETTING)
 }
 
 /// Called before the first old key is removed.
 pub(super) fn begin_generation(server: &Server, mark: &Mark) -> CommandResult {
-    let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_sharded()) else {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
         return Ok(());
     };
     topology_settings::replace(
@@ -92,13 +93,13 @@ pub(super) fn begin_generation(server: &Server, mark: &Mark) -> CommandResult {
 /// # Errors
 /// If the mark is corrupt.
 pub(super) fn read_stored(server: &Server) -> CommandResult {
-    let stored = server.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+    let stored = server.data.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
             let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
             mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
         }
-        None if server.databases.all_staged().is_empty() => return Ok(()),
+        None if server.data.databases.all_staged().is_empty() => return Ok(()),
         None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), libraries: Vec::new() },
     };
     *server.loading.stored_mark.lock() = Some(mark.text());
@@ -119,7 +120,7 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
     if has_begun_loading {
         // The moved keys would wake clients in `BLPOP` before the data is complete.
         for client in server.clients.all() {
-            server.unblock(&client, UnblockReply::StateChanged);
+            server.workers.unblock(&client, UnblockReply::StateChanged);
         }
     }
     mark
@@ -145,7 +146,7 @@ pub(super) fn replace(
 
 fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>) -> CommandResult {
     // The lock of the keys orders the writers of the mark.
-    server.exclusively(|| {
+    server.data.exclusively(|| {
         if *server.loading.stored_mark.lock() != old {
             return Err(ENDED);
         }
@@ -157,12 +158,12 @@ fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>
             Some(text) => batch.set(REPLACEMENT, text),
             None => batch.remove(REPLACEMENT),
         };
-        let proposed = server.write_queues.of(QueueId::FIRST).lock().propose(batch);
-        server.await_commit(proposed)?;
+        let proposed = server.data.write_queues.of(QueueId::FIRST).lock().propose(batch);
+        server.data.await_commit(proposed)?;
         *server.loading.stored_mark.lock() = new;
         Ok(())
     })?;
-    Ok(server.store.sync()?)
+    Ok(server.data.store.sync()?)
 }
 
 /// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an

@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_settings::Switch;
 use aryavarth_topology::{Database, MAX_SETTING_VALUE};
 
 pub(crate) use self::loader::Loader;
 pub(crate) use self::mark::generation;
 use self::mark::{Mark, Phase};
-use crate::config::Switch;
-use crate::error::{CommandError, CommandResult};
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::session::staging::Staging;
@@ -47,7 +47,7 @@ const ENDED: CommandError =
 
 /// Creates the state of a new replacement, with a random id.
 pub(crate) fn new_staging() -> Arc<Staging> {
-    Arc::new(Staging::new(crate::data::random::random()))
+    Arc::new(Staging::new(aryavarth_data::random::random()))
 }
 
 /// Whether the data is being replaced, by any node.
@@ -66,7 +66,7 @@ pub(crate) fn begin(
     mut keeps_waiting: impl FnMut() -> bool,
 ) -> CommandResult {
     while Mark::current(server).is_some() || !server.loading.claim(staging) {
-        if !keeps_waiting() || server.ends_within(TICK) {
+        if !keeps_waiting() || server.data.shutdown.is_requested_within(TICK) {
             staging.end();
             return Err(BUSY);
         }
@@ -75,7 +75,7 @@ pub(crate) fn begin(
 }
 
 fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
-    server.databases.open_staged(&server.store, Database::FIRST)?;
+    server.data.databases.open_staged(&server.data.store, Database::FIRST)?;
     let preparing = Mark::own(server, staging, Phase::Preparing);
     mark::replace(server, None, Some(&preparing))?;
     // Jobs that began before may still write.
@@ -131,10 +131,10 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 /// After the commit, clients cannot free space. So the disk must have room to write the longest value again, and for
 /// the records of the change stream.
 fn check_room(server: &Server, staging: &Staging) -> CommandResult {
-    let is_recorded_here = server.change_stream().is_some() && !server.is_sharded();
+    let is_recorded_here = server.data.change_stream().is_some() && !server.data.is_sharded();
     let recorded = if is_recorded_here { staging.bytes.load(Ordering::Relaxed) } else { 0 };
     let (needed, free) =
-        (staging.longest.load(Ordering::Relaxed) + recorded, server.store.space()?.free);
+        (staging.longest.load(Ordering::Relaxed) + recorded, server.data.store.space()?.free);
     if needed <= free {
         return Ok(());
     }
@@ -167,7 +167,7 @@ pub(crate) fn abort(server: &Server, staging: &Staging) {
 pub(crate) fn await_discarded(server: &Server) {
     let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
     while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
-        if server.ends_within(TICK) {
+        if server.data.shutdown.is_requested_within(TICK) {
             return;
         }
     }
@@ -178,7 +178,7 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
     let is_running = |mark: Mark| mark.id == staging.id && mark.phase != Phase::Discarding;
     while mark::observe(server).is_some_and(is_running) {
         heartbeat();
-        if server.ends_within(TICK) {
+        if server.data.shutdown.is_requested_within(TICK) {
             return false;
         }
     }
@@ -187,6 +187,6 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
 
 fn await_propagation(server: &Server) {
     if server.cluster.is_some() {
-        server.ends_within(PROPAGATION_DELAY);
+        server.data.shutdown.is_requested_within(PROPAGATION_DELAY);
     }
 }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use aryavarth::{Keyspace, WriteBatch};
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::all_keys::{self, Led};
 use aryavarth_resp::cmd;
+use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
 use super::mark::{self, Mark, Phase};
-use crate::config::Switch;
-use crate::data::all_keys::{self, Led};
-use crate::data::swap::copy_entry;
-use crate::error::{CommandError, CommandResult};
+use crate::databases::swap::copy_entry;
 use crate::replay::{Duty, Leaders};
 use crate::server::Server;
 
@@ -33,14 +33,15 @@ impl Duty for InPhase<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        self.server.is_ending() || Mark::current(self.server).as_ref() != Some(&self.mark)
+        self.server.data.shutdown.is_requested()
+            || Mark::current(self.server).as_ref() != Some(&self.mark)
     }
 }
 
 /// Runs the step of a phase in all shards.
 pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
     let Some(leaders) = Leaders::of(server, InPhase { server, mark: mark.clone() }) else {
-        return run(server, mark, &all_keys::all_shards(server));
+        return run(server, mark, &all_keys::all_shards(&server.data));
     };
     let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
     leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::because)
@@ -56,17 +57,17 @@ pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -
 }
 
 fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
-    server.exclusively(|| {
-        let led = Led::with(server, shards)?;
+    server.data.exclusively(|| {
+        let led = Led::with(&server.data, shards)?;
         // The next phase cannot run while this node holds the lock in this term. So a late request cannot
         // remove keys that were moved.
         mark::confirm(server, mark)?;
-        let staged = server.databases.all_staged();
+        let staged = server.data.databases.all_staged();
         match mark.phase {
             Phase::Staging => Err(OTHER_PHASE),
             Phase::Preparing | Phase::Discarding => remove(server, &led, &staged),
             Phase::Removing => unannounced(server, || {
-                remove(server, &led, &server.databases.all().collect::<Vec<_>>())
+                remove(server, &led, &server.data.databases.all().collect::<Vec<_>>())
             }),
             Phase::Moving => unannounced(server, || move_staged(server, &led, &staged)),
         }
@@ -75,14 +76,14 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
 
 /// Runs `work`. Forces a full resync of replicas, and invalidates the caches of clients.
 fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
-    server.feed.restart("the data is replaced");
+    server.primary.feed.restart("the data is replaced");
     server.checkpoints.note_unlogged_change();
     server.notifier.flush(work)
 }
 
 fn remove(server: &Arc<Server>, led: &Led, databases: &[Database]) -> CommandResult {
     // Nothing can read that record again, and its key is not wanted any more.
-    if let Some(error) = all_keys::remove_led(server, led, databases)? {
+    if let Some(error) = all_keys::remove_led(&server.data, led, databases)? {
         tracing::warn!(%error, "corrupt record among the replaced data");
     }
     Ok(())
@@ -90,15 +91,15 @@ fn remove(server: &Arc<Server>, led: &Led, databases: &[Database]) -> CommandRes
 
 fn move_staged(server: &Arc<Server>, led: &Led, staged: &[Database]) -> CommandResult {
     let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
-        if server.is_ending() {
+        if server.data.shutdown.is_requested() {
             return Err(STOPS);
         }
-        let to = server.databases.keyspace(Database(from.number().0).unstaged()).number();
+        let to = server.data.databases.keyspace(Database(from.number().0).unstaged()).number();
         batch.in_keyspace(from.number()).remove(key);
         from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
         Ok(())
     };
-    match led.rewrite(server, staged, MOVED_AT_ONCE, move_key)? {
+    match led.rewrite(&server.data, staged, MOVED_AT_ONCE, move_key)? {
         None => Ok(()),
         Some(error) if server.config.current().skip_unreadable == Switch::Yes => {
             tracing::warn!(%error, "skipped: a corrupt record of the new data");

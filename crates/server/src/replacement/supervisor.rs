@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_data::error::CommandResult;
+use aryavarth_node::clock;
 use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};
 use super::{TICK, await_propagation, step};
-use crate::clock;
-use crate::error::CommandResult;
+use crate::proxy::replicated::SHARD;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
-use crate::server::replicated::SHARD;
 use crate::session::staging::Staging;
 
 /// Interval between checks while no data is replaced.
@@ -54,7 +54,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
                     RETRY_DELAY
                 }
             };
-            if server.ends_within(pause) {
+            if server.data.shutdown.is_requested_within(pause) {
                 return;
             }
         }
@@ -92,7 +92,7 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
 }
 
 fn runs_steps(server: &Server) -> bool {
-    server.cluster.as_ref().is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
+    server.cluster.as_deref().is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
 }
 
 /// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
@@ -101,7 +101,7 @@ fn is_abandoned(server: &Server, mark: &Mark) -> bool {
         let claimed = server.loading.claimed().filter(|staging| staging.id == mark.id);
         return claimed.is_none_or(|staging| end_if_silent(server, &staging));
     }
-    let Some(cluster) = server.cluster.as_ref().filter(|_| runs_steps(server)) else {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server)) else {
         return false;
     };
     let view = cluster.views.newest();

@@ -5,16 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_node::{Clustered, clock};
+use aryavarth_resp::{Command, Protocol, ReplyDecoder, Value};
 use aryavarth_topology::{Database, ShardId, ShardSlots};
 use tokio::task::JoinSet;
 
-use crate::clock;
-use crate::cluster::Clustered;
-use crate::dump_files::first_error;
-use crate::resp::Protocol;
+use crate::proxy::leader_client::{ForwardedRequests, Harm, forward_waiting};
+use crate::rdb_files::first_error;
 use crate::server::Server;
-use crate::server::leader_client::{ForwardedRequests, Harm, forward_waiting};
 
 /// How long requests are sent again while none succeeds.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +39,7 @@ pub(crate) struct Leaders<'s> {
 impl<'s> Leaders<'s> {
     /// `None` unless the server is a node of a sharded cluster.
     pub fn of(server: &'s Arc<Server>, duty: impl Duty + 's) -> Option<Leaders<'s>> {
-        let cluster = server.cluster.as_ref().filter(|_| server.is_sharded())?;
+        let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded())?;
         Some(Leaders { server, cluster, duty: Box::new(duty) })
     }
 

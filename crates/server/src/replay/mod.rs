@@ -10,7 +10,7 @@ use aryavarth_topology::Database;
 
 pub(crate) use self::leaders::{Duty, Leaders};
 use self::shards::Shards;
-use crate::dump_files::Applier;
+use crate::rdb_files::Applier;
 use crate::server::Server;
 
 /// An applier that begins in `database`, and reaches all shards.

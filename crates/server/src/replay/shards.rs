@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use aryavarth_node::clock;
 use aryavarth_resp::{Args, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
+use aryavarth_write_path::Commands;
 
 use super::leaders::{Leaders, TIMEOUT, own_requests};
-use crate::clock;
-use crate::dump_files::{Destination, OwnConnection, Refused, cause_of, first_error};
+use crate::proxy::leader_client::{ForwardedRequests, forward};
+use crate::rdb_files::{Destination, OwnConnection, Refused, cause_of, first_error};
 use crate::server::Server;
-use crate::server::leader_client::{ForwardedRequests, forward};
-use crate::write_path::Commands;
 
 /// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.
 const MAX_COMMANDS: usize = 1000;
@@ -99,7 +99,7 @@ impl<'s> Shards<'s> {
         match (spec.map_or("", |spec| spec.full_name), range) {
             ("multi" | "exec" | "ping", _) => {}
             ("select", _) => match number(words.get(1))
-                .and_then(|it| self.server.databases.find(it))
+                .and_then(|it| self.server.data.databases.find(it))
             {
                 Some(database) => self.database = self.database.select(database),
                 None => return Err(io::Error::other("it uses a database that this cluster lacks")),

@@ -1,10 +1,11 @@
 //! Logs which client has changed settings, users or the topology, and with which outcome.
 
-use crate::config::is_secret;
-use crate::data::context::{After, Context};
-use crate::metrics::Outcome;
-use crate::resp::Args;
-use crate::server::event_log::Change;
+use aryavarth_resp::Args;
+use aryavarth_settings::is_secret;
+
+use crate::run::{After, ServerContext};
+use crate::stats::Outcome;
+use crate::stats::event_log::Change;
 
 /// All of them have the flag `admin`.
 const AUDITED: &[&str] = &[
@@ -42,7 +43,7 @@ const MAX_BYTES: usize = 128;
 
 /// Called after a command with the flag `admin`. If a job does its work, the job writes the line.
 #[cold]
-pub(super) fn record(cx: &mut Context<'_, '_>, args: Args<'_>, outcome: Outcome) {
+pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Outcome) {
     let command = cx.spec.full_name;
     if cx.session.sender.is_trusted() || !AUDITED.contains(&command) {
         return;
@@ -59,13 +60,13 @@ pub(super) fn record(cx: &mut Context<'_, '_>, args: Args<'_>, outcome: Outcome)
         After::Job(job) => {
             cx.after = After::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
-                server.event_log.change(&change, Outcome::from(&result));
+                server.diagnostics.event_log.change(&change, Outcome::from(&result));
                 result
             }));
         }
         after => {
             cx.after = after;
-            cx.server().event_log.change(&change, outcome);
+            cx.server().diagnostics.event_log.change(&change, outcome);
         }
     }
 }

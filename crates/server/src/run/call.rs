@@ -1,51 +1,22 @@
 //! Begins and runs a call: counts what it copies, moves it to another thread if it takes long, and checks its
 //! reply.
 
-use super::{audit, long_commands, observers};
-use crate::data::context::{After, Context, Handler, Mode, Visibility};
-use crate::data::copies::{LONG_WRITE, OVERHEAD, own_copies};
-use crate::data::turn::Turn;
-use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
-use crate::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
-use crate::resp::{Args, Reply, is_one_reply};
-use crate::session::{ReplyMode, Session};
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
-use crate::write_path::QueueId;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_data::error::{CommandResult, NO_MEMORY, WRONG_LENGTH};
+use aryavarth_data::handles::context::{Mode, Visibility};
+use aryavarth_data::handles::copies::{OVERHEAD, own_copies};
+use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
+use aryavarth_resp::{Args, Reply, is_one_reply};
 
-/// A command: its specification and its function.
-pub(crate) type Entry = (&'static Spec, Handler);
-/// Finds the command of a request. It is passed in, because this module may not import the registry.
-pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
+use super::{Entry, audit, long_commands, observers};
+use crate::run::{Handler, ServerContext};
+use crate::session::ReplyMode;
 
 /// Bytes that an ordinary command adds to a batch besides its arguments: a small collection, or a chunk.
 const SMALL_WRITE: usize = 16 << 10;
 
-impl<'c, 's> Context<'c, 's> {
-    /// Begins a call whose keys belong to this queue.
-    #[inline]
-    pub(crate) fn new(
-        turn: &'c mut Turn<'s>,
-        session: &'c mut Session,
-        (spec, handler): Entry,
-        queue_id: QueueId,
-        (mode, visibility): (Mode, Visibility),
-    ) -> Context<'c, 's> {
-        let (first_own, depends, after) = (usize::MAX, None, After::Nothing);
-        Context {
-            turn,
-            session,
-            spec,
-            handler,
-            mode,
-            visibility,
-            queue_id,
-            first_own,
-            depends,
-            after,
-        }
-    }
-
+impl ServerContext<'_, '_> {
     /// Records the time and the outcome of `work` as those of a command within this one.
     pub(super) fn time_part(
         &mut self,
@@ -70,21 +41,22 @@ impl<'c, 's> Context<'c, 's> {
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         // An earlier part may have been `SELECT`.
-        self.turn.select(self.session.database);
+        self.turn.access.select(self.session.database);
         let how = (Mode::Transaction, Visibility::Uncommitted);
-        let mut part = Context::new(&mut *self.turn, &mut *self.session, entry, self.queue_id, how);
-        part.first_own = first_own;
+        let mut part =
+            ServerContext::new(&mut *self.turn, &mut *self.session, entry, self.call.queue_id, how);
+        part.call.first_own = first_own;
         let result = match entry.0.flags.contains(Flags::WRITE) {
             true => part.run_writing_part(args, reply),
             false => part.run(args, reply),
         };
-        if let Some(batch) = part.depends {
-            self.depend_on(batch);
+        if let Some(batch) = part.call.depends {
+            self.call.depend_on(batch);
         }
         if entry.0.is_about_all_keys {
             // A command on all keys uses the current time. Keys that have expired for it must stay
             // expired for the next ones.
-            self.turn.reader.refresh_time();
+            self.turn.access.reader.refresh_time();
         }
         result
     }
@@ -92,26 +64,24 @@ impl<'c, 's> Context<'c, 's> {
     /// Runs the command.
     #[inline]
     pub(crate) fn run(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        self.turn.unwritten = 0;
-        self.turn.may_make_room = self.mode == Mode::Single;
-        self.turn.has_written = false;
-        self.turn.has_looked_up = false;
+        self.turn.access.begin_command(self.mode);
         if self.session.receiver.is_some() {
             observers::remember_reads(self, args);
         }
-        self.work().begin_reads();
         if self.turn.server.notifier.monitors.are_any() {
             observers::show_script(self, args);
         }
         let start = reply.buffer().len();
         let mut result = match args.len() > MAX_ARGUMENTS_ON_WORKER {
-            true if self.work().has_many_arguments(args) => long_commands::start(self, args, reply),
+            true if self.data().work().has_many_arguments(args) => {
+                long_commands::start(self, args, reply)
+            }
             true => self.call_long(args, reply),
             false => self.call(args, reply),
         };
-        if result.is_err() && self.work().needs_other_thread() {
+        if result.is_err() && self.data().work().needs_other_thread() {
             reply.buffer().truncate(start);
-            self.turn.copies.end();
+            self.turn.access.copies.end();
             result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
@@ -141,19 +111,29 @@ impl<'c, 's> Context<'c, 's> {
     /// Those of the function, or if one of its writes was refused and left out.
     #[inline]
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        self.turn.refused_write = None;
-        self.turn.copies.end();
-        if self.spec.may_write() && args.bytes() > LONG_WRITE {
-            self.charge_request(args)?;
+        let result = match self.handler {
+            Handler::Data(handler) => {
+                let mut context = self.data();
+                context.begin(args)?;
+                let result = handler(&mut context, args, reply);
+                context.finish(result)
+            }
+            Handler::Server(handler) => {
+                self.data().begin(args)?;
+                let result = handler(self, args, reply);
+                self.data().finish(result)
+            }
+        };
+        if let Some(deferred) = self.call.deferred.take() {
+            self.after = deferred.into();
         }
-        let result = (self.handler)(self, args, reply);
-        self.turn.refused_write.take().map_or(result, Err)
+        result
     }
 
-    /// As [`call`](Context::call), and counts the lists and tables that a command makes of its arguments.
+    /// As [`call`](ServerContext::call), and counts the lists and tables that a command makes of its arguments.
     #[cold]
     pub(crate) fn call_long(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let mut charge = self.server().charge(self.session.sender);
+        let mut charge = self.server().data.charge(self.session.sender);
         // As for the copies of a long write.
         let is_free = self.server().config.hot().clients_memory().is_some();
         match is_free || charge.take(args.len() * OVERHEAD) {
@@ -168,7 +148,7 @@ impl<'c, 's> Context<'c, 's> {
         let result = self.run(args, reply);
         let added = self.queue().open_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > own_copies(args)) {
-            self.turn.copies.end();
+            self.turn.access.copies.end();
             self.turn.held_back.force(added);
         }
         result
@@ -178,7 +158,7 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
         // A subscription has a reply for each channel. `EXEC` contains replies that were checked.
-        let has_several = self.spec.subscribes || self.spec.id == CommandId::EXEC;
+        let has_several = self.spec.subscribes || self.spec.special == Special::Exec;
         let is_dropped = self.session.overflows || self.session.replies != ReplyMode::On;
         reply.is_empty() || has_several || is_dropped || is_one_reply(reply)
     }

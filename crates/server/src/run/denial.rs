@@ -1,11 +1,12 @@
 //! Requests that access lists deny.
 
-use crate::acl::{AclStore, Denial, LogContext, LogEvent};
-use crate::clock;
-use crate::error::CommandError;
-use crate::resp::Args;
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
+use aryavarth_data::error::CommandError;
+use aryavarth_node::clock;
+use aryavarth_resp::Args;
+
 use crate::session::Session;
-use crate::spec::Spec;
 
 /// Checks the permissions for a queued or waiting command, or for a command of a script. The user may have
 /// been changed or deleted since the request arrived.

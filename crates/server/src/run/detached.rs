@@ -10,24 +10,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Snapshot, Term, WriteBatch};
+use aryavarth_acl::Login;
+use aryavarth_acl::spec::Spec;
+use aryavarth_data::error::{CommandError, CommandResult, LOST};
+use aryavarth_data::handles::access::Source;
+use aryavarth_data::handles::context::{Mode, Visibility};
+use aryavarth_data::memory::Held;
+use aryavarth_data::{ReadFrom, Sender};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
-use parking_lot::Mutex;
-
-use crate::acl::Login;
-use crate::clients::memory::Held;
-use crate::clients::{Client, Publication, Receiver, TrackingMode};
-use crate::data::context::{Context, Handler, Mode, Visibility};
-use crate::data::turn::{Source, Turn};
-use crate::error::{CommandError, CommandResult, LOST};
-use crate::net::ColdReads;
-use crate::server::Server;
-use crate::session::{ReadFrom, Sender, Session};
-use crate::spec::Spec;
-use crate::write_path::{
+use aryavarth_write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
     Readiness, TouchedQueues, WriteQueue,
 };
+use parking_lot::Mutex;
+
+use crate::clients::{Client, Publication, Receiver, TrackingMode};
+use crate::net::ColdReads;
+use crate::run::{Handler, ServerContext, Turn};
+use crate::server::Server;
+use crate::session::Session;
 
 /// Number of attempts to lock the records of a shard, and the delay between them.
 const LOCK_ATTEMPTS: u32 = 1000;
@@ -69,14 +71,14 @@ pub(crate) struct Effects {
 }
 
 impl Detached {
-    pub fn of(cx: &mut Context<'_, '_>) -> Detached {
+    pub fn of(cx: &mut ServerContext<'_, '_>) -> Detached {
         Detached {
             spec: cx.spec,
             handler: cx.handler,
-            queue_id: cx.queue_id,
+            queue_id: cx.call.queue_id,
             term: cx.queue().term(),
-            source: cx.turn.source,
-            splits: cx.server().cluster.as_ref().map_or(0, |it| it.shards.slots().splits()),
+            source: cx.turn.access.source,
+            splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
             client: Arc::clone(&cx.session.client),
             login: cx.session.login.clone(),
             sender: cx.session.sender,
@@ -92,7 +94,7 @@ impl Detached {
         &self,
         server: &Arc<Server>,
         mode: Mode,
-        work: impl FnOnce(&mut Context<'_, '_>) -> R,
+        work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, Effects) {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         (session.sender, session.reads) = (self.sender, self.reads);
@@ -112,7 +114,7 @@ impl Detached {
         server: &Arc<Server>,
         session: &mut Session,
         mode: Mode,
-        work: impl FnOnce(&mut Context<'_, '_>) -> R,
+        work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, Effects) {
         // The observer of the shard gets the notes with the batch. It may need all changed keys.
         let observed = Arc::new(Observed::default());
@@ -125,23 +127,23 @@ impl Detached {
         let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
         let mut turn =
             Turn::new(server, server.stats.of_scripts(), self.sender, &cold_reads, &touched);
-        turn.guard = QueueGuard::holding(&server.write_queues, &private);
-        turn.source = self.source;
-        turn.snapshot = self.snapshot.clone();
-        turn.select(self.database);
+        turn.access.guard = QueueGuard::holding(&server.data.write_queues, &private);
+        turn.access.source = self.source;
+        turn.access.snapshot = self.snapshot.clone();
+        turn.access.select(self.database);
         // Fixes the time for expiry now, together with that of the snapshot.
-        turn.reader.now();
+        turn.access.reader.now();
         let entry = (self.spec, self.handler);
         let how = (mode, Visibility::Uncommitted);
-        let mut cx = Context::new(&mut turn, session, entry, self.queue_id, how);
-        cx.first_own = 0;
+        let mut cx = ServerContext::new(&mut turn, session, entry, self.queue_id, how);
+        cx.call.first_own = 0;
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
         let messages = std::mem::take(&mut cx.turn.published);
-        let charged = cx.turn.copies.taken() + cx.turn.held_back.taken();
+        let charged = cx.turn.access.copies.taken() + cx.turn.held_back.taken();
         drop(turn);
         drop(private);
-        let _memory = server.memory.hold(if batch.is_empty() { 0 } else { charged });
+        let _memory = server.data.memory.hold(if batch.is_empty() { 0 } else { charged });
         (outcome, Effects { ahead: log.take(), batch, notes, messages, _memory })
     }
 
@@ -166,9 +168,9 @@ impl Detached {
         keys: &[&[u8]],
         Effects { ahead, batch, notes, .. }: Effects,
     ) -> Result<Option<BatchId>, CommandError> {
-        let is_here = |key: &[u8]| server.write_queues.queue_of(key) == self.queue_id;
-        let mut state = server.write_queues.of(self.queue_id).lock();
-        if server.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
+        let is_here = |key: &[u8]| server.data.write_queues.queue_of(key) == self.queue_id;
+        let mut state = server.data.write_queues.of(self.queue_id).lock();
+        if server.data.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
             return Err(LOST);
         }
         self.confirm(server)?;
@@ -201,7 +203,7 @@ pub(super) fn publish_after_commit(
     messages: Vec<Publication>,
 ) -> CommandResult {
     if let Some(batch) = batch {
-        server.await_commit(batch)?;
+        server.data.await_commit(batch)?;
     }
     messages.into_iter().for_each(|message| server.publish(message));
     Ok(())
@@ -216,7 +218,7 @@ pub(crate) fn lock_records(
     queue_id: QueueId,
 ) -> Result<RecordsLock, CommandError> {
     for _ in 0..LOCK_ATTEMPTS {
-        let shards = server.cluster.as_ref().map(|cluster| &cluster.shards);
+        let shards = server.cluster.as_deref().map(|cluster| &cluster.shards);
         if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
             return Ok(lock);
         }

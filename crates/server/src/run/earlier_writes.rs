@@ -3,15 +3,14 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use aryavarth_node::{Clustered, clock};
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::{META_GROUP, ShardId};
+use aryavarth_write_path::{BatchId, QueueId};
 
 use crate::clients::Client;
-use crate::clock;
-use crate::cluster::Clustered;
-use crate::data::context::Context;
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::write_path::{BatchId, QueueId};
 
 /// Interval between checks of the followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -39,9 +38,13 @@ pub(crate) struct EarlierWrites {
 }
 
 impl EarlierWrites {
-    pub fn of(cx: &mut Context<'_, '_>, replicas: i64, longest: Option<Duration>) -> EarlierWrites {
+    pub fn of(
+        cx: &mut ServerContext<'_, '_>,
+        replicas: i64,
+        longest: Option<Duration>,
+    ) -> EarlierWrites {
         EarlierWrites {
-            written: cx.propose_gathered(),
+            written: cx.data().propose_gathered(),
             server: Arc::clone(cx.server()),
             client: Arc::downgrade(&cx.session.client),
             replicas,
@@ -52,7 +55,7 @@ impl EarlierWrites {
     /// Whether it is pointless to wait longer.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
-            || self.server.cluster.is_some() && self.server.is_ending()
+            || self.server.cluster.is_some() && self.server.data.shutdown.is_requested()
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
@@ -64,7 +67,7 @@ impl EarlierWrites {
 
     /// Waits until all earlier writes have completed, at most until the timeout.
     async fn completed(&self) {
-        let queues = &self.server.write_queues;
+        let queues = &self.server.data.write_queues;
         for &batch in &self.written {
             while !queues.is_complete(batch) && !self.is_over() {
                 let _ = tokio::time::timeout(self.pause(), queues.completion(batch)).await;
@@ -73,27 +76,27 @@ impl EarlierWrites {
     }
 
     fn is_complete(&self) -> bool {
-        self.written.iter().all(|batch| self.server.write_queues.is_complete(*batch))
+        self.written.iter().all(|batch| self.server.data.write_queues.is_complete(*batch))
     }
 
     /// Whether all earlier writes are committed.
     fn has_succeeded(&self) -> bool {
-        let has_failed = |batch: &BatchId| self.server.write_queues.has_failed(*batch);
+        let has_failed = |batch: &BatchId| self.server.data.write_queues.has_failed(*batch);
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 
     /// Blocks the thread until the writes are synced, on a single server. Returns whether they are.
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
-        self.server.write_queues.block_until(QueueId::FIRST, is_done);
+        self.server.data.write_queues.block_until(QueueId::FIRST, is_done);
         let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
-        self.has_succeeded() && self.server.sync_queue.sync_now(left)
+        self.has_succeeded() && self.server.log.sync_queue.sync_now(left)
     }
 
     /// Syncs the writes on this node of a cluster. Returns whether they are synced.
     pub async fn sync(&self) -> bool {
         self.completed().await;
-        let (has_succeeded, store) = (self.has_succeeded(), self.server.store.clone());
+        let (has_succeeded, store) = (self.has_succeeded(), self.server.data.store.clone());
         let synced = tokio::task::spawn_blocking(move || store.sync().is_ok()).await;
         has_succeeded && synced.unwrap_or(false)
     }
@@ -107,7 +110,7 @@ impl EarlierWrites {
         }
         let Some(cluster) = &self.server.cluster else { return 0 };
         let (mark, begun) = (Mark::now(cluster), clock::monotonic());
-        let feed = &self.server.feed;
+        let feed = &self.server.primary.feed;
         // A replica that comes later gets these writes with its snapshot.
         let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
         if offset.is_some() {

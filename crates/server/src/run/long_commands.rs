@@ -15,19 +15,20 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::{EntryRef, Snapshot, WriteBatch};
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY, LOST};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_data::write_lock::WriteLock;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_values::elements::CollectionId;
+use aryavarth_write_path::{BatchId, Locked, QueueIds};
 
 use super::detached::{Detached, Effects, lock_records};
 use super::observers;
-use crate::data::context::{After, Context, Mode};
-use crate::error::{CommandError, CommandResult, LONG_REPLY, LOST};
-use crate::resp::{Args, OwnedRequest, Reply};
+use crate::jobs::Job;
+use crate::run::{After, ServerContext};
 use crate::server::Server;
-use crate::server::jobs::Job;
-use crate::server::write_lock::WriteLock;
 use crate::session::ReplyMode;
-use crate::spec::flags::KeyFlags;
-use crate::value::elements::CollectionId;
-use crate::write_path::{BatchId, Locked, QueueIds};
 
 /// Maximum number of keys whose large collections a command looks up. With more, it keeps the elements of
 /// all deleted collections from removal.
@@ -52,21 +53,21 @@ type Evaluated = (Result<Option<Job>, CommandError>, Effects);
 
 /// Runs a command again on another thread, while the connection waits.
 pub(crate) fn start(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let is_unparsed = cx.work().has_many_arguments(args);
+    let is_unparsed = cx.data().work().has_many_arguments(args);
     let long = LongCommand {
-        has_other_keys: cx.turn.element_reads.has_other_keys
+        has_other_keys: cx.turn.access.element_reads.has_other_keys
             || is_unparsed && cx.spec.may_use_undeclared_keys(),
-        counted_lookups: Cell::new(cx.turn.element_reads.lookups),
+        counted_lookups: Cell::new(cx.turn.access.element_reads.lookups),
         replies: cx.session.replies,
         detached: Detached::of(cx),
         request: OwnedRequest::copy(args),
     };
     // The other thread waits for earlier writes.
-    cx.depends = None;
+    cx.call.depends = None;
     cx.offload(reply, move |server, reply| long.run(server, reply))
 }
 
@@ -75,7 +76,7 @@ impl LongCommand {
         let (mut lock, start) = (None, reply.buffer().len());
         if self.writes() {
             lock = Some(self.lock(server)?);
-            self.detached.snapshot = Some(server.store.snapshot()?);
+            self.detached.snapshot = Some(server.data.store.snapshot()?);
         } else if !self.detached.spec.is_about_server {
             self.detached.snapshot = Some(self.take_snapshot(server)?);
         }
@@ -94,7 +95,7 @@ impl LongCommand {
         if let Some(lock) = lock
             && let Some(batch) = self.write(server, lock, effects)?
         {
-            server.await_commit(batch)?;
+            server.data.await_commit(batch)?;
         }
         job.map_or(Ok(()), |job| job(server, reply))
     }
@@ -115,7 +116,7 @@ impl LongCommand {
     /// The queues of the keys that the command may read.
     fn queue_ids(&self, server: &Server) -> QueueIds {
         match self.has_other_keys {
-            true => server.write_queues.queue_ids(),
+            true => server.data.write_queues.queue_ids(),
             false => QueueIds::only(self.detached.queue_id),
         }
     }
@@ -123,37 +124,44 @@ impl LongCommand {
     /// A snapshot that has all earlier writes.
     fn take_snapshot(&self, server: &Server) -> Result<Snapshot, CommandError> {
         let earlier = self.queue_ids(server).filter_map(|queue_id| {
-            let mut state = server.write_queues.of(queue_id).lock();
+            let mut state = server.data.write_queues.of(queue_id).lock();
             state.flush();
             state.newest_uncommitted()
         });
-        server.await_all(&earlier.collect::<Vec<BatchId>>())?;
+        server.data.await_all(&earlier.collect::<Vec<BatchId>>())?;
         // Long entries of a replicated log are applied in several steps.
         let is_clustered = server.cluster.is_some();
         let _lock =
             is_clustered.then(|| lock_records(server, self.detached.queue_id)).transpose()?;
-        Ok(server.store.snapshot()?)
+        Ok(server.data.store.snapshot()?)
     }
 
     /// Locks the keys of the command, or all if they are unknown.
     fn lock<'s>(&self, server: &'s Server) -> Result<WriteLock<'s>, CommandError> {
         let keys = self.keys();
         if self.has_other_keys || keys.is_empty() {
-            return WriteLock::take(server, server.write_queues.queue_ids(), Locked::All);
+            return WriteLock::take(
+                &server.data,
+                server.data.write_queues.queue_ids(),
+                Locked::All,
+            );
         }
         let locked = Locked::keys(keys.iter().copied());
-        let lock = WriteLock::take(server, self.queue_ids(server), locked)?;
+        let lock = WriteLock::take(&server.data, self.queue_ids(server), locked)?;
         if keys.len() <= MAX_LOOKED_UP
             && let Ok(ids) = self.collections(server, &keys)
         {
-            lock.set_collections(&mut server.write_queues.of(self.detached.queue_id).lock(), ids);
+            lock.set_collections(
+                &mut server.data.write_queues.of(self.detached.queue_id).lock(),
+                ids,
+            );
         }
         Ok(lock)
     }
 
     /// The large collections at these keys.
     fn collections(&self, server: &Server, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
-        let reader = server.databases.keyspace(self.detached.database).reader();
+        let reader = server.data.databases.keyspace(self.detached.database).reader();
         let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
         keys.iter()
             .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())
@@ -179,7 +187,7 @@ impl LongCommand {
         lock: &WriteLock<'_>,
         batches: Vec<WriteBatch>,
     ) -> CommandResult {
-        let queue = server.write_queues.of(self.detached.queue_id);
+        let queue = server.data.write_queues.of(self.detached.queue_id);
         let first = batches.first().and_then(|batch| batch.operations().next());
         if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
             lock.add_collection(&mut queue.lock(), id);
@@ -194,11 +202,11 @@ impl LongCommand {
             let proposed = state.propose(batch);
             drop(state);
             if let Some(earlier) = earlier.replace(proposed) {
-                server.await_commit(earlier)?;
+                server.data.await_commit(earlier)?;
             }
         }
         // An answered batch has renewed the lease, which the root needs.
-        Ok(earlier.map_or(Ok(()), |last| server.await_commit(last))?)
+        Ok(earlier.map_or(Ok(()), |last| server.data.await_commit(last))?)
     }
 
     fn evaluate(&self, server: &Arc<Server>, reply: &mut Reply<'_>) -> Evaluated {
@@ -207,17 +215,17 @@ impl LongCommand {
 
     fn perform(
         &self,
-        cx: &mut Context<'_, '_>,
+        cx: &mut ServerContext<'_, '_>,
         reply: &mut Reply<'_>,
     ) -> Result<Option<Job>, CommandError> {
         let args = self.request.args();
         cx.session.replies = self.replies;
-        cx.turn.element_reads.counted_lookups = self.counted_lookups.get();
+        cx.turn.access.element_reads.counted_lookups = self.counted_lookups.get();
         if cx.session.receiver.is_some() {
             observers::remember_reads(cx, args);
         }
         let result = cx.call_long(args, reply);
-        let lookups = cx.turn.element_reads.lookups;
+        let lookups = cx.turn.access.element_reads.lookups;
         self.counted_lookups.set(lookups.max(self.counted_lookups.get()));
         result?;
         if reply.is_cut() {

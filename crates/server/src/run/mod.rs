@@ -9,6 +9,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `turn`, `context` | what the requests of one read share; what one of them gets |
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
 //! | `undo` | takes back the effects of a script or a transaction |
@@ -17,6 +18,7 @@
 
 mod audit;
 mod call;
+pub(crate) mod context;
 pub(crate) mod denial;
 mod detached;
 pub(crate) mod earlier_writes;
@@ -25,7 +27,8 @@ mod observers;
 pub(crate) mod script;
 pub(crate) mod timing;
 pub(crate) mod transaction;
+pub(crate) mod turn;
 mod undo;
-pub(crate) mod waiting;
 
-pub(crate) use self::call::{Entry, Resolver};
+pub(crate) use self::context::{After, Entry, Handler, Resolver, ServerContext, ServerHandler};
+pub(crate) use self::turn::Turn;

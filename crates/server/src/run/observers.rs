@@ -1,17 +1,19 @@
 //! What a command does for other clients and for the cache of its own: `MONITOR` shows it, and
 //! `CLIENT TRACKING` remembers the keys that it reads. A sample of all commands shows the busiest keys.
 
-use crate::data::context::{Context, Mode};
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::Args;
+
 use crate::notify::monitors::Caller;
-use crate::resp::Args;
-use crate::spec::flags::{Categories, Flags};
+use crate::run::ServerContext;
 
 /// Maximum number of keys of one command that are counted.
 const MAX_SAMPLED_KEYS: usize = 16;
 
 /// Counts the keys of a sampled command. The console's own commands would distort what it shows.
 #[cold]
-pub(crate) fn sample_keys(cx: &Context<'_, '_>, args: Args<'_>) {
+pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let session = &cx.session;
     if !session.sender.is_trusted() && !session.is_console && !cx.spec.flags.contains(Flags::PUBSUB)
     {
@@ -22,7 +24,7 @@ pub(crate) fn sample_keys(cx: &Context<'_, '_>, args: Args<'_>) {
 
 /// Shows a script that will run, before its commands.
 #[cold]
-pub(crate) fn show_script(cx: &Context<'_, '_>, args: Args<'_>) {
+pub(crate) fn show_script(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     if cx.spec.flags.contains(Flags::SKIP_MONITOR)
         && cx.spec.categories.contains(Categories::SCRIPTING)
     {
@@ -32,17 +34,17 @@ pub(crate) fn show_script(cx: &Context<'_, '_>, args: Args<'_>) {
 
 /// Shows a command that has run. Commands of operators are not shown, as in Redis.
 #[cold]
-pub(crate) fn show(cx: &Context<'_, '_>, args: Args<'_>) {
+pub(crate) fn show(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     if !cx.spec.flags.intersects(Flags::ADMIN.with(Flags::SKIP_MONITOR)) {
         send(cx, args);
     }
 }
 
-fn send(cx: &Context<'_, '_>, args: Args<'_>) {
+fn send(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
     let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
     // What workers cannot deliver in time is not shown.
-    if !cx.session.sender.is_trusted() && !cx.server().is_congested() {
+    if !cx.session.sender.is_trusted() && !cx.server().notifier.is_congested() {
         notifier.send(notifier.monitors.show(&cx.session.client, caller, args));
     }
 }
@@ -50,7 +52,7 @@ fn send(cx: &Context<'_, '_>, args: Args<'_>) {
 /// Called before a command of a client that may cache what it reads. The keys are remembered before
 /// the read, so that no write is missed.
 #[cold]
-pub(crate) fn remember_reads(cx: &mut Context<'_, '_>, args: Args<'_>) {
+pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let spec = cx.spec;
     let Some(mode) = cx.session.receiver.as_ref().and_then(|it| it.tracking) else { return };
     if mode.remembers() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty() {
@@ -63,7 +65,7 @@ pub(crate) fn remember_reads(cx: &mut Context<'_, '_>, args: Args<'_>) {
 
 /// Ends the effect of `CLIENT CACHING`, which is for one command or one transaction.
 #[cold]
-pub(crate) fn end_exception(cx: &mut Context<'_, '_>) {
+pub(crate) fn end_exception(cx: &mut ServerContext<'_, '_>) {
     let is_over = cx.mode == Mode::Single && cx.session.transaction.is_none();
     if is_over
         && !cx.spec.full_name.starts_with("client|")

@@ -18,22 +18,22 @@ mod long;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_acl::spec::flags::Flags as CommandFlags;
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_scripting::{Flags, Host, Interpreter, RunError, Script};
 
-pub(super) use self::long::ENDING;
-
 use self::host::{Place, Rights, ScriptHost};
+pub(super) use self::long::ENDING;
 use super::Resolver;
 use super::undo::UndoPoint;
-use crate::clock;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
-use crate::resp::{Args, OwnedRequest, Reply};
+use crate::run::ServerContext;
 use crate::scripting::functions::{self, Loaded};
 use crate::scripting::running::{Allowance, Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
 use crate::server::Server;
-use crate::spec::flags::Flags as CommandFlags;
 
 /// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
 const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
@@ -102,9 +102,9 @@ impl Program {
     }
 
     /// Checks what the program declares.
-    fn check(&self, cx: &Context<'_, '_>) -> CommandResult {
+    fn check(&self, cx: &ServerContext<'_, '_>) -> CommandResult {
         let Some(flags) = self.flags() else { return Ok(()) };
-        if flags.contains(Flags::NO_CLUSTER) && cx.server().is_sharded() {
+        if flags.contains(Flags::NO_CLUSTER) && cx.server().data.is_sharded() {
             return Err(NO_CLUSTER);
         }
         let is_readonly = cx.spec.flags.contains(CommandFlags::READONLY);
@@ -112,7 +112,7 @@ impl Program {
             return Err(MAY_WRITE);
         }
         let ignores_limit = flags.contains(Flags::ALLOW_OOM) || flags.contains(Flags::NO_WRITES);
-        if !ignores_limit && cx.server().data_limit.refuses_scripts_of(cx.session.sender) {
+        if !ignores_limit && cx.server().data.limit.refuses_scripts_of(cx.session.sender) {
             return Err(OUT_OF_MEMORY);
         }
         Ok(())
@@ -122,7 +122,7 @@ impl Program {
 /// Runs a program on the worker, or on a thread of its own if it takes long. All its effects are in
 /// one batch.
 pub(crate) fn run(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     program: Program,
     (args, keys): (Args<'_>, usize),
     resolver: Resolver,
@@ -138,9 +138,9 @@ pub(crate) fn run(
     }
     program.prepare(cx.server())?;
     // From here on, the queue is locked, so no other write comes between.
-    cx.see_uncommitted();
+    cx.data().see_uncommitted();
     if cx.mode == Mode::Single && cx.spec.may_write() {
-        cx.limits().make_room_for(args.bytes());
+        cx.data().limits().make_room_for(args.bytes());
     }
     // Also in a transaction: the script must not replace what earlier commands have written, as
     // that could not be taken back.
@@ -185,7 +185,7 @@ pub(crate) fn run(
 
 /// Starts a program again on another thread. A transaction can only move as a whole.
 fn after_stop(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     program: Program,
     words: (Args<'_>, usize),
     resolver: Resolver,

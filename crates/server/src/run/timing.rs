@@ -8,22 +8,24 @@
 
 use std::time::Duration;
 
-use crate::clock;
-use crate::data::turn::Turn;
-use crate::metrics::Outcome;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_data::Sender;
+use aryavarth_node::clock;
+use aryavarth_resp::Args;
+
 use crate::net::Output;
-use crate::resp::Args;
-use crate::session::{ReplyMode, Sender, Session};
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
+use crate::run::Turn;
+use crate::session::{ReplyMode, Session};
+use crate::stats::diagnostics::slow_command;
 use crate::stats::latency::slow_words;
-use crate::stats::{Awaited, Kind, Unfinished};
+use crate::stats::{Awaited, Kind, Outcome, Unfinished};
 
 /// Whether a command reads or writes data; `None` if neither, as `PING`.
 pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {
     match session.may_write(spec) {
         true => Some(Kind::Write),
-        false if spec.id == CommandId::EXEC => Some(Kind::Read),
+        false if spec.special == Special::Exec => Some(Kind::Read),
         false => spec.flags.contains(Flags::READONLY).then_some(Kind::Read),
     }
 }
@@ -53,8 +55,8 @@ impl Turn<'_> {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
-        let slow = || may_be_slow.then(|| self.server.slow_command(session, args));
-        self.server.note_time(took, slow);
+        let slow = || may_be_slow.then(|| slow_command(&session.client, slow_words(args)));
+        self.server.diagnostics.note_time(took, slow);
     }
 
     /// The same for a command that begins to wait for keys. `SLOWLOG` shows it once it has ended.
@@ -63,7 +65,7 @@ impl Turn<'_> {
     pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) -> Duration {
         let (_, took) = self.end_of_run();
         self.stats.ran(spec.id, took, outcome);
-        self.server.note_time(took, || None);
+        self.server.diagnostics.note_time(took, || None);
         took
     }
 
@@ -71,7 +73,9 @@ impl Turn<'_> {
     pub(crate) fn note_served(&mut self, session: &Session, args: Args<'_>) {
         let (_, took) = self.end_of_run();
         let server = self.server;
-        server.note_time(took, || Some(server.slow_command(session, args)));
+        server
+            .diagnostics
+            .note_time(took, || Some(slow_command(&session.client, slow_words(args))));
     }
 
     /// The same for a write whose reply waits for the log: `SLOWLOG` shows that wait once it is
@@ -101,7 +105,7 @@ impl Turn<'_> {
         let (began, _) = self.end_of_run();
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
             && self.server.config.hot().slow_from().is_some();
-        let slow = may_be_slow.then(|| self.server.slow_command(session, args));
+        let slow = may_be_slow.then(|| slow_command(&session.client, slow_words(args)));
         let awaited = self.awaited(session, kind);
         Unfinished { command: spec.id, began, awaited, outcome, slow }
     }

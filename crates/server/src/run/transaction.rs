@@ -12,28 +12,27 @@ mod long;
 mod role_change;
 mod scripted;
 
-pub(crate) use self::long::is_long;
-
 use std::sync::atomic::Ordering;
 
 use aryavarth::UnixMillis;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::{Denial, LogContext};
+use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
+use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
+use aryavarth_values::integer;
+use aryavarth_write_path::{QueueGuard, State, WatchFlag, planted};
 
+pub(crate) use self::long::is_long;
 use super::undo::UndoPoint;
 use super::{Entry, Resolver, denial};
-use crate::acl::{Denial, LogContext};
-use crate::data::context::{After, Context};
-use crate::data::copies::{LONG_WRITE, OVERHEAD};
-use crate::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
-use crate::resp::{Args, Reply};
+use crate::run::{After, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
 use crate::session::watched_keys::{Watched, WatchedKeys};
 use crate::session::{Session, Transaction};
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
-use crate::value::integer;
-use crate::write_path::{QueueGuard, State, WatchFlag, planted};
 
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =
@@ -45,11 +44,11 @@ const WATCHED_AT_ONCE: usize = 8192;
 /// Watches keys, and replies once all are watched. With many keys, the command runs again after other
 /// connections were served, and continues.
 pub(crate) fn watch(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     keys: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (database, keyspace) = (cx.turn.database, cx.keyspace().number());
+    let (database, keyspace) = (cx.turn.access.database, cx.turn.access.keyspace.number());
     let passed = cx.session.waiting.watched;
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
@@ -65,10 +64,10 @@ pub(crate) fn watch(
         let flag = cx.session.watch_flag.clone();
         // From here on, writes raise the flag. What is read next can only be newer.
         cx.queue().watch(keyspace, key, &flag);
-        let expiry = cx.expiry(key);
+        let expiry = cx.data().expiry(key);
         // A key that cannot be read stays watched.
         let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
-        let watched = Watched { queue_id: cx.queue_id, expires_at };
+        let watched = Watched { queue_id: cx.call.queue_id, expires_at };
         cx.session.watched.insert(database, key, watched);
         cx.session.client.watched.store(cx.session.watched.len(), Ordering::Relaxed);
         expiry?;
@@ -79,7 +78,7 @@ pub(crate) fn watch(
 
 /// Runs a transaction on the worker, or on another thread if it is long. Ends the watch of its keys.
 pub(crate) fn run(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
@@ -105,10 +104,10 @@ pub(crate) fn run(
     }
     if !transaction.has_errors && transaction.may_write() {
         // Before the watched keys are checked: they change if the log refuses earlier writes.
-        cx.limits().make_room_for(transaction.memory);
+        cx.data().limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
-    let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.now());
+    let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.turn.access.now());
     if are_unchanged && !transaction.has_errors && transaction.has_script() {
         let outcome = check_log(cx.queue(), &transaction)
             .and_then(|()| scripted::run(cx, transaction, resolver, reply));
@@ -144,7 +143,7 @@ fn waits_for_nodes(server: &Server, transaction: &Transaction) -> bool {
 /// # Errors
 /// If it writes, and a key has a corrupt record. Also if a write lacks memory. No key has changed then.
 fn run_all(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: &Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
@@ -154,7 +153,7 @@ fn run_all(
 
 /// As [`run_all`], but asks `continues` after each command.
 fn run_while(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: &Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
@@ -162,7 +161,7 @@ fn run_while(
 ) -> CommandResult {
     check_keys(cx, transaction)?;
     // Many short writes are copied like one long request, and count as in `charge_request`.
-    let mut copies = cx.server().charge(cx.session.sender);
+    let mut copies = cx.server().data.charge(cx.session.sender);
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
     let bytes = transaction.memory + arguments * OVERHEAD;
     if bytes > LONG_WRITE
@@ -172,12 +171,12 @@ fn run_while(
     {
         return Err(aborted(NO_MEMORY_TEXT));
     }
-    cx.first_own = cx.queue().gathered().0;
+    cx.call.first_own = cx.queue().gathered().0;
     let undo = UndoPoint::new(cx, reply);
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         // All writes are done, and the replies to reads would be dropped.
-        if !cx.overflows(reply, undo.reply_start) || !spec.flags.contains(Flags::READONLY) {
+        if !cx.data().overflows(reply, undo.reply_start) || !spec.flags.contains(Flags::READONLY) {
             let entry = resolver(args).expect("only known commands are queued");
             let error = run_queued(cx, entry, args, reply);
             // Redis would have run the command, so applications do not expect the others without it.
@@ -205,19 +204,20 @@ fn check_log(state: &State, transaction: &Transaction) -> CommandResult {
 }
 
 /// The same if it writes, and one of its keys has a corrupt record.
-fn check_keys(cx: &mut Context<'_, '_>, transaction: &Transaction) -> CommandResult {
+fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> CommandResult {
     if !transaction.may_write() {
         return Ok(());
     }
     let mut database = cx.session.database;
     for (spec, args) in transaction.commands() {
-        if spec.id == CommandId::SELECT {
+        if spec.special == Special::Select {
             // A wrong number changes nothing.
             let number = integer::parse_i64(&args[1]);
-            database = number.and_then(|it| cx.server().databases.find(it)).unwrap_or(database);
+            database =
+                number.and_then(|it| cx.server().data.databases.find(it)).unwrap_or(database);
         }
         let keys = spec.key_names(&args);
-        let probed = cx.in_database(database, |cx| cx.probe(keys));
+        let probed = cx.data().in_database(database, |cx| cx.probe(keys));
         probed.map_err(|error| aborted(&error.to_string()))?;
     }
     Ok(())
@@ -232,7 +232,7 @@ pub(crate) fn aborted(why: &str) -> CommandError {
 /// Ends a transaction whose `EXEC` was refused.
 pub(crate) fn abort(session: &mut Session, server: &Server) {
     session.set_transaction(None);
-    let mut guard = QueueGuard::new(&server.write_queues);
+    let mut guard = QueueGuard::new(&server.data.write_queues);
     server.unwatch(&mut guard, session.take_watched());
 }
 
@@ -248,14 +248,14 @@ fn are_unchanged(
     }
     // After a split of the shard, the old queue does not detect writes to the key.
     let has_moved = |(_, key, watched): (Database, &[u8], Watched)| {
-        server.write_queues.queue_of(key) != watched.queue_id
+        server.data.write_queues.queue_of(key) != watched.queue_id
     };
-    !server.write_queues.are_several() || !watched.iter().any(has_moved)
+    !server.data.write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
 /// Runs a command of the transaction and writes its reply or its error. Returns that error.
 fn run_queued(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     entry: Entry,
     args: Args<'_>,
     reply: &mut Reply<'_>,
@@ -263,7 +263,7 @@ fn run_queued(
     let start = reply.buffer().len();
     let result = cx.time_part(entry.0, args, |cx| {
         permit(cx, entry.0, args)?;
-        cx.run_part(entry, cx.first_own, args, reply)
+        cx.run_part(entry, cx.call.first_own, args, reply)
     });
     let text = result.err()?.to_string();
     cx.turn.stats.error(&text);
@@ -273,7 +273,7 @@ fn run_queued(
 }
 
 /// Checks permissions again: they may have changed since the command was queued.
-fn permit(cx: &mut Context<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResult {
+fn permit(cx: &mut ServerContext<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResult {
     if cx.session.sender.is_trusted() {
         return Ok(());
     }
@@ -295,15 +295,15 @@ fn permit(cx: &mut Context<'_, '_>, spec: &Spec, args: Args<'_>) -> CommandResul
     )))
 }
 
-pub(crate) fn forget_watched(cx: &mut Context<'_, '_>) {
+pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
     if !cx.session.watched.is_empty() {
         let watched = cx.session.take_watched();
-        cx.server().unwatch(&mut cx.turn.guard, watched);
+        cx.server().unwatch(&mut cx.turn.access.guard, watched);
     }
 }
 
 /// Discards the transaction and the watched keys of a session that `RESET` resets.
-pub(crate) fn abandon(cx: &mut Context<'_, '_>) {
+pub(crate) fn abandon(cx: &mut ServerContext<'_, '_>) {
     cx.session.set_transaction(None);
     forget_watched(cx);
 }

@@ -1,10 +1,10 @@
 //! Takes back what a script or a transaction has done so far.
 
+use aryavarth_resp::Reply;
 use aryavarth_topology::Database;
+use aryavarth_write_path::{BatchId, Savepoint};
 
-use crate::data::context::Context;
-use crate::resp::Reply;
-use crate::write_path::{BatchId, Savepoint};
+use crate::run::ServerContext;
 
 /// The state before the first command. The queue must stay locked from then on.
 #[derive(Clone, Copy)]
@@ -18,22 +18,22 @@ pub(super) struct UndoPoint {
 }
 
 impl UndoPoint {
-    pub fn new(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> UndoPoint {
+    pub fn new(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> UndoPoint {
         UndoPoint {
             savepoint: cx.queue().savepoint(),
             reply_start: reply.buffer().len(),
             published: cx.turn.published.len(),
             database: cx.session.database,
-            depends: cx.depends,
+            depends: cx.call.depends,
         }
     }
 
     /// Discards the writes, messages and replies since this point, and undoes `SELECT`.
-    pub fn restore(self, cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) {
+    pub fn restore(self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) {
         cx.queue().roll_back(self.savepoint);
         reply.buffer().truncate(self.reply_start);
         cx.turn.published.truncate(self.published);
         cx.session.select(self.database);
-        cx.depends = self.depends;
+        cx.call.depends = self.depends;
     }
 }

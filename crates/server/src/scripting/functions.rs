@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_scripting::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
+use aryavarth_settings::LiveConfig;
+use aryavarth_values::rdb;
 
 use super::with_interpreter;
-use crate::clock;
-use crate::config::LiveConfig;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{OwnedRequest, Reply};
-use crate::value::rdb;
 
 /// Maximum size of all libraries, in bytes. In a cluster, the topology has a lower limit.
 pub(crate) const MAX_BYTES: usize = 16 << 20;

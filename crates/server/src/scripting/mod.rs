@@ -8,19 +8,20 @@
 //! | `cache` | the scripts that clients can run by their hash |
 
 pub(crate) mod cache;
+pub(crate) mod function_store;
 pub(crate) mod functions;
 pub(crate) mod running;
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use aryavarth_data::error::CommandError;
 use aryavarth_scripting::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
+use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
 use self::cache::{Reason, ScriptCache};
 use self::running::RunningScripts;
-use crate::config::LiveConfig;
-use crate::error::CommandError;
 
 /// Stack size of threads that run scripts: JSON may be nested 1000 levels deep.
 pub(crate) const STACK_SIZE: usize = 8 << 20;

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use aryavarth_data::error::CommandError;
+use aryavarth_node::clock;
+use aryavarth_resp::OwnedRequest;
 use parking_lot::Mutex;
-
-use crate::clock;
-use crate::error::CommandError;
-use crate::resp::OwnedRequest;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -8,10 +8,11 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use aryavarth_resp::{Caller, Decoded, Decoder, Limits, Protocol, Reply};
+
 use super::events::Event;
 use super::session::{After, Environment, Session};
 use crate::net::socket::Socket;
-use crate::resp::{Caller, Decoded, Decoder, Limits, Protocol, Reply};
 
 /// Maximum length of a request, in bytes.
 const MAX_REQUEST: usize = 16 << 10;

@@ -12,6 +12,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_node::clock;
+use aryavarth_settings::Config;
 use mio::{Events, Poll, Token, Waker};
 
 use super::connection::{Connection, NextTurn};
@@ -20,8 +22,6 @@ use super::failover::Failovers;
 use super::overview::Overview;
 use super::queries::Queries;
 use super::session::{Environment, Session};
-use crate::clock;
-use crate::config::Config;
 use crate::net::listener::Listener;
 use crate::server::Server;
 
@@ -77,7 +77,7 @@ impl EventLoop {
         let process = format!(
             "process_id:{}\r\nrun_id:{}\r\ntcp_port:{}\r\n",
             std::process::id(),
-            self.server.run_id,
+            self.server.instance.run_id,
             self.server.config.current().sentinel_port
         );
         let failovers = Failovers::new(Arc::clone(&self.server));
@@ -96,7 +96,7 @@ impl EventLoop {
                 password = config.sentinel_password.clone();
                 self.connections.clear();
             }
-            let overview = self.server.cluster.as_ref().map(Overview::of).unwrap_or_default();
+            let overview = self.server.cluster.as_deref().map(Overview::of).unwrap_or_default();
             let changes = self.announcer.advance(&overview, &config.sentinel_name);
             if !changes.is_empty() {
                 self.connections.retain(|_, connection| connection.publish(&changes));

@@ -7,10 +7,10 @@
 //!  ±sdown, +sentinel   sentinel ID HOST PORT @ NAME MASTER-HOST MASTER-PORT
 //! ```
 
+use aryavarth_settings::MasterName;
 use aryavarth_topology::Address;
 
 use super::overview::{Health, Instance, Overview};
-use crate::config::MasterName;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {

@@ -4,16 +4,16 @@ use std::cell::RefCell;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use aryavarth_acl::{Login, PasswordDigest};
+use aryavarth_node::{AdminRequest, ClusterNode, Member, tasks};
 use aryavarth_topology::{Database, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::acl::{Login, PasswordDigest};
-use crate::cluster::{AdminRequest, ClusterNode, Member, tasks};
 use crate::command::registry;
-use crate::metrics::Outcome;
+use crate::proxy::replicated::SHARD;
 use crate::server::Server;
-use crate::server::event_log::Change;
-use crate::server::replicated::SHARD;
+use crate::stats::Outcome;
+use crate::stats::event_log::Change;
 
 /// How long to try: a follower may be catching up, or the meta group changing its leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ impl Failovers {
         if self.newest.borrow().upgrade().is_some_and(|it| it.get().is_none()) {
             return Err("INPROG Failover already in progress");
         }
-        let node = self.server.cluster.as_ref().and_then(|it| it.node.get()).ok_or(NO_LEADER)?;
+        let node = self.server.cluster.as_deref().and_then(|it| it.node.get()).ok_or(NO_LEADER)?;
         let member = Arc::clone(node.member().ok_or(NO_LEADER)?);
         let from = member.leader_of(SHARD).ok_or(NO_LEADER)?;
         let pending = Arc::<Pending>::default();
@@ -58,7 +58,7 @@ impl Failovers {
             (Arc::clone(&self.server), Arc::clone(node), Arc::clone(&pending));
         tasks::begin(node.handle(), async move {
             let done = hand_over(&own, &member, from).await;
-            server.event_log.change(&change, Outcome::from(&done));
+            server.diagnostics.event_log.change(&change, Outcome::from(&done));
             result.get_or_init(|| done);
         });
         Ok(pending)

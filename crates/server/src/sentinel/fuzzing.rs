@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use aryavarth_acl::FailedLogins;
+use aryavarth_settings::MasterName;
 use aryavarth_topology::{ClusterId, NodeId, NodeName};
 
 use super::connection::{Connection, NextTurn};
@@ -12,8 +14,6 @@ use super::events::Announcer;
 use super::overview::{Health, Instance, Overview};
 use super::queries::Queries;
 use super::session::{Environment, Session};
-use crate::acl::FailedLogins;
-use crate::config::MasterName;
 use crate::net::socket::Socket;
 
 /// Sends the bytes in pieces, with a failover after each. Returns all replies and events.

@@ -37,10 +37,10 @@ mod tests;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use aryavarth_settings::Config;
 use mio::Waker;
 
 use self::event_loop::EventLoop;
-use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::net::listener::{Encryption, Listener};
 use crate::server::Server;

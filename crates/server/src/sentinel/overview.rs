@@ -4,11 +4,10 @@
 //! - The master is up only if this node holds the lease, or follows a leader that sends heartbeats
 //!   while a majority is reachable. Otherwise the last known leader is listed as down.
 
+use aryavarth_node::{Authority, ClusterView, Clustered, SentinelAddresses};
 use aryavarth_topology::{
     Address, META_GROUP, Node, NodeId, NodeName, NodeState, Reachability, ShardId,
 };
-
-use crate::cluster::{Authority, ClusterView, Clustered, SentinelAddresses};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {

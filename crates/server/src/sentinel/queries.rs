@@ -2,10 +2,11 @@
 
 use std::fmt::Write;
 
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::MasterName;
+
 use super::overview::{Health, Instance, Overview};
 use super::session::{Answer, printable, wrong_arity};
-use crate::config::MasterName;
-use crate::resp::{Args, Reply};
 use crate::version::{REDIS_VERSION, VERSION};
 
 const HELP: &[&str] = &[

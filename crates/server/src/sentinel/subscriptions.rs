@@ -1,9 +1,10 @@
 //! The channels and patterns to which a client of the Sentinel port has subscribed.
 
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::glob::Pattern;
+
 use super::events::{Channel, Event};
 use super::session::Answer;
-use crate::resp::{Args, Reply};
-use crate::value::glob::Pattern;
 
 /// Sentinel has about 40 channels, and the longest name has 37 bytes.
 const MAX_SUBSCRIPTIONS: usize = 64;

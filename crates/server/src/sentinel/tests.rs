@@ -6,6 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_acl::FailedLogins;
+use aryavarth_node::{Authority, ClusterView, SentinelAddresses};
+use aryavarth_resp::OwnedRequest;
+use aryavarth_settings::MasterName;
 use aryavarth_topology::{
     Change, ClusterId, Incarnation, NewNode, NodeId, Outage, Reachability, ReplicationFactor,
     ShardCount, ShardId, Topology,
@@ -16,11 +20,7 @@ use super::events::{Announcer, Channel, Event};
 use super::overview::{Health, Instance, Overview};
 use super::queries::Queries;
 use super::session::{After, Environment, Session};
-use crate::acl::FailedLogins;
-use crate::cluster::{Authority, ClusterView, SentinelAddresses};
-use crate::config::MasterName;
 use crate::net::socket::Socket;
-use crate::resp::OwnedRequest;
 
 const SHARD: ShardId = ShardId(1);
 

@@ -1,45 +1,42 @@
 //! Creates the state of a server.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::KvStore;
+use aryavarth_acl::AclStore;
+use aryavarth_acl::spec::CommandList;
+use aryavarth_data::Data;
+use aryavarth_data::changes::ChangeStream;
+use aryavarth_data::databases::Databases;
+use aryavarth_data::memory::ClientMemory;
+use aryavarth_node::Clustered;
+use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
 use aryavarth_topology::Mode;
-use parking_lot::{Condvar, Mutex};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{DurabilityPolicy, Observed, Recorder, SyncQueue, WriteQueues};
+use parking_lot::Mutex;
 
-use super::Server;
-use super::checkpoints::Checkpoints;
-use super::data_limit::DataLimit;
-use super::event_log::EventLog;
-use super::eviction::Eviction;
-use super::functions::FunctionStore;
-use super::jobs::Jobs;
-use super::loading::Loading;
-use super::pause::Pause;
-use super::relay::Relay;
-use super::replica::Replica;
-use super::replicated::Replicated;
-use super::shared::SharedState;
-use super::users;
-use crate::acl::AclStore;
-use crate::changes::ChangeStream;
+use super::data_host::DataHost;
+use super::instance::Instance;
+use super::{LogState, Server, users};
+use crate::backup::state::BackupProgress;
 use crate::clients::Clients;
-use crate::clients::memory::ClientMemory;
-use crate::clock;
-use crate::cluster::Clustered;
-use crate::config::{Config, LiveConfig, Sources, Switch};
-use crate::databases::Databases;
+use crate::cluster_wide::SharedState;
 use crate::error::{Error, Result};
-use crate::feed::Feed;
-use crate::metrics::LogMetrics;
+use crate::jobs::Jobs;
+use crate::loading::Loading;
 use crate::notify::Notifier;
 use crate::os::process;
+use crate::proxy::relay::Relay;
+use crate::proxy::replicated::Replicated;
+use crate::psync::primary::feed::Feed;
+use crate::psync::primary::state::Primary;
+use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
-use crate::spec::CommandList;
+use crate::scripting::function_store::FunctionStore;
 use crate::stats::Stats;
-use crate::stats::latency::{Latency, SlowLog};
+use crate::stats::diagnostics::Diagnostics;
 use crate::tls::Tls;
-use crate::write_path::{DurabilityPolicy, Observed, Recorder, SyncQueue, WriteQueues};
 
 /// Most workers when their number is left to the server.
 const MAX_WORKERS: usize = 8;
@@ -71,79 +68,65 @@ pub(crate) fn build(
     users::load(&acl, &config)?;
     acl.log().set_capacity(config.acllog_max_len as usize);
     let users_at_start = acl.generation();
-    let workers = worker_count(&config);
     let Parts { store, write_queues, cluster, durability, sync_queue, log_metrics } = parts;
     let databases = Arc::new(match cluster {
         Some(_) => Databases::open_in_cluster(&store, config.databases)?,
         None => Databases::open(&store, config.databases)?,
     });
-    let loading = Loading::default();
-    let changes = open_changes(&store, &databases, &config, write_queues.observed(), &loading)?;
-    let shared = SharedState::new(&config);
-    let memory = Arc::new(ClientMemory::new(process::usable_memory()));
-    let notifier = Notifier::new(
-        store.clone(),
-        Arc::clone(&databases),
-        Arc::clone(&memory),
-        write_queues.observed(),
-    );
-    notifier.set_events(config.notify_keyspace_events);
-    let eviction = Eviction::default();
-    eviction.follow(config.maxmemory, config.maxmemory_policy, &store);
-    let data_limit = DataLimit::new(config.maxmemory, config.maxmemory_policy, &store);
+    let (loading, observed) = (Arc::<Loading>::default(), write_queues.observed());
+    let changes = open_changes(&store, &databases, &config, observed, &loading)?;
     let replicated =
         cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
-    let (run_id, observed) = (random_id()?, write_queues.observed());
+    let run_id = random_id()?;
     let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
-    let server = Arc::new(Server {
-        config: LiveConfig::new(config, sources),
+    let (shared, stats) =
+        (SharedState::new(&config), Stats::new(worker_count(&config), commands.count()));
+    let (config, cluster) = (Arc::new(LiveConfig::new(config, sources)), cluster.map(Arc::new));
+    let data = aryavarth_data::Parts {
+        config: Arc::clone(&config),
         store,
         databases,
         write_queues,
+        cluster: cluster.clone(),
+        memory: Arc::new(ClientMemory::new(process::usable_memory())),
+        changes,
+    };
+    let (workers, replica) = Default::default();
+    let notifier = Notifier::new(&data, Arc::clone(&workers));
+    notifier.set_events(config.current().notify_keyspace_events);
+    let host = DataHost {
+        notifier: Arc::clone(&notifier),
+        workers: Arc::clone(&workers),
+        loading: Arc::clone(&loading),
+        replica: Arc::clone(&replica),
+        cluster: cluster.clone(),
+    };
+    let server = Arc::new(Server {
+        data: Arc::new(Data::new(data, host)),
+        log: LogState { durability, sync_queue, committer: OnceLock::new(), metrics: log_metrics },
+        instance: Instance::new(run_id, users_at_start),
+        diagnostics: Diagnostics::new(Arc::clone(&config), commands),
+        config,
         cluster,
         replicated,
-        durability,
-        sync_queue,
-        committer: OnceLock::new(),
-        log_metrics,
         acl,
         shared,
         clients: Clients::default(),
-        stats: Stats::new(workers, commands.count()),
-        latency: Latency::default(),
-        slow_log: SlowLog::default(),
-        event_log: EventLog::default(),
-        memory,
-        data_limit,
-        eviction,
+        stats,
         notifier,
         relay: Relay::default(),
         jobs: Jobs::default(),
-        pause: Pause::default(),
         scripting: Scripting::default(),
         functions: FunctionStore::default(),
         tls,
         logging: OnceLock::new(),
-        started: clock::monotonic(),
         loading,
-        replica: Replica::default(),
-        feed,
-        upkeep_of_replicas: Mutex::new(None),
-        changes,
-        backups: super::backup_progress::BackupProgress::default(),
+        replica,
+        primary: Primary::new(feed),
+        backups: BackupProgress::default(),
         consumers: Mutex::default(),
-        writes_dump_file: AtomicBool::new(false),
-        transfers: Arc::default(),
-        checkpoints: Checkpoints::default(),
-        users_at_start,
-        last_save: AtomicU64::new(clock::wall().as_secs()),
-        run_id,
-        released_locks: AtomicU64::new(0),
-        workers: OnceLock::new(),
-        ports: OnceLock::new(),
-        ending: Mutex::new(false),
-        closing: AtomicBool::new(false),
-        ended: Condvar::new(),
+        checkpoints: Checkpoints::new(),
+        workers,
         ended_because: OnceLock::new(),
     });
     server.configure_feed(&server.config.current());

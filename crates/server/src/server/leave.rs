@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use aryavarth_write_path::{QueueGuard, WatchFlag};
+
 use super::Server;
 use crate::clients::Kind;
 use crate::session::watched_keys::{Watched, WatchedKeys};
 use crate::session::{Session, Transaction};
-use crate::write_path::{QueueGuard, WatchFlag};
 
 /// Number of keys, subscriptions or commands that a worker removes itself.
 const AT_ONCE: usize = 500;
@@ -18,7 +19,7 @@ impl Server {
     /// Called when a connection is closed.
     pub(crate) fn leave(&self, session: &mut Session) {
         session.end_loan();
-        self.unwatch(&mut QueueGuard::new(&self.write_queues), session.take_watched());
+        self.unwatch(&mut QueueGuard::new(&self.data.write_queues), session.take_watched());
         if let Some(transaction) = session.transaction.take() {
             self.discard(transaction);
         }
@@ -48,7 +49,7 @@ impl Server {
             return;
         }
         self.jobs.run_in_background(Box::new(move |server| {
-            let mut guard = QueueGuard::new(&server.write_queues);
+            let mut guard = QueueGuard::new(&server.data.write_queues);
             for (number, (_, key, Watched { queue_id, .. })) in watched.iter().enumerate() {
                 if number % WHILE_LOCKED == 0 {
                     guard.release();

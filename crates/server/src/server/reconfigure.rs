@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
+use aryavarth_settings::{Changes, Config, Declined};
 use rustls::ServerConfig;
 
-use crate::config::{Changes, Config, Declined};
+use crate::cluster_wide::peer_port;
 use crate::os::process;
 use crate::server::Server;
-use crate::server::shared::peer_port;
 use crate::tls::{self, TlsProblem};
 
 /// The settings of TLS for clients.
@@ -46,11 +46,11 @@ impl Server {
         }
         if changes.differ(|config| (config.maxmemory, config.maxmemory_policy)) {
             let (limit, policy) = (changes.after.maxmemory, changes.after.maxmemory_policy);
-            self.eviction.follow(limit, policy, &self.store);
-            self.data_limit.apply(self, limit, policy);
+            self.data.eviction.follow(limit, policy, &self.data.store);
+            self.data.limit.apply(&self.data, limit, policy);
         }
         if changes.differ(|config| config.durability) {
-            self.durability.set(changes.after.durability);
+            self.log.durability.set(changes.after.durability);
         }
         self.configure_feed(&changes.after);
         Ok(())
@@ -58,8 +58,8 @@ impl Server {
 
     /// A sharded cluster has no feed, so the settings have no effect there.
     pub(super) fn configure_feed(&self, config: &Config) {
-        if !self.is_sharded() {
-            self.feed.configure(config);
+        if !self.data.is_sharded() {
+            self.primary.feed.configure(config);
         }
     }
 
@@ -108,7 +108,7 @@ fn declined(problem: TlsProblem) -> Declined {
 }
 
 /// Raises the limit of open files for `maxclients`.
-pub(super) fn room_for_clients(before: &Config, maxclients: u32) -> Result<(), Declined> {
+pub(crate) fn room_for_clients(before: &Config, maxclients: u32) -> Result<(), Declined> {
     let sentinel = u64::from(before.sentinel_connections());
     let wanted = u64::from(maxclients) + sentinel;
     if maxclients == before.maxclients || process::make_room(wanted) == wanted {

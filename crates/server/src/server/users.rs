@@ -5,10 +5,11 @@
 //!  or `user` lines ─▶ AclStore    requirepass replaces the passwords of `default`
 //! ```
 
+use aryavarth_acl::{AclStore, Saved};
+use aryavarth_settings::{Config, Place, UserLine, warn_if_public};
+
 use super::Server;
-use crate::acl::{AclStore, Saved};
 use crate::clients::ClientId;
-use crate::config::{Config, Place, UserLine, warn_if_public};
 use crate::error::{Error, Result};
 
 impl Server {
@@ -48,7 +49,7 @@ impl Server {
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
             if orphan && Some(client.id) != spared {
-                self.kill(&client);
+                self.workers.kill(&client);
             }
         }
     }
@@ -97,9 +98,10 @@ fn take(acl: &AclStore, user: &UserLine, before: &[UserLine]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_settings::{Place, Secret};
+
     use super::*;
     use crate::command::registry;
-    use crate::config::{Place, Secret};
 
     fn config(lines: &[&str]) -> Config {
         let place = Place::File { path: "a.toml".into(), line: 3, column: 9 };

@@ -5,10 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
+use aryavarth_node::ShardBackup;
 use aryavarth_topology::{Database, ShardId};
 use parking_lot::Mutex;
-
-use crate::cluster::ShardBackup;
 
 /// `None` before the dump has begun and once it has ended.
 pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;

@@ -1,12 +1,12 @@
 //! The state of a session that a follower sends to the leader with a new tunnel, as JSON.
 
+use aryavarth_acl::{AclStore, Login, PasswordDigest};
+use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use serde_json::{Value, json};
 
 use super::{LoginState, Session};
-use crate::acl::{AclStore, Login, PasswordDigest};
 use crate::clients::{ClientId, Names, Origin};
-use crate::resp::Protocol;
 
 /// What a client has set up before its first command that needs the leader.
 pub struct Handover {

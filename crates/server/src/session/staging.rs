@@ -3,10 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use aryavarth_data::memory::Held;
 use aryavarth_topology::Database;
 use parking_lot::Mutex;
-
-use crate::clients::memory::Held;
 
 /// New data that is being loaded beside the old. Dropping this discards that data.
 #[derive(Debug)]

@@ -1,10 +1,9 @@
 //! The commands that `MULTI` has queued.
 
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_topology::Database;
-
-use crate::resp::{Args, OwnedRequest};
-use crate::spec::Spec;
-use crate::spec::flags::Flags;
 
 #[derive(Default)]
 pub struct Transaction {

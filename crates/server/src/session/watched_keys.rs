@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use aryavarth::UnixMillis;
 use aryavarth_topology::Database;
-
-use crate::write_path::QueueId;
+use aryavarth_write_path::QueueId;
 
 /// Memory of a watched key in addition to its bytes: its entry here, and its entry in the write path.
 const OVERHEAD: usize = 160;

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_topology::{Mode, ShardCount, ShardId};
-use tokio::runtime::Runtime;
-
-use crate::cluster::{
+use aryavarth_node::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
-use crate::config::Config;
+use aryavarth_settings::Config;
+use aryavarth_topology::{Mode, ShardCount, ShardId};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, WriteQueues};
+use tokio::runtime::Runtime;
+
 use crate::dispatch::node_host::ServerHost;
-use crate::metrics::LogMetrics;
 use crate::server::Server;
-use crate::write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, WriteQueues};
 
 /// A clustered server that is being started.
 pub(crate) struct NodeBuilder {
@@ -45,7 +45,8 @@ impl NodeBuilder {
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
         self.runtime.spawn(complete_batches(self.completion_task, server));
-        let parts = (server.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        let parts =
+            (server.data.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
         let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
         // Set once.
@@ -79,9 +80,9 @@ pub(crate) fn complete_batches(
     completion_task: CompletionTask,
     server: &Arc<Server>,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let workers = server.workers().to_vec();
+    let workers = server.workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.completed());
-    completion_task.run(server.write_queues.clone(), wake)
+    completion_task.run(server.data.write_queues.clone(), wake)
 }
 
 /// A write queue for each possible shard, and the task that completes their batches.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, OwnedRequest};
 use parking_lot::Mutex;
 
-use crate::clock;
-use crate::resp::{Args, OwnedRequest};
 use crate::stats::redact::redacted;
 
 /// Maximum number of samples kept of an event, as in Redis.

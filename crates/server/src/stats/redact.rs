@@ -1,7 +1,7 @@
 //! Hides passwords and user rules in requests that are logged.
 
-use crate::config::is_secret;
-use crate::resp::Args;
+use aryavarth_resp::Args;
+use aryavarth_settings::is_secret;
 
 const REDACTED: &[u8] = b"(redacted)";
 
@@ -46,8 +46,9 @@ fn is_login_of_hello(args: Args<'_>, number: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_resp::OwnedRequest;
+
     use super::*;
-    use crate::resp::OwnedRequest;
 
     fn shown(line: &str) -> String {
         let request = OwnedRequest::of(line.split(' ').map(str::as_bytes));

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use aryavarth_node::clock;
+use aryavarth_settings::{ClientCertificates, Config};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::clock;
-use crate::config::{ClientCertificates, Config};
 use crate::tls::{Named, peer_files};
 
 /// Time before the expiry at which the warnings begin.

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use aryavarth_settings::Config;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{Named, TlsProblem, unusable, versions};
-use crate::config::Config;
 
 /// The configuration for a connection to the source; `None` without `tls-replication`.
 ///

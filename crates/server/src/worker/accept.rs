@@ -5,21 +5,22 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::Login;
+use aryavarth_data::ReadFrom;
+use aryavarth_resp::Reply;
+use aryavarth_settings::ReplicaReads;
 use mio::{Registry, Token};
 
 use super::FIRST_LISTENER;
 use super::connection::Connection;
 use super::connections::Connections;
-use crate::acl::Login;
 use crate::clients::{ClientId, IdChoice, Origin};
-use crate::config::ReplicaReads;
 use crate::net::handle::{Message, WorkerHandle};
 use crate::net::listener::Listener;
 use crate::net::socket::Socket;
 use crate::net::tunnel::{Owner, Tunnel};
-use crate::resp::Reply;
 use crate::session::handover::Handover;
-use crate::session::{ReadFrom, Session, Tie};
+use crate::session::{Session, Tie};
 
 /// Maximum number of connections accepted at once.
 const ACCEPTED_AT_ONCE: usize = 256;
@@ -85,7 +86,7 @@ impl Connections {
         if let Err(refusal) = self.server.admit(&origin) {
             return refuse(&mut socket, &origin, &refusal);
         }
-        let workers = self.server.workers();
+        let workers = self.server.workers.all();
         let count = |worker: &Arc<WorkerHandle>| worker.connections().load(Ordering::Relaxed);
         let chosen = (0..workers.len()).min_by_key(|n| count(&workers[*n])).unwrap_or(self.number);
         workers[chosen].connections().fetch_add(1, Ordering::Relaxed);
@@ -124,7 +125,7 @@ impl Connections {
 
     /// The login of a connection that a follower passes on, or the error that refuses it.
     fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
-        let database = self.server.databases.find(handover.database.0.into());
+        let database = self.server.data.databases.find(handover.database.0.into());
         database.ok_or("ERR DB index is out of range")?;
         self.server.admit(&handover.origin)?;
         Ok(handover.log_in(&self.server.acl)?)
@@ -146,7 +147,7 @@ impl Connections {
         // The connection was accepted before the shutdown began. Requests of other nodes end by
         // themselves, with an answer.
         let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
-        let choice = IdChoice { kept, node: self.server.replicated_node() };
+        let choice = IdChoice { kept, node: self.server.data.replicated_node() };
         let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
         let mut session = Session::new(client, self.server.acl.default_login());
         session.closing = closing;
@@ -173,6 +174,6 @@ impl Connections {
 fn refuse(socket: &mut Socket, origin: &Origin, refusal: &str) {
     tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
     let mut reply = Vec::new();
-    Reply::new(&mut reply, crate::resp::Protocol::Two).error(refusal);
+    Reply::new(&mut reply, aryavarth_resp::Protocol::Two).error(refusal);
     let _ = socket.write(&reply);
 }

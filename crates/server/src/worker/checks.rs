@@ -50,7 +50,7 @@ impl Connections {
                 && connection.blocked_on != BlockedOn::Nothing
                 && connection.blocked_on != BlockedOn::Output
                 && connection.client().idle() >= patience;
-            let killed = connection.client().killed.load(Ordering::Relaxed);
+            let killed = connection.client().flags.killed.load(Ordering::Relaxed);
             let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much
                 && !connection.ended

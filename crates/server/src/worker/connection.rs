@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_data::Sender;
+use aryavarth_resp::Decoder;
+use aryavarth_settings::{Hot, OutputLimit};
+
 use super::deliver::{HeldInvalidations, HeldMessages};
 use super::ready::RecentTurns;
 use crate::clients::{Client, Origin};
-use crate::config::{Hot, OutputLimit};
 use crate::net::socket::{ShortRead, Socket};
 use crate::net::{Next, Output};
-use crate::resp::Decoder;
-use crate::session::{LoginState, Sender, Session};
+use crate::session::{LoginState, Session};
 
 /// Bytes read at once while a large request comes in.
 const LARGE_READ: usize = 1 << 20;

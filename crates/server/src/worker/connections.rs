@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_node::clock;
 use mio::Poll;
 use mio::event::Event;
 use slab::Slab;
@@ -14,7 +15,6 @@ use super::connection::{BlockedOn, Connection};
 use super::ready::Ready;
 use super::requests::pause_above;
 use crate::clients::ClientId;
-use crate::clock;
 use crate::net::WorkerHandle;
 use crate::net::socket::Socket;
 use crate::server::Server;
@@ -113,7 +113,7 @@ impl Connections {
     /// Sends the replies that may be sent `now`.
     pub fn send(&mut self, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
-        connection.output.release(&self.server.write_queues, connection.session.protocol);
+        connection.output.release(&self.server.data.write_queues, connection.session.protocol);
         connection.note_waits(&self.server, self.number, now);
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
@@ -233,7 +233,7 @@ impl Connections {
     /// Removes the command of a connection from those that wait for keys, if it is one.
     pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
         let key_wait = self.forget_key_wait(token)?;
-        let queue = self.server.write_queues.of(key_wait.queue_id);
+        let queue = self.server.data.write_queues.of(key_wait.queue_id);
         queue.lock().waiters().remove(&key_wait.waiter);
         Some(key_wait)
     }
@@ -253,12 +253,12 @@ impl Connections {
         let mut connection = self.slab.remove(token);
         connection.log_end();
         // This also ends a job that runs for the client.
-        connection.client().killed.store(true, Ordering::Relaxed);
+        connection.client().flags.killed.store(true, Ordering::Relaxed);
         self.tokens.remove(&connection.client().id);
         connection.socket.close();
         self.server.leave(&mut connection.session);
         self.server.clients.remove(connection.client().id);
-        self.server.memory.change(connection.counted, 0);
+        self.server.data.memory.change(connection.counted, 0);
         // Lists of the worker may still contain the token.
         self.handle.connections().fetch_sub(1, Ordering::Relaxed);
     }

@@ -7,15 +7,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use aryavarth_node::clock;
+use aryavarth_resp::{Protocol, Reply};
+
 use super::STEP;
 use super::connection::{BlockedOn, Connection};
 use super::connections::{Connections, SENT_EARLY, note_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::clients::message::Content;
 use crate::clients::{Delivery, Kind};
-use crate::clock;
 use crate::net::Output;
-use crate::resp::{Protocol, Reply};
 use crate::server::Server;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which

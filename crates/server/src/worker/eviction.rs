@@ -31,7 +31,7 @@ impl Connections {
         if !connection.session.sender.is_trusted() {
             connection.client().memory.store(memory, Ordering::Relaxed);
         }
-        self.server.memory.change(counted, memory);
+        self.server.data.memory.change(counted, memory);
         if memory > counted {
             self.evict();
         }
@@ -40,11 +40,11 @@ impl Connections {
     /// Disconnects the clients with the largest buffers while the total exceeds the limit.
     pub(super) fn evict(&mut self) {
         let limit = self.server.config.hot().clients_memory();
-        let limit = self.server.memory.budget(limit).limit;
-        if self.server.memory.total() <= limit {
+        let limit = self.server.data.memory.budget(limit).limit;
+        if self.server.data.memory.total() <= limit {
             return;
         }
-        for victim in self.server.memory.choose(&self.server.clients, limit) {
+        for victim in self.server.clients.eviction.choose(&self.server.clients, limit) {
             tracing::info!(
                 client = victim.id.0,
                 address = victim.origin.peer(),
@@ -52,7 +52,7 @@ impl Connections {
                 "disconnected: the buffers of all clients are beyond maxmemory-clients"
             );
             if victim.worker != self.number {
-                self.server.workers()[victim.worker].send(Message::Kill(victim.id));
+                self.server.workers.all()[victim.worker].send(Message::Kill(victim.id));
             } else if let Some(token) = self.token_of(victim.id) {
                 self.abandon(token);
             }

@@ -6,17 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_data::Sender;
+use aryavarth_node::clock;
+use aryavarth_resp::{Command as Request, Reply};
+use aryavarth_write_path::QueueId;
+
 use super::connection::BlockedOn;
 use super::{STEP, Worker};
 use crate::clients::{ClientId, UnblockReply};
-use crate::clock;
-use crate::data::turn::Turn;
 use crate::dispatch::has_lost_keys;
 use crate::net::handle::JobDone;
-use crate::resp::{Command as Request, Reply};
-use crate::session::Sender;
+use crate::run::Turn;
 use crate::session::key_wait::KeyWait;
-use crate::write_path::QueueId;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or replaces its data";
@@ -46,10 +47,10 @@ impl Worker {
 
     /// Ends the waits of consumers whose stream has expired, and serves those that a handover has delayed.
     pub(super) fn check_awaited_streams(&mut self) {
-        let (server, now) = (Arc::clone(&self.server), self.server.store.now());
-        for queue_id in server.write_queues.in_use() {
+        let (server, now) = (Arc::clone(&self.server), self.server.data.store.now());
+        for queue_id in server.data.write_queues.in_use() {
             // A busy queue is checked next time.
-            let state = server.write_queues.of(queue_id).try_lock();
+            let state = server.data.write_queues.of(queue_id).try_lock();
             if state.is_some_and(|mut state| {
                 state.waiters().touch_expired(now) || state.waiters().has_written()
             }) {
@@ -113,7 +114,7 @@ impl Worker {
     pub(super) fn serve_waiters(&mut self, queue_id: QueueId) {
         let mut turn =
             Turn::new(&self.server, self.number, Sender::Client, &self.cold_reads, &self.touched);
-        turn.queue(queue_id).waiters().resume();
+        turn.access.queue(queue_id).waiters().resume();
         turn.serve_waiters();
     }
 

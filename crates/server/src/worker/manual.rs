@@ -7,13 +7,13 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_node::clock;
 use mio::Events;
 use mio::net::UnixStream as Watched;
 
 use super::connection::BlockedOn;
 use super::{Worker, prepare_workers};
 use crate::clients::Origin;
-use crate::clock;
 use crate::error::{Error, Result};
 use crate::net::socket::Socket;
 use crate::server::Server;

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_data::error::WRONG_LENGTH;
+use aryavarth_node::clock;
+use aryavarth_resp::{Reply, is_one_reply};
+
 use super::deliver::release_messages;
 use super::{STEP, Worker};
 use crate::clients::{Origin, UnblockReply};
-use crate::clock;
-use crate::error::WRONG_LENGTH;
 use crate::net::handle::{JobDone, Message};
 use crate::net::socket::Socket;
-use crate::resp::{Reply, is_one_reply};
 use crate::session::ReplyMode;
 use crate::stats::{Awaited, Unfinished};
 
@@ -74,7 +75,7 @@ impl Worker {
             if let Some(Awaited { kind, read_at }) = awaited {
                 stats.waited(kind, now.saturating_sub(read_at), 1);
             }
-            self.server.note_time(took, || slow);
+            self.server.diagnostics.note_time(took, || slow);
         }
         let Some(token) = self.connections.token_of(done.client) else { return };
         self.connections.forget_key_wait(token);
@@ -117,7 +118,7 @@ impl Worker {
         let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {
             let client = self.connections.slab[token].client();
-            if self.server.is_sharded() && client.blocked.end() {
+            if self.server.data.is_sharded() && client.blocked.end() {
                 self.unblock(client.id, UnblockReply::Stopping);
             }
             // Requests of other nodes end by themselves, with an answer.

@@ -1,11 +1,12 @@
 //! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
 
+use aryavarth_data::handles::prefetch;
+use aryavarth_resp::{Ahead, Args, Caller, Reply};
+
 use super::connection::{BlockedOn, Connection};
 use crate::command::registry;
-use crate::data::prefetch;
-use crate::data::turn::Turn;
 use crate::dispatch::{Flow, Wait};
-use crate::resp::{Ahead, Args, Caller, Reply};
+use crate::run::Turn;
 use crate::server::Server;
 use crate::session::LoginState;
 
@@ -41,7 +42,7 @@ pub(super) fn evaluate(
     bytes: &[u8],
 ) -> usize {
     let server = turn.server();
-    turn.select(connection.session.database);
+    turn.access.select(connection.session.database);
     let (pause_above, start) = (pause_above(server, connection), connection.output.waiting());
     let mut used = 0;
     // Cleared once all requests are evaluated.
@@ -58,8 +59,8 @@ pub(super) fn evaluate(
         if ahead.len() > 1 {
             let requests = (0..ahead.len()).map(|number| ahead.args(number, rest));
             turn.warm(requests.clone().filter_map(|args| args.get(1)));
-            if std::mem::take(&mut connection.session.uses_elements) {
-                prefetch::elements(&mut turn, requests.filter_map(named_element));
+            if std::mem::take(&mut connection.session.uses_elements) && !turn.is_cold() {
+                prefetch::elements(&mut turn.access, requests.filter_map(named_element));
             }
         }
         for number in 0..ahead.len() {

@@ -23,7 +23,7 @@ const LATER: u64 = 3;
 pub(crate) fn serve_simulated(server: &Arc<Server>, host: &Host) -> io::Result<Arc<Notify>> {
     let waker = Arc::new(Notify::new());
     let handle = Arc::new(WorkerHandle::new(Waker::Task(Arc::clone(&waker))));
-    server.set_workers(vec![Arc::clone(&handle)]);
+    server.workers.set(vec![Arc::clone(&handle)]);
     let worker = Worker::new(0, Arc::clone(server), Poll::new()?, handle, Vec::new())?;
     host.spawn(worker.run_simulated(host.clone(), Arc::clone(&waker)));
     Ok(waker)

@@ -5,16 +5,15 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_node::{Authority, clock};
+use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
 
 use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
 use crate::clients::{Kind, Subscription};
-use crate::clock;
-use crate::cluster::Authority;
 use crate::command::pubsub::confirm;
-use crate::resp::Reply;
 use crate::server::Server;
 
 /// Maximum number of subscriptions that are checked between two looks at the clock.
@@ -44,7 +43,7 @@ impl SubscriptionCheck {
         let generation = server.acl.generation();
         let has_new_rules = self.generation != generation;
         let has_shard_channels =
-            server.is_sharded() && server.notifier.registry.len(Kind::Shard) > 0;
+            server.data.is_sharded() && server.notifier.registry.len(Kind::Shard) > 0;
         let is_due = has_shard_channels && self.is_finished();
         if !has_new_rules && !is_due {
             return;
@@ -124,7 +123,7 @@ fn may_receive(
 }
 
 fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
-    let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_sharded()) else {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
         return false;
     };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };

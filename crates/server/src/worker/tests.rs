@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_node::Start;
+use aryavarth_settings::{Config, Sources};
 
 use super::*;
-use crate::cluster::Start;
-use crate::config::{Config, Sources};
 use crate::net::Message;
 use crate::net::listener::Encryption;
 use crate::startup::assemble;

@@ -15,12 +15,12 @@ impl Connection {
             stats.waited(Kind::Read, wait, answered.reads);
             stats.waited(Kind::Write, wait, answered.writes);
             if answered.writes > 0 {
-                server.note_write_delay(wait);
+                server.diagnostics.note_write_delay(wait);
             }
         }
         while let Some(write) = self.output.next_write() {
             let wait = now.saturating_sub(write.read_at);
-            server.note_slow_write(wait, self.client(), write.words);
+            server.diagnostics.note_slow_write(wait, self.client(), write.words);
         }
     }
 }

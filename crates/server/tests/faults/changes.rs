@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::config::{Bytes, EvictionPolicy, Span};
+use aryavarth_settings::{Bytes, EvictionPolicy, Span};
 use redis::{Connection, RedisResult, Value};
 
 use crate::machine::{Machine, code, run};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::config::{Bytes, Config, Sources};
 use aryavarth_server::{Running, start_on};
+use aryavarth_settings::{Bytes, Config, Sources};
 use redis::{Connection, ErrorKind, RedisError, RedisResult, Value};
 
 /// Where the store is on the simulated disk.

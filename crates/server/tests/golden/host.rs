@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use aryavarth_node::Start;
 use aryavarth_server::Running;
 use aryavarth_server::clients::ClientId;
-use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
 use tempfile::TempDir;
 

@@ -30,7 +30,7 @@ use std::time::Duration;
 use aryavarth::KvStore;
 use aryavarth_script::{Reply, request, take};
 use aryavarth_server::Running;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
 use tempfile::TempDir;

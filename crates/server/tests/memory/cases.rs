@@ -1,8 +1,8 @@
 //! The requests that are measured: those of `cases.txt`, and one for each other command of the table.
 
+use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
 use aryavarth_resp::Command;
 use aryavarth_server::command::registry;
-use aryavarth_server::spec::arg::{Argument, ArgumentKind};
 
 /// Nearly the length of the longest key.
 pub const LONG: usize = 60_000;

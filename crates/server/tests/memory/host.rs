@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aryavarth_node::Start;
 use aryavarth_resp::{Command, ReplyDecoder, Value, cmd};
-use aryavarth_server::cluster::Start;
-use aryavarth_server::config::{Config, Sources};
 use aryavarth_server::{Running, Server, start_node};
+use aryavarth_settings::{Config, Sources};
 
 pub const PATIENCE: Duration = Duration::from_secs(120);
 

@@ -33,7 +33,7 @@ fn attack(host: &Host, requests: &[Command]) -> Option<String> {
 fn assert_refused(host: &Host, requests: &[Command]) {
     let error = attack(host, requests);
     assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
-    eventually("the memory is returned", || host.server().memory.total() < 1 << 20);
+    eventually("the memory is returned", || host.server().data.memory.total() < 1 << 20);
 }
 
 fn subscriber(host: &Host, patterns: usize) -> Client {
@@ -154,7 +154,7 @@ fn the_parts_of_a_restore_are_limited() {
     let part = [words("REPLACEDATA PART").arg(vec![b'x'; 1 << 20])];
     let error = (0..9).find_map(|_| client.error(&part));
     assert!(error.as_ref().is_some_and(|it| it.contains("maxmemory-clients")), "{error:?}");
-    eventually("the memory is returned", || host.server().memory.total() < 1 << 20);
+    eventually("the memory is returned", || host.server().data.memory.total() < 1 << 20);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn requests_of_nodes_count_and_are_not_evicted() {
     bystander.run(&[]);
     let peaks = allocator::measure(host.server(), || {
         let message = Message::PeerRequests { requests, from, login: None, protocol, database };
-        host.server().workers()[0].send(message);
+        host.server().workers.all()[0].send(message);
         assert_eq!(replies.blocking_recv().unwrap().bytes, b"+OK\r\n");
     });
     assert!(peaks.counted >= 12 << 20, "{peaks:?}");
@@ -182,7 +182,7 @@ fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
         client.stream.write_all(&request).unwrap();
         std::io::Read::read_exact(&mut client.stream, &mut [0]).unwrap();
     }
-    let kept = || allocator::allocated() - before - host.server().memory.total() as isize;
+    let kept = || allocator::allocated() - before - host.server().data.memory.total() as isize;
     eventually("the memory is freed", || kept() < 3 << 20);
 }
 

@@ -178,7 +178,7 @@ fn all_pages_are_there() {
     assert_eq!(status, 200);
     let object: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!(object["phase"], "serving");
-    assert_eq!(object["run_id"], *service.server().run_id);
+    assert_eq!(object["run_id"], *service.server().instance.run_id);
     assert!(object["trouble"].is_null() && object["store"]["keys"] == 0);
     let (status, text) = get(&service, "/");
     assert_eq!(status, 200);
@@ -190,7 +190,7 @@ fn all_pages_are_there() {
 #[test]
 fn a_failed_sync_is_reported() {
     let service = Service::start(&[]);
-    service.server().log_metrics.sync(Duration::from_millis(1), (&Err::<(), ()>(())).into());
+    service.server().log.metrics.sync(Duration::from_millis(1), (&Err::<(), ()>(())).into());
     let reason = aryavarth_server::ask_health(service.admin()).unwrap_err().to_string();
     assert!(reason.starts_with("READONLY The store takes no writes"), "{reason}");
     for page in ["/healthz", "/readyz"] {

@@ -17,10 +17,14 @@ fn many_clients_are_served() {
         ask(stream, PING, PONG);
     }
     assert_eq!(service.server().clients.count(), 2000);
-    assert_eq!(service.server().memory.total() / 2000 / 1024, 0, "an idle client is nearly free");
+    assert_eq!(
+        service.server().data.memory.total() / 2000 / 1024,
+        0,
+        "an idle client is nearly free"
+    );
     drop(streams);
     eventually("all have gone", || service.server().clients.count() == 0);
-    assert_eq!(service.server().memory.total(), 0);
+    assert_eq!(service.server().data.memory.total(), 0);
 }
 
 #[test]
@@ -130,9 +134,9 @@ fn a_request_that_makes_buffers_too_large_costs_its_client_the_connection() {
     let sent = (0..15).try_for_each(|_| large.write_all(&part));
     assert!(sent.is_err() || is_closed(&mut large));
     ask(&mut small, PING, PONG);
-    assert_eq!(service.server().memory.evicted.load(Ordering::Relaxed), 1);
+    assert_eq!(service.server().clients.eviction.evicted.load(Ordering::Relaxed), 1);
     eventually("it has gone", || service.server().clients.count() == 1);
-    assert!(service.server().memory.total() < 1 << 20);
+    assert!(service.server().data.memory.total() < 1 << 20);
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn unread_replies_cost_the_connection_within_the_round() {
     }
     // A reply that the memory of all clients has no room for is cut, and ends its connection.
     let server = service.server();
-    let (evicted, cut) = (&server.memory.evicted, &server.clients.over_output_limit);
+    let (evicted, cut) = (&server.clients.eviction.evicted, &server.clients.over_output_limit);
     let closed = || evicted.load(Ordering::Relaxed) + cut.load(Ordering::Relaxed);
     eventually("they have gone", || closed() == 4 && server.clients.count() == 1);
     ask(&mut protected, PING, PONG);
@@ -165,7 +169,7 @@ fn a_lower_limit_is_heeded_without_anything_new() {
     let mut stream = service.connect();
     stream.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n").unwrap();
     stream.write_all(&vec![b'x'; 2 << 20]).unwrap();
-    eventually("it has been read", || service.server().memory.total() > 1 << 20);
+    eventually("it has been read", || service.server().data.memory.total() > 1 << 20);
     service.set("maxmemory-clients", "1mb").unwrap();
     assert!(is_closed(&mut stream));
 }

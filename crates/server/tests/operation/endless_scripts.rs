@@ -4,7 +4,7 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use aryavarth_server::resp::{ReplyDecoder, Value};
+use aryavarth_resp::{ReplyDecoder, Value};
 
 use super::service::{Service, TIMEOUT};
 

@@ -17,8 +17,8 @@ const PIPELINE: usize = 16;
 /// The size that the limit counts.
 pub fn used(service: &Service) -> u64 {
     let server = service.server();
-    eventually("the data is counted", || !server.store.is_counting());
-    server.data_limit.used(server).unwrap()
+    eventually("the data is counted", || !server.data.store.is_counting());
+    server.data.limit.used(&server.data).unwrap()
 }
 
 /// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
@@ -70,7 +70,7 @@ fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
         service.set("maxmemory-policy", policy).unwrap();
         check_limits(&service, policy);
     }
-    let evicted = service.server().eviction.evicted.load(Ordering::Relaxed);
+    let evicted = service.server().data.eviction.evicted.load(Ordering::Relaxed);
     assert!(evicted > 5 * KEYS as u64 / 2);
     let (_, metrics) = admin::get(&service, "/metrics");
     let metric = |line: &str| line.starts_with("aryavarth_evicted_keys_total ");
@@ -109,7 +109,7 @@ fn no_more_is_evicted_than_necessary() {
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("the data is within the limit", || used(&service) <= limit);
-        let evicted = || server.eviction.evicted.load(Ordering::Relaxed);
+        let evicted = || server.data.eviction.evicted.load(Ordering::Relaxed);
         eventually("a key is evicted", || evicted() > 0);
         assert!(evicted() <= 2, "{} keys", evicted());
     }
@@ -119,7 +119,7 @@ fn no_more_is_evicted_than_necessary() {
 #[test]
 fn copies_of_compaction_do_not_count_towards_the_limit() {
     let service = Service::start(&[("maxmemory", "1gb")]);
-    let store = &service.server().store;
+    let store = &service.server().data.store;
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
     ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
@@ -141,7 +141,7 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
     let directory = tempfile::tempdir().unwrap();
     let keys = |service: &Service| -> Vec<Vec<u8>> {
         let mut keys: Vec<_> =
-            service.server().store.iter().map(|entry| entry.unwrap().key).collect();
+            service.server().data.store.iter().map(|entry| entry.unwrap().key).collect();
         keys.sort();
         keys
     };
@@ -167,7 +167,7 @@ fn outdated_victims_do_not_make_a_cache_refuse_writes() {
         let limit = used(&service) - 1;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("a key is evicted", || {
-            assert!(!server.data_limit.is_exceeded(), "writes are refused");
+            assert!(!server.data.limit.is_exceeded(), "writes are refused");
             used(&service) <= limit
         });
         service.set("maxmemory", "1gb").unwrap();

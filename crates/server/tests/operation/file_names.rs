@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 
 use aryavarth_resp::cmd;
-use aryavarth_server::config::{Config, RedisArguments, Sources};
+use aryavarth_settings::{Config, RedisArguments, Sources};
 
 use super::service::{Service, ask};
 

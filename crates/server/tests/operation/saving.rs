@@ -51,7 +51,7 @@ fn the_rounds_of_a_backup_are_no_changes() {
     let options: [&[&str]; 3] =
         [&["save", "9000", "1"], &["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), &service.server().store);
+    let (mut client, store) = (client(&service), &service.server().data.store);
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -70,7 +70,7 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
     let url = format!("file://{}", backups.path().display());
     let options: [&[&str]; 2] = [&["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), &service.server().store);
+    let (mut client, store) = (client(&service), &service.server().data.store);
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -78,7 +78,7 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
         info(&mut client, "rdb_changes_since_last_save") == "0"
     });
     service.end().unwrap();
-    assert!(directory.path().join(aryavarth_server::config::HANDOVER).exists());
+    assert!(directory.path().join(aryavarth_settings::HANDOVER).exists());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn what_a_redis_has_written_in_between_is_loaded() {
 
 #[test]
 fn a_sharded_cluster_refuses_save_and_the_files_of_a_redis() {
-    use aryavarth_server::config::{Config, RedisArguments, Sources};
+    use aryavarth_settings::{Config, RedisArguments, Sources};
     let directory = directory(DUMP);
     let flags = [("cluster", "yes"), ("dir", directory.path().to_str().unwrap())];
     let flags = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_server::config::{Config, RedisArguments, SetError, Sources};
 use aryavarth_server::{Error, Running, Server, start};
+use aryavarth_settings::{Config, RedisArguments, SetError, Sources};
 use tempfile::TempDir;
 
 use super::ports::free_port;

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use aryavarth_server::Running;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_settings::{Config, Sources};
 use redis::{
     Commands, Connection, ErrorKind, ExistenceCheck, RedisResult, SetExpiry, SetOptions, Value,
 };

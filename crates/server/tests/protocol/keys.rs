@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_server::Running;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_settings::{Config, Sources};
 use tempfile::TempDir;
 
 fn start(directory: &Path, durability: &str) -> Running {

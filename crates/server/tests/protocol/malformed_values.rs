@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth::{Effect, KvStore, WriteBatch};
 use aryavarth_resp::{ReplyDecoder, Value, cmd};
 use aryavarth_server::Running;
-use aryavarth_server::config::{Config, Sources};
+use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::ValueType;
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth_replication::{NodeId, ShardId};
-use aryavarth_server::config::{OnDamage, Switch};
+use aryavarth_settings::{OnDamage, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 use super::clients::Directory;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::{NodeError, Start};
 use aryavarth_replication::NodeId;
-use aryavarth_server::cluster::{NodeError, Start};
 use aryavarth_topology::{NodeState, Topology};
 use tokio::time::Instant;
 

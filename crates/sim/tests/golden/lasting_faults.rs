@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::AdminRequest;
 use aryavarth_replication::{ShardId, Timing};
 use aryavarth_script::{request, show, take};
-use aryavarth_server::cluster::AdminRequest;
-use aryavarth_server::config::Routing;
 use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{LinkFault, LinkFaults, MachineId, NoReply, Plan, ScriptedCluster};
 use aryavarth_topology::status::Condition;
 use aryavarth_topology::{META_GROUP, Mode, ReplicationFactor, ShardCount, Sharding};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::AdminRequest;
 use aryavarth_script::{Reply, merged, request, show, steps, take, words};
-use aryavarth_server::cluster::AdminRequest;
-use aryavarth_server::config::Routing;
 use aryavarth_server::simulation::ClientEnd;
+use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 

@@ -1,15 +1,15 @@
 //! Which user a request has. The console admits no user whom the ports for clients would refuse.
 
+use aryavarth_acl::Login;
+use aryavarth_node::clock;
+use aryavarth_settings::ClientCertificates;
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
 use super::Console;
 use super::browser::Browser;
 use super::json::Refusal;
-use crate::acl::Login;
-use crate::clock;
 use crate::command::registry;
-use crate::config::ClientCertificates;
 use crate::server::Server;
 
 pub enum Access {

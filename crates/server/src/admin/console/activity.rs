@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_node::clock;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};
@@ -16,7 +17,6 @@ use super::access::Access;
 use super::browser::Browser;
 use super::json::{self, Answer, Json};
 use crate::clients::Client;
-use crate::clock;
 use crate::server::Server;
 use crate::stats::latency::SlowCommand;
 
@@ -56,7 +56,7 @@ fn slow_commands(server: &Server, access: &Access) -> Value {
     json!({
         "threshold": server.config.hot().slow_from().map(|from| from.as_micros() as u64),
         "detailed": has_details,
-        "rows": server.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
+        "rows": server.diagnostics.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
     })
 }
 

@@ -1,7 +1,7 @@
 //! The commands of the key browser. No other command can run through the console, and none of these
 //! can ask for more than a page.
 
-use crate::value::integer::parse_i64;
+use aryavarth_values::integer::parse_i64;
 
 /// Maximum number of keys or elements of a page.
 const MAX_COUNT: i64 = 1000;

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use aryavarth_settings::ConsoleReach;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
@@ -15,7 +16,6 @@ use axum::response::Response;
 use super::Console;
 use super::json::Refusal;
 use crate::clients::Origin;
-use crate::config::ConsoleReach;
 
 const TOKEN: &str = "x-console-token";
 /// Headers by which proxies name the client.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_node::clock;
 use axum::extract::State;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::Console;
 use super::json::{Answer, Json, Refusal};
-use crate::clock;
 use crate::server::Server;
 
 /// How long an answer is reused. It comes from the leader of the meta group, which browsers must not

@@ -7,6 +7,9 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::Login;
+use aryavarth_node::tasks;
+use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::{Database, NodeId};
 use axum::Extension;
 use axum::body::Body;
@@ -19,11 +22,8 @@ use super::allowed::{self, Effect};
 use super::browser::Browser;
 use super::json::{self, Answer, Json, Refusal};
 use super::{Console, connection};
-use crate::acl::Login;
-use crate::cluster::tasks;
-use crate::resp::{Command, ReplyDecoder, Value};
+use crate::proxy::leader_client::read_at_node;
 use crate::server::Server;
-use crate::server::leader_client::read_at_node;
 
 /// Maximum length of a request, in bytes.
 const MAX_BODY: usize = 1 << 20;
@@ -45,7 +45,8 @@ pub async fn run(
     let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
     let request = json::parse(&body)?;
     let commands = parse_commands(&request["commands"], &access)?;
-    let database = request["database"].as_i64().and_then(|number| server.databases.find(number));
+    let database =
+        request["database"].as_i64().and_then(|number| server.data.databases.find(number));
     let database = database.ok_or_else(Refusal::malformed)?;
     if database != Database::FIRST && !access.permits(&["SELECT", &database.to_string()]) {
         return Err(Refusal::forbidden("The user has no permission for SELECT."));
@@ -87,7 +88,7 @@ async fn scan_at(
     (login, database): (Login, Database),
     scan: &Words,
 ) -> Result<Value, Refusal> {
-    let cluster = server.cluster.as_ref().filter(|_| server.is_sharded());
+    let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded());
     let cluster = cluster.ok_or_else(Refusal::malformed)?;
     let (user, request) = (login.last_seen().name().into(), Command::from_iter(scan).packed());
     let read = read_at_node(Arc::clone(server), node, (user, database), request);

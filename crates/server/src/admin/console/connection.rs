@@ -6,16 +6,16 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_acl::Login;
+use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::browser::Browser;
 use super::json::Refusal;
-use crate::acl::Login;
 use crate::net::socket::Socket;
 use crate::net::{Message, WorkerHandle};
-use crate::resp::{Command, ReplyDecoder, Value};
 use crate::server::Server;
 
 /// Maximum bytes of all replies to a request.
@@ -50,7 +50,8 @@ fn connect(
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
-    let worker = WorkerHandle::least_busy(server.workers()).ok_or(io::ErrorKind::NotConnected)?;
+    let worker =
+        WorkerHandle::least_busy(server.workers.all()).ok_or(io::ErrorKind::NotConnected)?;
     worker.connections().fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     worker.send(Message::Console(socket, browser.origin(), login));

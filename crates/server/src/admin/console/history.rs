@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_node::clock;
+use aryavarth_write_path::metrics::BUCKETS;
 use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::Console;
 use super::json::{self, Json};
-use crate::clock;
-use crate::metrics::BUCKETS;
 use crate::os::process;
 use crate::server::Server;
 use crate::stats::Kind;
@@ -123,7 +123,7 @@ struct Totals {
 impl Totals {
     fn of(server: &Server) -> Totals {
         Totals {
-            store: server.store.stats(),
+            store: server.data.store.stats(),
             time: clock::monotonic(),
             commands: server.stats.counts().commands,
             reads: server.stats.waits(Kind::Read).counts(),
@@ -157,7 +157,7 @@ impl Totals {
             rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
             size(process::resident_memory()),
             size(store.index_bytes),
-            size(server.memory.total() as u64),
+            size(server.data.memory.total() as u64),
             size(store.log_bytes),
             size(store.live_bytes),
             size(store.stale_bytes),

@@ -8,8 +8,6 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::resp;
-
 pub type Answer = Result<Json, Refusal>;
 
 pub struct Json(pub Value);
@@ -71,12 +69,12 @@ pub fn to_bytes(value: &Value) -> Result<Vec<u8>, Refusal> {
 }
 
 /// A reply of RESP2. An error is an object with the field `error`.
-pub fn from_reply(reply: &resp::Value) -> Value {
+pub fn from_reply(reply: &aryavarth_resp::Value) -> Value {
     match reply {
-        resp::Value::Error(error) => json!({ "error": error.to_string() }),
-        resp::Value::Simple(text) => json!(text),
-        resp::Value::Integer(number) => json!(number),
-        resp::Value::Array(elements) => elements.iter().map(from_reply).collect(),
+        aryavarth_resp::Value::Error(error) => json!({ "error": error.to_string() }),
+        aryavarth_resp::Value::Simple(text) => json!(text),
+        aryavarth_resp::Value::Integer(number) => json!(number),
+        aryavarth_resp::Value::Array(elements) => elements.iter().map(from_reply).collect(),
         other => other.bytes().map_or(Value::Null, from_bytes),
     }
 }

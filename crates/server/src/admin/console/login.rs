@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::PasswordDigest;
+use aryavarth_node::clock;
+use aryavarth_resp::{Value, cmd};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -12,9 +15,6 @@ use super::browser::Browser;
 use super::json::{self, Answer, Json, Refusal};
 use super::sessions::Credentials;
 use super::{Console, connection};
-use crate::acl::PasswordDigest;
-use crate::clock;
-use crate::resp::{Value, cmd};
 use crate::server::build::random_id;
 
 /// Maximum length of a request, in bytes.
@@ -30,8 +30,8 @@ pub async fn show(
     Ok(Json(json!({
         "user": access.login().map(|login| json::from_bytes(login.last_seen().name())),
         "logged_in": matches!(access, Access::User(_)),
-        "databases": server.databases.all().count(),
-        "sharded": server.is_sharded(),
+        "databases": server.data.databases.all().count(),
+        "sharded": server.data.is_sharded(),
     })))
 }
 
@@ -60,7 +60,7 @@ pub async fn log_in(
     })?;
     admit(&server, &browser, &login)?;
     let token = random_id().map_err(Refusal::unavailable)?;
-    server.event_log.console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
+    server.diagnostics.event_log.console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
     let credentials = Credentials { user, password: PasswordDigest::of(&password) };
     console.sessions.lock().begin(token.clone(), credentials, clock::monotonic());
     Ok(Json(json!({ "token": token })))

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use aryavarth_acl::PasswordDigest;
 use subtle::ConstantTimeEq;
-
-use crate::acl::PasswordDigest;
 
 /// A session ends after this time without a request.
 const IDLE: Duration = Duration::from_secs(30 * 60);

@@ -8,12 +8,12 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aryavarth_node::{Clustered, Standings};
 use aryavarth_replication::{EntryId, EntryIndex, GroupStatus, Role, SnapshotProgress};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
 use super::Page;
-use crate::cluster::{Clustered, Standings};
 
 pub(super) fn of_cluster(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
     let statuses: Vec<GroupStatus> =

@@ -6,33 +6,37 @@
 
 use std::sync::Arc;
 
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_node::{AdminRequest, ClusterNode, NodeError};
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardCount, ShardId, Sharding};
+use aryavarth_values::integer;
 
 use super::{cluster, running_node, without_cluster};
-use crate::cluster::{AdminRequest, ClusterNode, NodeError};
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
-use crate::value::integer;
+use crate::run::ServerContext;
 
 /// Maximum length of the code that confirms a recovery.
 const MAX_CODE_LENGTH: usize = 64;
 
 /// Runs `work` on another thread.
 fn have_done(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
     cx.offload_ok(reply, move |server| work(running_node(server)?).map_err(CommandError::of_node))
 }
 
-fn grant(cx: &mut Context<'_, '_>, request: AdminRequest, reply: &mut Reply<'_>) -> CommandResult {
+fn grant(
+    cx: &mut ServerContext<'_, '_>,
+    request: AdminRequest,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     have_done(cx, reply, move |node| node.request(request))
 }
 
 /// The node that argument `number` names.
-fn node(cx: &Context<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, CommandError> {
+fn node(cx: &ServerContext<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, CommandError> {
     let view = cluster(cx)?.views.newest();
     Ok(super::node(
         &view.for_clients().ok_or_else(|| without_cluster(cx.server()))?,
@@ -43,7 +47,7 @@ fn node(cx: &Context<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, Comm
 
 /// `CLUSTER DRAIN id [FORCE]`
 pub(in crate::command) fn drain(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -58,7 +62,7 @@ pub(in crate::command) fn drain(
 
 /// `CLUSTER UNDRAIN id`
 pub(in crate::command) fn undrain(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -68,7 +72,7 @@ pub(in crate::command) fn undrain(
 
 /// `CLUSTER REMOVE id [FORCE|LOST]`
 pub(in crate::command) fn remove(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -84,7 +88,7 @@ pub(in crate::command) fn remove(
 
 /// `CLUSTER REBALANCE`
 pub(in crate::command) fn rebalance(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -94,7 +98,7 @@ pub(in crate::command) fn rebalance(
 
 /// `CLUSTER RECOVER [CONFIRM code]`: replies with the plan, and with the code that confirms it.
 pub(in crate::command) fn recover(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -108,7 +112,7 @@ pub(in crate::command) fn recover(
     };
     cx.offload(reply, move |server, reply| {
         let node = running_node(server)?;
-        let recovery = node.handle().block_on(crate::cluster::recover(node, code.as_deref()));
+        let recovery = node.handle().block_on(aryavarth_node::recover(node, code.as_deref()));
         let recovery = recovery.map_err(CommandError::of_node)?;
         reply.array(recovery.lines.len() + 1);
         recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
@@ -126,7 +130,7 @@ pub(in crate::command) fn recover(
 
 /// `CLUSTER FINALIZE`
 pub(in crate::command) fn finalize(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -136,12 +140,12 @@ pub(in crate::command) fn finalize(
 
 /// `CLUSTER ENABLE-SHARDING`
 pub(in crate::command) fn enable_sharding(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    if !cx.server().is_sharded() {
+    if !cx.server().data.is_sharded() {
         return Err(CommandError::text(
             "ERR first restart all nodes, one by one, with --cluster instead of --replicated",
         ));
@@ -151,7 +155,7 @@ pub(in crate::command) fn enable_sharding(
 
 /// `CLUSTER TRANSFER shard|ALL id`
 pub(in crate::command) fn transfer(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -161,7 +165,7 @@ pub(in crate::command) fn transfer(
 }
 
 /// A shard by its number; the meta group is 0.
-fn shard(cx: &Context<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
+fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     let shards = cluster(cx)?.shards.slots().map();
     let shards = shards.ok_or_else(|| without_cluster(cx.server()))?;
     let number = whole(word)?;
@@ -175,7 +179,7 @@ fn shard(cx: &Context<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
 
 /// `CLUSTER INIT ALONE`, `CLUSTER INIT [SHARDS count] [REPLICATION-FACTOR n]`: replies with the number of listed nodes.
 pub(in crate::command) fn init(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -191,7 +195,7 @@ pub(in crate::command) fn init(
     let (mut shards, mut replicas) = (Sharding::DEFAULT, ReplicationFactor::Three);
     for at in (2..args.len()).step_by(2) {
         if args.is(at, "SHARDS") {
-            if !cx.server().is_sharded() {
+            if !cx.server().data.is_sharded() {
                 return Err(CommandError::text("ERR a replicated server has no shards"));
             }
             let count = u16::try_from(whole(&args[at + 1])?).ok();
@@ -212,7 +216,7 @@ pub(in crate::command) fn init(
 
 /// `CLUSTER MEET host port`
 pub(in crate::command) fn meet(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -229,7 +233,7 @@ pub(in crate::command) fn meet(
 
 /// `CLUSTER REPLICATION-FACTOR n`
 pub(in crate::command) fn replication_factor(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {

@@ -17,28 +17,26 @@ mod text;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
-
-use crate::command::server::followers::Following;
-
-use super::definition::Command;
-use super::help;
-use crate::cluster::{ClusterNode, ClusterView, Clustered};
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, LOADING, clipped, whole};
-use crate::resp::{Args, Reply};
-use crate::server::Server;
-use crate::server::shared::compare;
-use crate::session::ReadFrom;
-use crate::spec::arg;
-
 use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
     transfer, undrain,
 };
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_data::ReadFrom;
+use aryavarth_data::error::{CommandError, CommandResult, LOADING, clipped, whole};
+use aryavarth_node::{ClusterNode, ClusterView, Clustered};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
 use slots::{count_keys_in_slot, get_keys_in_slot};
 use text::HELP;
 pub(crate) use text::refusal;
+
+use crate::cluster_wide::compare;
+use crate::command::Command;
+use crate::command::server::followers::Following;
+use crate::run::ServerContext;
+use crate::server::Server;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("cluster", SUBCOMMANDS).docs(
@@ -275,7 +273,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs("Make a replicated server a sharded cluster, for good", "7.2.0", "O(1)"),
-    Command::new("cluster|help", |cx, _, reply| help::show(cx, HELP, reply)).arity(2).flags("loading stale").docs(
+    Command::new("cluster|help", |cx, _, reply| help::show(cx.spec, HELP, reply)).arity(2).flags("loading stale").docs(
         "Show helpful text about the different subcommands",
         "5.0.0",
         "O(1)",
@@ -295,18 +293,18 @@ const AWAITS_INIT: CommandError = CommandError::retry(
 );
 
 /// The cluster, unless this is a single server.
-fn cluster<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
-    cx.server().cluster.as_ref().ok_or(DISABLED)
+fn cluster<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
+    cx.server().cluster.as_deref().ok_or(DISABLED)
 }
 
 /// The cluster, unless this is a single or a replicated server: their clients know no slots.
-fn sharded<'s>(cx: &Context<'_, 's>) -> Result<&'s Clustered, CommandError> {
-    if cx.server().is_sharded() { cluster(cx) } else { Err(DISABLED) }
+fn sharded<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
+    if cx.server().data.is_sharded() { cluster(cx) } else { Err(DISABLED) }
 }
 
 /// This node, once it has started.
 fn running_node(server: &Server) -> Result<&Arc<ClusterNode>, CommandError> {
-    server.cluster.as_ref().and_then(|cluster| cluster.node.get()).ok_or(LOADING)
+    server.cluster.as_deref().and_then(|cluster| cluster.node.get()).ok_or(LOADING)
 }
 
 /// Why this node knows no cluster: it is starting, or belongs to none.
@@ -320,7 +318,7 @@ pub(crate) fn without_cluster(server: &Server) -> CommandError {
 
 /// Writes a reply from the newest view of the cluster.
 fn answer(
-    cx: &Context<'_, '_>,
+    cx: &ServerContext<'_, '_>,
     write: impl FnOnce(&RedisView<'_>) -> CommandResult,
 ) -> CommandResult {
     let view = sharded(cx)?.views.newest();
@@ -338,7 +336,7 @@ fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
 }
 
 /// `CLUSTER SLOTS`
-fn slots(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         replies::slots(view, reply);
         Ok(())
@@ -346,7 +344,7 @@ fn slots(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `CLUSTER SHARDS`
-fn shards(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         replies::shards(view, Following::of(cx.server()).offset, reply);
         Ok(())
@@ -354,7 +352,7 @@ fn shards(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
 }
 
 /// `CLUSTER NODES`
-fn nodes(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn nodes(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         reply.verbatim(&view.nodes_text());
         Ok(())
@@ -362,7 +360,7 @@ fn nodes(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `CLUSTER INFO`
-fn info(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let view = sharded(cx)?.views.newest();
     reply.verbatim(&info_text(&view));
     Ok(())
@@ -375,7 +373,7 @@ fn info_text(view: &ClusterView) -> String {
 
 /// `CLUSTER MYID`, and `CLUSTER MYSHARDID`. In Redis, a master shares the latter with its replicas.
 /// Here no node is a replica of another in all shards.
-fn my_id(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn my_id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         reply.bulk(NodeName::of(view.topology.cluster(), view.myself).to_string().as_bytes());
         Ok(())
@@ -383,13 +381,13 @@ fn my_id(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `CLUSTER KEYSLOT key`
-fn key_slot(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn key_slot(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.integer(i64::from(Slot::of(&args[2]).number()));
     Ok(())
 }
 
 /// `CLUSTER LINKS`
-fn links(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn links(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         replies::links(view, reply);
         Ok(())
@@ -398,7 +396,7 @@ fn links(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 
 /// `CLUSTER COUNT-FAILURE-REPORTS node-id`: one opinion counts, that of the meta group's leader.
 fn count_failure_reports(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -410,7 +408,11 @@ fn count_failure_reports(
 }
 
 /// `CLUSTER REPLICAS node-id`, `CLUSTER SLAVES node-id`: none, as clients see every node as a master.
-fn replicas(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn replicas(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     answer(cx, |view| {
         node(view, &args[2])?;
         reply.array(0);
@@ -419,7 +421,11 @@ fn replicas(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 /// `READONLY [MAXSTALENESS milliseconds]`
-fn read_only(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn read_only(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     cluster(cx)?;
     let max_staleness = match args.len() {
         1 => None,
@@ -439,7 +445,7 @@ fn parse_staleness(word: &[u8]) -> Result<Duration, CommandError> {
 }
 
 /// `READWRITE`
-fn read_write(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     cx.session.reads = ReadFrom::Leader;
     reply.ok();
@@ -447,7 +453,7 @@ fn read_write(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 }
 
 /// `ASKING`: has no effect, as every slot belongs to a single node.
-fn asking(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     sharded(cx)?;
     reply.ok();
     Ok(())
@@ -455,14 +461,14 @@ fn asking(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
 
 /// `CLUSTER REPAIR key`: writes the value to the log again. A replica with a corrupt record gets a
 /// new one, or removes the key if it is gone. Nodes send this to each other.
-fn repair(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    reply.integer(i64::from(cx.key(&args[2]).rewrite()?));
+    reply.integer(i64::from(cx.data().key(&args[2]).rewrite()?));
     Ok(())
 }
 
 /// `CLUSTER STATUS`
-fn status(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn status(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     cx.offload(reply, |server, reply| {
         let node = running_node(server)?;

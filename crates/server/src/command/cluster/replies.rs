@@ -7,11 +7,10 @@
 
 use std::net::IpAddr;
 
+use aryavarth_resp::Reply;
 use aryavarth_topology::{
     Endpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardEntry,
 };
-
-use crate::resp::Reply;
 
 /// `CLUSTER SLOTS`
 pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {

@@ -1,18 +1,18 @@
 //! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: the keys of a slot that this node has, led or
 //! not.
 
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::all_keys;
+use aryavarth_node::Clustered;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
 use super::sharded;
-use crate::cluster::Clustered;
-use crate::data::all_keys;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
+use crate::run::ServerContext;
 
 /// `CLUSTER COUNTKEYSINSLOT slot`
 pub(in crate::command) fn count_keys_in_slot(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -23,12 +23,12 @@ pub(in crate::command) fn count_keys_in_slot(
         reply.integer(0);
         return Ok(());
     }
-    all_keys::show_count_in_slot(cx, slot, reply)
+    all_keys::show_count_in_slot(&mut cx.data(), slot, reply)
 }
 
 /// `CLUSTER GETKEYSINSLOT slot count`
 pub(in crate::command) fn get_keys_in_slot(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -42,7 +42,7 @@ pub(in crate::command) fn get_keys_in_slot(
         reply.array(0);
         return Ok(());
     }
-    all_keys::show_keys_in_slot(cx, slot, most, reply)
+    all_keys::show_keys_in_slot(&mut cx.data(), slot, most, reply)
 }
 
 fn slot(number: i64) -> Option<Slot> {

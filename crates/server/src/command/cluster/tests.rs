@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use aryavarth_resp::Protocol;
 use aryavarth_topology::{
     Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount, ShardId,
     Topology,
 };
 
 use super::*;
-use crate::resp::Protocol;
 
 fn new_node(id: u64, host: &str) -> NewNode {
     NewNode {

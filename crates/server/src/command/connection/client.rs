@@ -14,22 +14,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::counts::parse_count;
+use aryavarth_commands::help;
+use aryavarth_commands::keywords::one_of;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::integer;
+
 use self::kill::kill;
 use self::text::HELP;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
+use crate::clients::pause::Paused;
 use crate::clients::{Client, ClientId, UnblockReply};
-use crate::command::counts::parse_count;
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::command::keywords::one_of;
-use crate::command::registry;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
-use crate::server::pause::Paused;
+use crate::command::{Command, registry};
+use crate::run::ServerContext;
 use crate::session::ReplyMode;
-use crate::spec::arg;
-use crate::value::integer;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS).docs(
     "A container for client connection commands",
@@ -224,20 +225,20 @@ const SUBCOMMANDS: &[Command] = &[
         "6.0.0",
         "O(1)",
     ),
-    Command::new("client|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("client|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `CLIENT ID`
-fn id(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.integer(cx.session.client.id.0 as i64);
     Ok(())
 }
 
 /// `CLIENT INFO`
-fn info(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.verbatim(&format!("{}\n", cx.session.client.line(registry::specs())));
     Ok(())
 }
@@ -270,9 +271,9 @@ impl Kind {
 }
 
 /// The clients that are not being disconnected, by number.
-fn present(cx: &Context<'_, '_>) -> Vec<Arc<Client>> {
+fn present(cx: &ServerContext<'_, '_>) -> Vec<Arc<Client>> {
     let mut clients = cx.server().clients.all();
-    clients.retain(|client| !client.killed.load(Ordering::Relaxed));
+    clients.retain(|client| !client.flags.killed.load(Ordering::Relaxed));
     clients
 }
 
@@ -289,7 +290,7 @@ fn client_lines(clients: &[Arc<Client>]) -> String {
 }
 
 /// `CLIENT LIST [TYPE type] [ID id …]`
-fn list(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut clients = present(cx);
     if args.len() == 4 && args.is(2, "TYPE") {
         let kind = Kind::parse(&args[3])?;
@@ -335,7 +336,11 @@ fn printable(text: &[u8]) -> Option<&str> {
 }
 
 /// `CLIENT SETNAME connection-name`
-fn set_name(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn set_name(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let name = checked_name(&args[2])?.to_owned();
     cx.session.client.set_names(|names| names.name = name);
     reply.ok();
@@ -343,14 +348,18 @@ fn set_name(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 /// `CLIENT GETNAME`
-fn get_name(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn get_name(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let name = cx.session.client.names().name.clone();
     reply.bulk_or_null(Some(name.as_bytes()).filter(|name| !name.is_empty()));
     Ok(())
 }
 
 /// `CLIENT SETINFO LIB-NAME|LIB-VER value`
-fn set_info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn set_info(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let attribute = String::from_utf8_lossy(&args[2]);
     if !args.is(2, "LIB-NAME") && !args.is(2, "LIB-VER") {
         return Err(CommandError::new(format!("ERR Unrecognized option '{attribute}'")));
@@ -376,21 +385,29 @@ fn is_on(args: Args<'_>) -> Result<bool, CommandError> {
 }
 
 /// `CLIENT NO-EVICT ON|OFF`
-fn no_evict(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn no_evict(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     cx.session.client.no_evict.store(is_on(args)?, Ordering::Relaxed);
     reply.ok();
     Ok(())
 }
 
 /// `CLIENT NO-TOUCH ON|OFF`: whether the client's commands count as uses of keys.
-fn no_touch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client.no_touch.store(is_on(args)?, Ordering::Relaxed);
+fn no_touch(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cx.session.client.flags.no_touch.store(is_on(args)?, Ordering::Relaxed);
     reply.ok();
     Ok(())
 }
 
 /// `CLIENT PAUSE timeout [WRITE|ALL]`
-fn pause(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let which = match args.len() {
         3 => Paused::All,
         4 if args.is(3, "ALL") => Paused::All,
@@ -401,14 +418,14 @@ fn pause(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let span = integer::parse_i64(&args[2]);
     let span = span.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
     let span = u64::try_from(span).map_err(|_| CommandError::text("ERR timeout is negative"))?;
-    cx.server().pause.begin(which, Duration::from_millis(span));
+    cx.server().clients.pause.begin(which, Duration::from_millis(span));
     // After the reply, no other write may appear.
     if cx.mode == Mode::Transaction {
-        cx.each_uncommitted(|_| ());
+        cx.data().each_uncommitted(|_| ());
         reply.ok();
         return Ok(());
     }
-    let written = cx.propose_gathered();
+    let written = cx.data().propose_gathered();
     // Only after all queues were locked: a command that holds one may be about to start a job.
     let writers = cx.server().jobs.writers();
     if written.is_empty() && writers.have_ended() {
@@ -416,23 +433,23 @@ fn pause(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         return Ok(());
     }
     cx.offload_ok(reply, move |server| {
-        server.await_all(&written)?;
+        server.data.await_all(&written)?;
         writers.await_end();
         Ok(())
     })
 }
 
 /// `CLIENT UNPAUSE`
-fn unpause(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unpause(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    server.pause.end();
-    server.wake_workers();
+    server.clients.pause.end();
+    server.workers.wake();
     reply.ok();
     Ok(())
 }
 
 /// `CLIENT REPLY ON|OFF|SKIP`
-fn reply(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn reply(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.is(2, "ON") {
         cx.session.replies = ReplyMode::On;
         reply.ok();
@@ -449,7 +466,7 @@ fn reply(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `CLIENT UNBLOCK client-id [TIMEOUT|ERROR]`
-fn unblock(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unblock(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let unblock_reply = match args.len() {
         3 => UnblockReply::Timeout,
         4 if args.is(3, "TIMEOUT") => UnblockReply::Timeout,
@@ -462,7 +479,8 @@ fn unblock(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     };
     let id = u64::try_from(whole(&args[2])?).ok();
     let client = id.and_then(|id| cx.server().clients.get(ClientId(id)));
-    let was_blocked = client.is_some_and(|client| cx.server().unblock(&client, unblock_reply));
+    let was_blocked =
+        client.is_some_and(|client| cx.server().workers.unblock(&client, unblock_reply));
     reply.integer(i64::from(was_blocked));
     Ok(())
 }

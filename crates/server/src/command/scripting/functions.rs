@@ -5,23 +5,23 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_scripting::Library;
+use aryavarth_values::{glob, integer, rdb};
 
 use super::{FLAGS, check_count};
-use crate::clock;
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::command::keywords::is_flush_mode;
+use crate::command::Command;
 use crate::command::registry::RESOLVER;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
+use crate::run::ServerContext;
 use crate::run::script::{Program, run};
 use crate::scripting::functions::{Libraries, Loaded};
 use crate::scripting::running::Kind;
 use crate::server::Server;
-use crate::spec::arg;
-use crate::value::{glob, integer, rdb};
 
 const COMPLEXITY: &str = "Depends on the function that is executed.";
 /// The flags of commands that change libraries. They wait for the log, which a transaction cannot.
@@ -135,14 +135,14 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Kill the function currently in execution.", "7.0.0", "O(1)"),
-    Command::new("function|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("function|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "7.0.0", "O(1)"),
 ];
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
-fn call(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let libraries = libraries(cx)?;
     let (library, number) =
         libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
@@ -152,13 +152,13 @@ fn call(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
 }
 
-fn libraries(cx: &Context<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
+fn libraries(cx: &ServerContext<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
     cx.server().functions.libraries(cx.server())
 }
 
 /// Changes the libraries on another thread, while the connection waits.
 fn change(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
     change: impl Fn(&Server, &mut Libraries) -> CommandResult + Send + 'static,
     name: Option<String>,
@@ -174,7 +174,7 @@ fn change(
 }
 
 /// `FUNCTION LOAD [REPLACE] code`
-fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let last = args.len() - 1;
     if let Some(unknown) = (2..last).find(|number| !args.is(*number, "REPLACE")) {
         let unknown = String::from_utf8_lossy(&args[unknown]);
@@ -192,7 +192,7 @@ fn load(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// Each library may run for half a second, and a shutdown must not wait for many of them.
 fn check_not_closing(server: &Server) -> CommandResult {
-    match server.is_closing() {
+    match server.data.shutdown.is_closing() {
         true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
         false => Ok(()),
     }
@@ -200,21 +200,21 @@ fn check_not_closing(server: &Server) -> CommandResult {
 
 /// Whether a client may have sent this library to another master first.
 fn is_repeated(server: &Server, libraries: &Libraries, code: &[u8]) -> bool {
-    server.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
+    server.data.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
 }
 
 /// `FUNCTION DELETE library`
-fn delete(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn delete(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let name = String::from_utf8_lossy(&args[2]).into_owned();
     let remove = move |server: &Server, libraries: &mut Libraries| {
-        let removed = libraries.remove(&name) || server.is_sharded();
+        let removed = libraries.remove(&name) || server.data.is_sharded();
         if removed { Ok(()) } else { Err(CommandError::text("ERR Library not found")) }
     };
     change(cx, reply, remove, None)
 }
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`
-fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if !is_flush_mode(args.from(2)) {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
@@ -226,7 +226,7 @@ fn flush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
-fn list(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (mut pattern, mut with_code, mut number) = (None, false, 2);
     while number < args.len() {
         if !with_code && args.is(number, "WITHCODE") {
@@ -271,13 +271,13 @@ fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
 }
 
 /// `FUNCTION DUMP`
-fn dump_all(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.bulk(&libraries(cx)?.dump());
     Ok(())
 }
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`
-fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (flushes, replaces) = (args.is(3, "FLUSH"), args.is(3, "REPLACE"));
     if args.len() > 4 {
         return Err(CommandError::Syntax);
@@ -309,7 +309,7 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 }
 
 /// `FUNCTION STATS`
-fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let libraries = libraries(cx)?;
     reply.map(2);
     reply.bulk(b"running_script");
@@ -335,7 +335,7 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `FUNCTION KILL`
-fn kill(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.server().scripting.running.kill(Kind::Function)?;
     reply.ok();
     Ok(())

@@ -7,22 +7,21 @@
 //!
 //! On a replicated server, they change the cluster-wide users.
 
-use super::cluster_wide;
-use crate::acl::{
+use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::{
     Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::command::registry;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_resp::{Args, Reply};
+
+use super::cluster_wide;
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::{peer_port, users as shared_users};
+use crate::command::{Command, registry};
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::server::shared::edit::Author;
-use crate::server::shared::peer_port;
-use crate::server::shared::users as shared_users;
-use crate::spec::arg;
-use crate::spec::flags::Categories;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("acl", SUBCOMMANDS).docs(
     "A container for Access List Control commands ",
@@ -135,7 +134,7 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET_USER,
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
-    Command::new("acl|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("acl|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "6.0.0", "O(1)"),
@@ -145,27 +144,31 @@ const SUBCOMMANDS: &[Command] = &[
 const SHOWN: usize = 10;
 
 /// `ACL WHOAMI`
-fn who_am_i(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn who_am_i(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.bulk(cx.session.login.last_seen().name());
     Ok(())
 }
 
 /// `ACL LIST`
-fn list(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let lines = cx.server().acl.lines();
     reply.bulks(&lines);
     Ok(())
 }
 
 /// `ACL USERS`
-fn users(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn users(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names = cx.server().acl.names();
     reply.bulks(&names);
     Ok(())
 }
 
 /// `ACL GETUSER username`
-fn get_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn get_user(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let Some(user) = cx.server().acl.get(&args[2]) else {
         reply.null();
         return Ok(());
@@ -199,7 +202,11 @@ fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
 }
 
 /// `ACL SETUSER username [rule …]`
-fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn set_user(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if cx.server().replicated.is_some() {
         return cluster_wide::set_user(cx, args, reply);
     }
@@ -215,7 +222,11 @@ fn set_user(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 /// `ACL DELUSER username [username …]`
-fn delete_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn delete_users(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if cx.server().replicated.is_some() {
         return cluster_wide::delete_users(cx, args, reply);
     }
@@ -232,7 +243,11 @@ fn delete_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 }
 
 /// `ACL CAT [categoryname]`
-fn categories(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn categories(
+    _: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let names: Vec<&str> = match (args.get(2), args.len()) {
         (None, _) => Categories::NAMES.iter().map(|(name, _)| *name).collect(),
         (Some(category), 3) => commands_in(registry::specs(), category).ok_or_else(|| {
@@ -246,7 +261,7 @@ fn categories(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// `ACL GENPASS [bits]`
-fn generate(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn generate(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let bits = match (args.get(2), args.len()) {
         (None, _) => None,
         (Some(bits), 3) => Some(whole(bits)?),
@@ -257,7 +272,7 @@ fn generate(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 }
 
 /// `ACL LOG [count | RESET]`
-fn log(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn log(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     if args.len() > 3 {
         return Err(CommandError::WrongArguments("acl|log"));
@@ -275,7 +290,7 @@ fn log(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         }
     };
     let log = server.acl.log();
-    let (entries, now) = (log.entries(), crate::clock::wall_millis());
+    let (entries, now) = (log.entries(), aryavarth_node::clock::wall_millis());
     reply.array(entries.len().min(count));
     entries.take(count).for_each(|entry| write_entry(reply, entry, now));
     Ok(())
@@ -320,7 +335,7 @@ pub(crate) const OUTGROWN: CommandError = CommandError::text(
 );
 
 /// `ACL SAVE`
-fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
     if cx.server().replicated.is_none() && has_outgrown_settings(cx.server()) {
         return Err(OUTGROWN);
@@ -340,7 +355,7 @@ fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
 }
 
 /// `ACL LOAD`
-fn load(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn load(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
     if cx.server().replicated.is_some() {
         let author = Author::new(cx.session, cx.spec);
@@ -350,7 +365,7 @@ fn load(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Command
 }
 
 /// `ACL DRYRUN username command [arg …]`
-fn dry_run(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn dry_run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = args.from(3);
     let spec = registry::resolve(&request).map(|command| &command.spec);
     let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request, cx.session.database);

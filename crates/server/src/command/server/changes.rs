@@ -1,19 +1,18 @@
 //! `CHANGES`: reads the change stream.
 
+use aryavarth_acl::spec::arg;
+use aryavarth_data::changes::{Page, Position, Query, Start, keys_of};
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::waiting::BlockTimeout;
+use aryavarth_node::{Authority, Clustered, clock};
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::ShardId;
+use aryavarth_values::integer;
 
-use crate::changes::{Page, Position, Query, Start, keys_of};
-use crate::clock;
-use crate::cluster::{Authority, Clustered};
-use crate::command::definition::Command;
-use crate::data::context::{After, Context};
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::run::waiting::BlockTimeout;
-use crate::server::consumers::{self, Consumer};
-use crate::server::jobs::Recipient;
-use crate::spec::arg;
-use crate::value::integer;
+use crate::command::Command;
+use crate::consumers::{self, Consumer};
+use crate::jobs::Recipient;
+use crate::run::{After, ServerContext};
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
     .arity(-2)
@@ -40,7 +39,7 @@ const OFF: CommandError = CommandError::text(
 );
 
 /// `CHANGES position|0|$ [PREFIX prefix] [COUNT count] [BLOCK milliseconds] [SHARD shard]`
-fn changes(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let start = start(&args[1])?;
     let mut query = Query { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
     let (mut until, mut shard) = (Some(clock::monotonic()), None);
@@ -57,10 +56,12 @@ fn changes(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Comma
         }
     }
     let server = cx.server();
-    let stream = server.change_stream().ok_or(OFF)?;
+    let stream = server.data.change_stream().ok_or(OFF)?;
     match (&server.cluster, shard) {
-        (Some(cluster), Some(shard)) if server.is_sharded() => query.shard = led(cluster, shard)?,
-        (_, None) if server.is_sharded() => {
+        (Some(cluster), Some(shard)) if server.data.is_sharded() => {
+            query.shard = led(cluster, shard)?
+        }
+        (_, None) if server.data.is_sharded() => {
             return Err(CommandError::text(
                 "ERR each shard has its own changes: name one with SHARD",
             ));

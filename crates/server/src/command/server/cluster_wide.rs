@@ -1,15 +1,15 @@
 //! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
 //! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
 
-use crate::command::definition::Command;
-use crate::command::registry;
-use crate::config::{SetError, shared_name};
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::server::shared::edit::Author;
-use crate::server::shared::{settings, users};
-use crate::spec::arg;
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::{SetError, shared_name};
+
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::{settings, users};
+use crate::command::{Command, registry};
+use crate::run::ServerContext;
 
 const FLAGS: &str = "admin noscript stale no_multi";
 const COMPLEXITY: &str = "O(N) where N is the number of cluster-wide settings and users";
@@ -23,7 +23,7 @@ pub(super) const SET: Command = Command::new("config|cluster-set", set)
     ]);
 
 /// `CONFIG CLUSTER-SET parameter value [parameter value …]`
-fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, ["config", "set"])?;
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
@@ -41,7 +41,7 @@ pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
     .arguments(&[arg::string("parameter").multiple()]);
 
 /// `CONFIG CLUSTER-UNSET parameter [parameter …]`
-fn unset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, ["config", "set"])?;
     let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
     let names = names?;
@@ -60,7 +60,7 @@ pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_use
 
 /// `ACL CLUSTER-SETUSER username [rule …]`
 pub(super) fn set_user(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -79,7 +79,7 @@ pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", del
 
 /// `ACL CLUSTER-DELUSER username [username …]`
 pub(super) fn delete_users(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -99,7 +99,11 @@ pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", un
     .arguments(&[arg::string("username").multiple()]);
 
 /// `ACL CLUSTER-UNSETUSER username [username …]`
-fn unset_users(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn unset_users(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     require(cx, ["acl", "setuser"])?;
     let names = user_names(args)?;
     let author = Author::new(cx.session, cx.spec);
@@ -115,7 +119,7 @@ fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
 
 /// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
 /// such as `+@all -acl|setuser`, would allow more than they say.
-fn require(cx: &Context<'_, '_>, local: [&str; 2]) -> CommandResult {
+fn require(cx: &ServerContext<'_, '_>, local: [&str; 2]) -> CommandResult {
     let (user, name) = (cx.session.login.last_seen(), local.join("|"));
     // By its original name, which `rename-command` does not change.
     match registry::all().find(|command| command.full_name == name) {

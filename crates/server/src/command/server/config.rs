@@ -6,19 +6,20 @@
 //!
 //! On a replicated server, `SET` changes the cluster-wide settings.
 
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Users;
+use aryavarth_values::glob;
+
 use super::{acl, cluster_wide};
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::config::Users;
-use crate::data::context::Context;
-use crate::dump_files::names;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::settings;
+use crate::command::Command;
+use crate::rdb_files::names;
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::server::shared::edit::Author;
-use crate::server::shared::settings;
-use crate::spec::arg;
-use crate::value::glob;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS).docs(
     "A container for server configuration commands",
@@ -63,14 +64,14 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Reset the stats returned by INFO", "2.0.0", "O(1)"),
     cluster_wide::SET,
     cluster_wide::UNSET,
-    Command::new("config|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("config|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `CONFIG GET parameter [parameter …]`
-fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let patterns: Vec<&[u8]> = args.iter().skip(2).collect();
     let found = cx.server().config.get(&patterns, glob::matches);
     reply.map(found.len());
@@ -92,7 +93,7 @@ fn is_password_outdated(server: &Server) -> bool {
 }
 
 /// `CONFIG SET parameter value [parameter value …]`
-fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
@@ -113,7 +114,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
 }
 
 /// `CONFIG REWRITE`
-fn rewrite(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn rewrite(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.offload_ok(reply, |server| {
         let _writing = server.acl.writing();
         let rewritten = server.config.rewrite(&users(server)?);
@@ -128,7 +129,7 @@ const NO_TEXT: CommandError = CommandError::text(
 /// The users for the settings file; `Keep` if they have their own file.
 fn users(server: &Server) -> Result<Users, CommandError> {
     let config = server.config.current();
-    let plain = config.user.is_empty() && server.acl.generation() == server.users_at_start;
+    let plain = config.user.is_empty() && server.acl.generation() == server.instance.users_at_start;
     if config.aclfile.is_some() || plain {
         return Ok(Users::Keep);
     }
@@ -147,7 +148,11 @@ fn users(server: &Server) -> Result<Users, CommandError> {
 }
 
 /// `CONFIG RESETSTAT`
-fn reset_stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn reset_stats(
+    cx: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     cx.server().reset_stats();
     reply.ok();
     Ok(())

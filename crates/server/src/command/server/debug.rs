@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use aryavarth::Removal;
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::lifecycle;
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
-use crate::resp::{Args, Protocol, Reply};
+use crate::command::Command;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
     .arity(-2)
@@ -30,7 +31,7 @@ const DISABLED: CommandError = CommandError::text(
 );
 
 /// `DEBUG subcommand [arg …]`
-fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let config = cx.server().config.current();
     if !cx.session.client.origin.is_enabled_by(config.redis.named("enable-debug-command")) {
         return Err(DISABLED);
@@ -51,7 +52,7 @@ fn debug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         // As `SAVE`, it waits for writes, which wait for the transaction.
         (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
-        (b"help", 2) => help::show(cx, HELP, reply),
+        (b"help", 2) => help::show(cx.spec, HELP, reply),
         (subcommand, _) => Err(refusal(subcommand, &args[1])),
     }
 }
@@ -67,7 +68,7 @@ fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
 }
 
 /// `DEBUG SLEEP seconds`
-fn sleep(cx: &mut Context<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
     let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     // A limit, so that the end of the wait can be computed.
@@ -77,9 +78,9 @@ fn sleep(cx: &mut Context<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> Com
 }
 
 /// `DEBUG OBJECT key`, in the format of Redis. The address and the time of last use are constants.
-fn show_object(cx: &mut Context<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
-    cx.turn_to(key);
-    let (encoding, length) = cx.key(key).record()?.ok_or(CommandError::NoSuchKey)?;
+fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+    cx.data().turn_to(key);
+    let (encoding, length) = cx.data().key(key).record()?.ok_or(CommandError::NoSuchKey)?;
     reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 \
          lru_seconds_idle:0"
@@ -89,13 +90,17 @@ fn show_object(cx: &mut Context<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> C
 
 /// `DEBUG SET-ACTIVE-EXPIRE 0|1`: whether expired keys are removed, and leave `DBSIZE`, before
 /// anything reads them.
-fn set_removal(cx: &mut Context<'_, '_>, word: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+fn set_removal(
+    cx: &mut ServerContext<'_, '_>,
+    word: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let removal = match word {
         b"0" => Removal::Paused,
         b"1" => Removal::Running,
         _ => return Err(CommandError::NotAnInteger),
     };
-    cx.server().store.set_removal(removal);
+    cx.server().data.store.set_removal(removal);
     reply.ok();
     Ok(())
 }

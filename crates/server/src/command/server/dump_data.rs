@@ -11,18 +11,18 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_node::NoBackup;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
-use crate::backups::{Stopped, settings_of_data};
-use crate::cluster::NoBackup;
-use crate::command::definition::Command;
-use crate::data::context::Context;
-use crate::dump_files::Basis;
-use crate::error::{CommandError, CommandResult, whole};
+use crate::backup::{Stopped, settings_of_data};
+use crate::command::Command;
+use crate::rdb_files::Basis;
 use crate::replacement;
-use crate::resp::{Args, Reply};
+use crate::run::ServerContext;
 use crate::session::dump::{Next, ShardDump, SharedDump};
-use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
     .arity(-2)
@@ -50,7 +50,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
     )])];
 
 /// `DUMPDATA BEGIN slot [COPY]`, `DUMPDATA NEXT`, `DUMPDATA GENERATION`
-fn dump_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn dump_data(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     match args.len() {
         3 if args.is(1, "BEGIN") => begin(cx, slot(&args[2])?, Basis::Snapshot, reply),
         4 if args.is(1, "BEGIN") && args.is(3, "COPY") => {
@@ -71,16 +75,16 @@ fn slot(word: &[u8]) -> Result<Slot, CommandError> {
 }
 
 fn begin(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     slot: Slot,
     basis: Basis,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let shared = SharedDump::default();
     cx.session.dump = Some(Arc::clone(&shared));
-    let written = cx.propose_gathered();
+    let written = cx.data().propose_gathered();
     cx.offload(reply, move |server, reply| {
-        server.await_all(&written)?;
+        server.data.await_all(&written)?;
         let dump = ShardDump::begin(server, slot, basis).map_err(|why| match why {
             Stopped::Shard(NoBackup::Elsewhere(address)) => {
                 CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
@@ -99,7 +103,7 @@ fn begin(
     })
 }
 
-fn next(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     const NONE: CommandError = CommandError::text("ERR no dump is running: send DUMPDATA BEGIN");
     let shared = cx.session.dump.clone().ok_or(NONE)?;
     cx.offload(reply, move |server, reply| {

@@ -1,16 +1,17 @@
 //! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database. Memory is freed quickly here, so
 //! `ASYNC` and `SYNC` are the same.
 
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::all_keys;
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 
-use crate::command::definition::Command;
-use crate::command::keywords::is_flush_mode;
-use crate::data::all_keys;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::session::Sender;
-use crate::spec::arg;
+use crate::command::Command;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
@@ -52,23 +53,27 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// `FLUSHALL [ASYNC|SYNC]`
-fn flush_all(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let databases = cx.server().databases.all().collect();
+fn flush_all(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let databases = cx.server().data.databases.all().collect();
     flush(cx, args, databases, reply)
 }
 
 /// `FLUSHDB [ASYNC|SYNC]`
 fn flush_database(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let databases = vec![cx.turn.database];
+    let databases = vec![cx.turn.access.database];
     flush(cx, args, databases, reply)
 }
 
 fn flush(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
@@ -80,15 +85,15 @@ fn flush(
         return Err(CommandError::Syntax);
     }
     if cx.mode == Mode::Transaction {
-        all_keys::remove_in_transaction(cx, &databases)?;
+        all_keys::remove_in_transaction(&mut cx.data(), &databases)?;
         reply.ok();
         return Ok(());
     }
     let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
     cx.offload_ok(reply, move |server| {
-        all_keys::remove(server, &databases)?;
+        crate::databases::flush::remove(server, &databases)?;
         if is_all {
-            crate::dump_files::schedule::after_flush(server);
+            crate::rdb_files::schedule::after_flush(server);
         }
         Ok(())
     })
@@ -97,7 +102,7 @@ fn flush(
 /// `FLUSHALL SHARDS shard …` of the node that follows a Redis. Fails unless this node leads
 /// these shards, and knows that the cluster follows it.
 fn flush_shards(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
@@ -108,5 +113,7 @@ fn flush_shards(
             "TRYAGAIN This node does not know yet what the cluster follows",
         ));
     }
-    cx.offload_ok(reply, move |server| all_keys::remove_of_shards(server, &databases, &shards))
+    cx.offload_ok(reply, move |server| {
+        crate::databases::flush::remove_of_shards(server, &databases, &shards)
+    })
 }

@@ -14,16 +14,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aryavarth_data::error::CommandResult;
+use aryavarth_node::Clustered;
 use aryavarth_replication::GroupStatus;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, Reachability};
 
-use crate::cluster::Clustered;
-use crate::command::definition::Command;
-use crate::data::context::Context;
-use crate::error::CommandResult;
-use crate::feed::{self, Phase, Progress};
-use crate::replica::LinkState;
-use crate::resp::{Args, Reply};
+use crate::command::Command;
+use crate::psync::primary::feed::{self, Phase, Progress};
+use crate::psync::replica::LinkState;
+use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
 /// `ROLE`: master, unless the server follows a Redis or the leader of a replicated server.
 /// In a cluster, its replicas are the followers of the
 /// shards that this node leads.
-fn role(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if let Some(followed) = cx.server().replica.following() {
         reply.array(5);
         reply.bulk(b"slave");
@@ -102,9 +102,9 @@ pub(crate) struct Follower {
 
 impl Following {
     pub(crate) fn of(server: &Server) -> Following {
-        let mut all = server.cluster.as_ref().map(Following::of_nodes).unwrap_or_default();
-        if server.feed.is_on() {
-            let feed = server.feed.status();
+        let mut all = server.cluster.as_deref().map(Following::of_nodes).unwrap_or_default();
+        if server.primary.feed.is_on() {
+            let feed = server.primary.feed.status();
             for node in &mut all.followers {
                 node.offset = feed.offset.saturating_sub(all.offset.saturating_sub(node.offset));
             }

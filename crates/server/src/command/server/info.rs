@@ -14,16 +14,17 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use crate::command::definition::Command;
-use crate::data::all_keys;
-use crate::data::context::Context;
-use crate::error::{CommandResult, whole};
-use crate::resp::{Args, Reply};
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandResult, whole};
+use aryavarth_data::handles::all_keys;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_write_path::BatchError;
+
+use crate::command::Command;
+use crate::proxy::replicated::Followed;
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::server::replicated::Followed;
-use crate::spec::arg;
 use crate::version::VERSION;
-use crate::write_path::BatchError;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("info", info)
@@ -143,15 +144,16 @@ const SECTIONS: [Section; 13] = [
 ];
 
 /// `INFO [section …]`
-fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: BTreeSet<String> = args
         .iter()
         .skip(1)
         .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
         .collect();
-    let (server, refused, awaited_keys) = (cx.server(), cx.refusal(), cx.awaited_keys());
+    let (server, refused, awaited_keys) =
+        (cx.server(), cx.data().refusal(), cx.data().awaited_keys());
     let samples_keys = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
-        && all_keys::samples_deadlines(server);
+        && all_keys::samples_deadlines(&server.data);
     let followed = server.replicated.as_ref().and_then(|it| it.followed(cx.session));
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         let page = Page { text: String::new(), refused, awaited_keys, followed };
@@ -163,7 +165,7 @@ fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `LOLWUT [VERSION version …]`: the version chooses the picture. What follows it is ignored.
-fn lolwut(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let version = if args.is(1, "VERSION") { args.get(2).map(whole).transpose()? } else { None };
     let picture = match version {
         Some(5) => automaton(30),

@@ -8,16 +8,17 @@
 mod entry;
 mod manual;
 
-use crate::command::definition::Command;
-use crate::command::help;
+use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::spec::keys::{KeyPosition, key_positions};
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::glob;
+
 use crate::command::registry::{self, COMMAND_COUNT};
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::spec::arg;
-use crate::spec::flags::Categories;
-use crate::spec::keys::{KeyPosition, key_positions};
-use crate::value::glob;
+use crate::command::{Command, Registered};
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
     .with_subcommands(SUBCOMMANDS)
@@ -92,27 +93,27 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .token("FILTERBY")
         .optional()]),
-    Command::new("command|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("command|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
 ];
 
 /// `COMMAND`
-fn command(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn command(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.array(COMMAND_COUNT);
     registry::commands().for_each(|spec| entry::write(reply, spec));
     Ok(())
 }
 
 /// `COMMAND COUNT`
-fn count(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn count(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.count(COMMAND_COUNT);
     Ok(())
 }
 
 /// `COMMAND INFO [name …]`
-fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.len() == 2 {
         return command(cx, args, reply);
     }
@@ -127,8 +128,8 @@ fn info(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 }
 
 /// `COMMAND DOCS [name …]`
-fn docs(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let wanted: Vec<&Command> = match args.len() {
+fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let wanted: Vec<&Registered> = match args.len() {
         2 => registry::commands().collect(),
         _ => args.iter().skip(2).filter_map(registry::find_full).collect(),
     };
@@ -145,7 +146,7 @@ fn keys_within(request: Args<'_>) -> Result<Vec<KeyPosition>, CommandError> {
 }
 
 /// `COMMAND GETKEYS name [arg …]`
-fn get_keys(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn get_keys(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = args.from(2);
     let keys = keys_within(request)?;
     reply.bulks(keys.iter().map(|key| &request[key.index]));
@@ -154,7 +155,7 @@ fn get_keys(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `COMMAND GETKEYSANDFLAGS name [arg …]`
 fn get_keys_and_flags(
-    _: &mut Context<'_, '_>,
+    _: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -170,12 +171,12 @@ fn get_keys_and_flags(
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
-fn list(_: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: Vec<&str> = match args.len() {
         2 => registry::all().map(|spec| spec.full_name).collect(),
         5 if args.is(2, "FILTERBY") => {
             let value = &args[4];
-            let matching = |matches: &dyn Fn(&Command) -> bool| {
+            let matching = |matches: &dyn Fn(&Registered) -> bool| {
                 registry::all().filter(|spec| matches(spec)).map(|spec| spec.full_name).collect()
             };
             if args.is(3, "ACLCAT") {

@@ -4,15 +4,15 @@ mod graph;
 
 use std::time::Duration;
 
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::command::registry;
-use crate::config::Switch;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::metrics::BUCKETS;
-use crate::resp::{Args, Reply};
-use crate::spec::arg;
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Switch;
+use aryavarth_write_path::metrics::BUCKETS;
+
+use crate::command::{Command, Registered, registry};
+use crate::run::ServerContext;
 use crate::stats::CommandTotals;
 use crate::stats::latency::Series;
 
@@ -62,7 +62,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) where N is the number of commands with latency information being retrieved.",
         )
         .arguments(&[arg::string("command").optional().multiple()]),
-    Command::new("latency|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("latency|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands.", "2.8.13", "O(1)"),
@@ -72,8 +72,8 @@ const SUBCOMMANDS: &[Command] = &[
 const MICROSECOND: usize = 10;
 
 /// `LATENCY LATEST`
-fn latest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let all = cx.server().latency.all();
+fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let all = cx.server().diagnostics.latency.all();
     reply.array(all.len());
     for (event, series) in &all {
         let last = series.samples.back();
@@ -87,12 +87,12 @@ fn latest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
 }
 
 /// The delays of an event.
-fn series(cx: &Context<'_, '_>, event: &[u8]) -> Option<(&'static str, Series)> {
-    cx.server().latency.all().into_iter().find(|(name, _)| name.as_bytes() == event)
+fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, Series)> {
+    cx.server().diagnostics.latency.all().into_iter().find(|(name, _)| name.as_bytes() == event)
 }
 
 /// `LATENCY HISTORY event`
-fn history(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn history(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let samples = series(cx, &args[2]).map_or_else(Default::default, |(_, series)| series.samples);
     reply.array(samples.len());
     for sample in samples {
@@ -104,26 +104,26 @@ fn history(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 }
 
 /// `LATENCY RESET [event …]`
-fn reset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn reset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: Vec<&[u8]> = args.iter().skip(2).collect();
-    reply.count(cx.server().latency.reset(&names));
+    reply.count(cx.server().diagnostics.latency.reset(&names));
     Ok(())
 }
 
 /// `LATENCY GRAPH event`
-fn graph(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let Some((event, series)) = series(cx, &args[2]) else {
         let event = String::from_utf8_lossy(&args[2]);
         return Err(CommandError::new(format!("ERR No samples available for event '{event}'")));
     };
-    reply.verbatim(&graph::draw(event, &series, crate::clock::wall().as_secs()));
+    reply.verbatim(&graph::draw(event, &series, aryavarth_node::clock::wall().as_secs()));
     Ok(())
 }
 
 /// `LATENCY DOCTOR`
-fn doctor(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let all = server.latency.all();
+    let all = server.diagnostics.latency.all();
     let text = if !all.is_empty() {
         diagnosis(all.iter())
     } else if server.config.hot().delay_from().is_none() {
@@ -158,9 +158,13 @@ fn diagnosis<'a>(all: impl Iterator<Item = (&'a &'static str, &'a Series)>) -> S
 }
 
 /// `LATENCY HISTOGRAM [command …]`
-fn histogram(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn histogram(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let server = cx.server();
-    let wanted: Vec<&'static Command> = match args.len() {
+    let wanted: Vec<&'static Registered> = match args.len() {
         2 => registry::all().collect(),
         _ => args.iter().skip(2).filter_map(registry::find_full).flat_map(with_parts).collect(),
     };
@@ -184,7 +188,7 @@ fn histogram(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// A command and its subcommands.
-fn with_parts(spec: &'static Command) -> impl Iterator<Item = &'static Command> {
+fn with_parts(spec: &'static Registered) -> impl Iterator<Item = &'static Registered> {
     std::iter::once(spec).chain(spec.subcommands())
 }
 

@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::cluster::NotWhole;
-use crate::command::definition::Command;
-use crate::data::context::{Context, Mode};
-use crate::dump_files::{self, AtShutdown, names};
-use crate::error::{CommandError, CommandResult, IN_TRANSACTION};
-use crate::metrics::Outcome;
-use crate::resp::{Args, Reply};
-use crate::server::checkpoints::{Busy, FinalSave};
-use crate::spec::arg;
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_node::NotWhole;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::rdb_files::state::{Busy, FinalSave};
+use crate::rdb_files::{self, AtShutdown, names};
+use crate::run::ServerContext;
+use crate::stats::Outcome;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
@@ -71,8 +73,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// `LASTSAVE`
-fn last_save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.integer(cx.server().last_save.load(Ordering::Relaxed) as i64);
+fn last_save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.integer(cx.server().checkpoints.last_save.load(Ordering::Relaxed) as i64);
     Ok(())
 }
 
@@ -82,14 +84,18 @@ const MAX_PATH: usize = 4096;
 const BUSY: CommandError = CommandError::text("ERR Background save already in progress");
 
 /// `SAVE`
-pub(crate) fn save(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+pub(crate) fn save(
+    cx: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     cx.server().checkpoints.begin().map_err(|Busy| BUSY)?;
-    cx.offload_ok(reply, |server| dump_files::save(server, AtShutdown::Abort))
+    cx.offload_ok(reply, |server| rdb_files::save(server, AtShutdown::Abort))
 }
 
 /// `BGSAVE [SCHEDULE]`, and `BGSAVE TO directory` for a copy of the store.
 fn background_save(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -105,7 +111,7 @@ fn background_save(
     // A thread of its own, as other work need not wait for a large file.
     let started = std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         // `save` logs a failure, and INFO shows it.
-        let _ = dump_files::save(&own, AtShutdown::Abort);
+        let _ = rdb_files::save(&own, AtShutdown::Abort);
     });
     if let Err(error) = started {
         server.checkpoints.end(Outcome::Failed);
@@ -116,7 +122,11 @@ fn background_save(
 }
 
 /// Copies the store into a directory that is empty or missing, while writers go on.
-fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+fn back_up(
+    cx: &mut ServerContext<'_, '_>,
+    directory: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if cx.mode == Mode::Transaction {
         // It may take long, and would block all other writers.
         return Err(IN_TRANSACTION);
@@ -126,7 +136,7 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
     if directory.is_empty() {
         return Err(CommandError::text("ERR name a directory that is empty or missing"));
     }
-    if crate::config::is_url(directory) {
+    if aryavarth_settings::is_url(directory) {
         return Err(CommandError::text(
             "ERR BGSAVE TO needs a local directory: the setting backup-to writes to object storage",
         ));
@@ -135,15 +145,15 @@ fn back_up(cx: &mut Context<'_, '_>, directory: &[u8], reply: &mut Reply<'_>) ->
         return Err(CommandError::text("ERR the path of the directory is too long"));
     }
     let (directory, client) = (PathBuf::from(directory), cx.session.client.origin.clone());
-    let written = cx.propose_gathered();
+    let written = cx.data().propose_gathered();
     cx.offload_ok(reply, move |server| {
         let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;
-        server.await_all(&written)?;
+        server.data.await_all(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
-        let back_up = || server.store.backup(&directory);
+        let back_up = || server.data.store.backup(&directory);
         let report = match &server.cluster {
             Some(cluster) => cluster
-                .copy_whole(&server.store, back_up)
+                .copy_whole(&server.data.store, back_up)
                 .map_err(|why| not_whole(why, &directory))?,
             None => back_up(),
         }?;
@@ -173,14 +183,14 @@ fn not_whole(why: NotWhole, directory: &Path) -> CommandError {
 }
 
 /// `BGREWRITEAOF`: the server compacts its log by itself, so there is nothing to do for scripts that ask for it.
-fn rewrite_log(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn rewrite_log(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.simple("Background append only file rewriting started");
     Ok(())
 }
 
 /// `TIME`
-fn time(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = crate::clock::wall();
+fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let now = aryavarth_node::clock::wall();
     reply.array(2);
     reply.bulk(now.as_secs().to_string().as_bytes());
     reply.bulk(now.subsec_micros().to_string().as_bytes());
@@ -189,7 +199,11 @@ fn time(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandR
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
 /// decide on the dump file in place of the option `save`.
-fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn shutdown(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let (mut save, mut nosave, mut abort, mut force) = (false, false, false, false);
     for at in 1..args.len() {
         match args[at].to_ascii_lowercase().as_slice() {
@@ -211,7 +225,7 @@ fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if save {
         return cx.offload(reply, move |server, _| {
             server.checkpoints.begin_next();
-            let saved = dump_files::save(server, AtShutdown::Abort);
+            let saved = rdb_files::save(server, AtShutdown::Abort);
             if force || saved.is_ok() {
                 let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
                 server.checkpoints.set_final_save(last);
@@ -230,8 +244,8 @@ fn shutdown(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 #[cfg(test)]
 mod tests {
-    use crate::metrics::Outcome;
-    use crate::server::checkpoints::Checkpoints;
+    use crate::rdb_files::state::Checkpoints;
+    use crate::stats::Outcome;
 
     #[test]
     fn one_checkpoint_at_a_time() {

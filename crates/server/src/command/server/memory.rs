@@ -2,14 +2,15 @@
 //!
 //! Values are on disk, so the memory of a key is the size that `maxmemory` counts for it.
 
-use crate::command::definition::Command;
-use crate::data::all_keys;
-use crate::data::context::Context;
-use crate::data::stored_size::stored_size;
-use crate::error::{CommandError, CommandResult, whole};
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::all_keys;
+use aryavarth_data::handles::stored_size::stored_size;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
 use crate::os::{process, system};
-use crate::resp::{Args, Reply};
-use crate::spec::arg;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("memory", SUBCOMMANDS).docs(
     "A container for memory diagnostics commands",
@@ -63,7 +64,7 @@ const SUBCOMMANDS: &[Command] = &[
 const SAMPLES: u64 = 5;
 
 /// `MEMORY USAGE key [SAMPLES count]`
-fn usage(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut samples = SAMPLES;
     for at in (3..args.len()).step_by(2) {
         let (true, Some(count)) = (args.is(at, "SAMPLES"), args.get(at + 1)) else {
@@ -71,7 +72,7 @@ fn usage(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         };
         samples = u64::try_from(whole(count)?).map_err(|_| CommandError::Syntax)?;
     }
-    match stored_size(cx, &args[2], samples)? {
+    match stored_size(&mut cx.data(), &args[2], samples)? {
         Some(bytes) => reply.integer(bytes as i64),
         None => reply.null(),
     }
@@ -79,13 +80,13 @@ fn usage(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 }
 
 /// `MEMORY STATS`
-fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let (store, keys) = (server.store.stats(), server.databases.key_count());
-    let clients = server.memory.total() as u64;
+    let (store, keys) = (server.data.store.stats(), server.data.databases.key_count());
+    let clients = server.data.memory.total() as u64;
     // The operating system frees mapped memory when it needs some.
     let resident = process::resident_memory().saturating_sub(process::mapped_files());
-    let counted = server.data_limit.used(server);
+    let counted = server.data.limit.used(&server.data);
     let used = counted.unwrap_or(store.index_bytes + clients);
     let dataset = counted.unwrap_or(store.live_bytes);
     let counts = [
@@ -111,7 +112,7 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
         ("rss-overhead.bytes", resident.saturating_sub(used)),
         ("fragmentation.bytes", resident.saturating_sub(used)),
     ];
-    let databases = all_keys::record_counts(server);
+    let databases = all_keys::record_counts(&server.data);
     let ratio = if used == 0 { 0.0 } else { resident as f64 / used as f64 };
     let peak = 100.0 * used as f64 / process::peak_memory().max(1) as f64;
     let ratios = [
@@ -146,9 +147,10 @@ fn stats(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comman
 }
 
 /// `MEMORY DOCTOR`
-fn doctor(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let (index, clients) = (server.store.stats().index_bytes, server.memory.total() as u64);
+    let (index, clients) =
+        (server.data.store.stats().index_bytes, server.data.memory.total() as u64);
     // The operating system frees mapped memory when it needs some.
     let own = process::resident_memory().saturating_sub(process::mapped_files());
     let machine = system::total_memory();
@@ -174,20 +176,24 @@ fn doctor(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Comma
 }
 
 /// `MEMORY MALLOC-STATS`, with the reply of a Redis whose allocator has no statistics.
-fn malloc_stats(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn malloc_stats(
+    _: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     reply.bulk(b"Stats not supported for the current allocator");
     Ok(())
 }
 
 /// `MEMORY PURGE`: there is nothing to give back.
-fn purge(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn purge(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.ok();
     Ok(())
 }
 
 /// `MEMORY HELP`
-fn help(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    crate::command::help::write(
+fn help(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    aryavarth_commands::help::write(
         reply,
         "MEMORY",
         &[

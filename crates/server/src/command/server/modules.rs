@@ -1,11 +1,12 @@
 //! `MODULE`: the server has no modules, and cannot load any.
 
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::spec::arg::{self, Argument};
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMANDS).docs(
     "A container for module commands",
@@ -14,7 +15,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMAN
 )];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("module|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("module|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
@@ -55,13 +56,13 @@ const SUBCOMMANDS: &[Command] = &[
 const MODULE_ARGUMENTS: Argument = arg::string("arg").optional().multiple();
 
 /// `MODULE LIST`
-fn list(_: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn list(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.array(0);
     Ok(())
 }
 
 /// `MODULE LOAD path [arg …]`, `MODULE LOADEX path …` and `MODULE UNLOAD name`
-fn refuse(_: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+fn refuse(_: &mut ServerContext<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     Err(CommandError::text("ERR this server does not support modules"))
 }
 

@@ -2,10 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::command::definition::Command;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
     .arity(1)
@@ -14,7 +16,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
     .docs("Listen for all requests received by the server in real time", "1.0.0", "")];
 
 /// `MONITOR`
-fn monitor(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn monitor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.mode == Mode::Transaction {
         return Err(CommandError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }

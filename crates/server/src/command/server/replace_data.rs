@@ -5,16 +5,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock;
-use crate::command::definition::Command;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Sender;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
 use crate::replacement::{self, Loader, step};
-use crate::resp::{Args, Reply};
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::session::Sender;
 use crate::session::staging::{Parts, Staging};
-use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
     .arity(-2)
@@ -49,7 +50,11 @@ const NOT_BEGUN: CommandError =
     CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
 
 /// `REPLACEDATA BEGIN|PART bytes|ADD commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
-fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn replace_data(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let is = |word, length| args.is(1, word) && args.len() == length;
     if cx.session.sender == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
         let name = args[2].to_vec();
@@ -87,7 +92,7 @@ fn replace_data(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     })
 }
 
-fn begin(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     if !cx.session.login.last_seen().opens_all_keys() {
         return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
     }
@@ -116,13 +121,13 @@ fn keep_part(server: &Server, staging: &Staging, bytes: &[u8]) -> CommandResult 
     if length > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
-    let limit = server.memory.budget(server.config.hot().clients_memory()).limit;
+    let limit = server.data.memory.budget(server.config.hot().clients_memory()).limit;
     // The first part has already passed the memory limit as a request.
-    if !parts.bytes.is_empty() && server.memory.total() + bytes.len() > limit {
+    if !parts.bytes.is_empty() && server.data.memory.total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }
     parts.memory = None;
-    parts.memory = Some(server.memory.hold(length));
+    parts.memory = Some(server.data.memory.hold(length));
     parts.bytes.extend_from_slice(bytes);
     Ok(())
 }

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::command::definition::Command;
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult};
-use crate::replica::{self, Order, Source};
-use crate::resp::{Args, Reply};
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::psync::replica::{self, Order, Source};
+use crate::run::ServerContext;
 use crate::server::Server;
-use crate::spec::arg;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replica_of)
@@ -31,7 +33,11 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// `REPLICAOF host port`, `REPLICAOF NO ONE` or `REPLICAOF KEEP DATA`
-fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn replica_of(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let server = cx.server();
     let is_end = args.is(1, "NO") && args.is(2, "ONE");
     if is_end
@@ -53,7 +59,7 @@ fn replica_of(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         false => Order::Follow(parse(&args)?),
     };
     if cx.mode == Mode::Transaction {
-        cx.turn.reader.interrupted(|| obey(server, order))?;
+        cx.turn.access.reader.interrupted(|| obey(server, order))?;
         reply.ok();
         return Ok(());
     }

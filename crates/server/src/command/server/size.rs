@@ -1,10 +1,11 @@
 //! `DBSIZE`: the number of keys.
 
-use crate::command::definition::Command;
-use crate::data::all_keys;
-use crate::data::context::Context;
-use crate::error::CommandResult;
-use crate::resp::{Args, Reply};
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::all_keys;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
     .arity(1)
@@ -15,6 +16,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
     .docs("Return the number of keys in the selected database", "1.0.0", "O(1)")];
 
 /// `DBSIZE`
-fn db_size(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    all_keys::show_count(cx, reply)
+fn db_size(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    all_keys::show_count(&mut cx.data(), reply)
 }

@@ -1,13 +1,14 @@
 //! `SLOWLOG`: the commands that took long.
 
-use crate::command::definition::Command;
-use crate::command::help;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::spec::arg;
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::integer;
+
+use crate::command::Command;
+use crate::run::ServerContext;
 use crate::stats::latency::SlowCommand;
-use crate::value::integer;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("slowlog", SUBCOMMANDS).docs(
     "A container for slow log commands",
@@ -40,7 +41,7 @@ const SUBCOMMANDS: &[Command] = &[
             "2.2.12",
             "O(N) where N is the number of entries in the slowlog",
         ),
-    Command::new("slowlog|help", |cx, _, reply| help::show(cx, HELP, reply))
+    Command::new("slowlog|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
         .arity(2)
         .flags("loading stale")
         .docs("Show helpful text about the different subcommands", "6.2.0", "O(1)"),
@@ -50,7 +51,7 @@ const SUBCOMMANDS: &[Command] = &[
 const SHOWN: usize = 10;
 
 /// `SLOWLOG GET [count]`
-fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let count = match (args.get(2), args.len()) {
         (None, _) => SHOWN,
         (Some(count), 3) => match integer::parse_i64(count).filter(|count| *count >= -1) {
@@ -62,7 +63,7 @@ fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         },
         _ => return Err(CommandError::WrongArguments("slowlog|get")),
     };
-    let mut commands = cx.server().slow_log.newest(count);
+    let mut commands = cx.server().diagnostics.slow_log.newest(count);
     let user = cx.session.login.last_seen();
     if !user.sees_all_values(cx.spec) {
         commands.iter_mut().for_each(|it| it.hide_arguments());
@@ -84,14 +85,14 @@ fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
 }
 
 /// `SLOWLOG LEN`
-fn len(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.server().slow_log.len());
+fn len(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.server().diagnostics.slow_log.len());
     Ok(())
 }
 
 /// `SLOWLOG RESET`
-fn reset(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.server().slow_log.reset();
+fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.server().diagnostics.slow_log.reset();
     reply.ok();
     Ok(())
 }

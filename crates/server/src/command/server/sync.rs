@@ -12,17 +12,18 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::command::definition::Command;
-use crate::data::context::Context;
-use crate::dump_files::{self, Content};
-use crate::error::{CommandError, CommandResult, clipped};
-use crate::replica::LinkState;
-use crate::replicas::{self, Request};
-use crate::resp::{Args, Reply};
+use aryavarth_data::error::{CommandError, CommandResult, clipped};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::integer;
+use aryavarth_values::rdb::Format;
+
+use crate::command::Command;
+use crate::psync::primary::{self, Request};
+use crate::psync::replica::LinkState;
+use crate::rdb_files::{self, Content};
+use crate::run::ServerContext;
 use crate::server::build::random_id;
 use crate::session::ReplyMode;
-use crate::value::integer;
-use crate::value::rdb::Format;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
@@ -42,13 +43,17 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// `REPLCONF name value …`
-fn replconf(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+fn replconf(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
     if args.is(1, "ACK") {
         if let Some(offset) = parse_number(&args[2]) {
-            cx.server().feed.acknowledge(cx.session.client.id, offset);
+            cx.server().primary.feed.acknowledge(cx.session.client.id, offset);
         }
         // The connection of a replica gets no replies.
         reply.ok();
@@ -105,9 +110,9 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 }
 
 /// `SYNC` and `PSYNC id offset`
-fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let announced = cx.session.announced;
-    if cx.server().is_sharded() {
+    if cx.server().data.is_sharded() {
         return Err(CommandError::text(
             "ERR a sharded cluster sends no snapshots: use `aryavarth backup` or `aryavarth export`",
         ));
@@ -127,9 +132,9 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
     let mark = random_id().map_err(CommandError::because)?;
     let mut start = format!("$EOF:{mark}\r\n");
     if args.len() > 1 {
-        start.insert_str(0, &format!("+FULLRESYNC {} 0\r\n", cx.server().run_id));
+        start.insert_str(0, &format!("+FULLRESYNC {} 0\r\n", cx.server().instance.run_id));
     }
-    let transfer = dump_files::send(cx.server(), &cx.session.client, content, [start, mark]);
+    let transfer = rdb_files::send(cx.server(), &cx.session.client, content, [start, mark]);
     cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
     // The snapshot is the last reply.
     cx.session.closing = true;
@@ -137,9 +142,9 @@ fn sync(cx: &mut Context<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandR
 }
 
 /// Makes the connection that of a replica.
-fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
+fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     let server = cx.server();
-    if server.cluster.is_none() && !server.writes_dump_file.load(Ordering::Relaxed) {
+    if server.cluster.is_none() && !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
     }
     // As in Redis. So a server that is made a replica of itself, or part of a circle, keeps its data.
@@ -158,7 +163,7 @@ fn follow(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
         },
     };
     let announced = (cx.session.announced, cx.session.announced_host.take());
-    let transfer = replicas::serve(server, &cx.session.client, announced, request);
+    let transfer = primary::serve(server, &cx.session.client, announced, request);
     cx.session.transfer = Some(transfer.map_err(CommandError::because)?);
     // A reply would be a part of the stream.
     cx.session.replies = ReplyMode::Off;

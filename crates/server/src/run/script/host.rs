@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_acl::LogContext;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_data::Sender;
+use aryavarth_data::error::{
+    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED,
+};
+use aryavarth_data::handles::access::Source;
+use aryavarth_node::{clock, reserved};
+use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_scripting::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_topology::Slot;
+use aryavarth_write_path::Note;
 
-use crate::acl::LogContext;
-use crate::clock;
-use crate::cluster::reserved;
-use crate::data::context::Context;
-use crate::data::turn::Source;
-use crate::error::{CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED};
-use crate::resp::{Args, OwnedRequest, Reply};
 use crate::run::detached::lock_records;
-use crate::run::{Entry, Resolver, denial};
+use crate::run::{Entry, Resolver, ServerContext, denial};
 use crate::scripting::running::Running;
-use crate::session::Sender;
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
-use crate::write_path::Note;
 
 /// How often a script may be checked on a worker, and how long it may run there. Then it moves to a
 /// thread of its own.
@@ -69,7 +69,7 @@ impl Rights {
 }
 
 pub(super) struct ScriptHost<'h, 'c, 's> {
-    cx: &'h mut Context<'c, 's>,
+    cx: &'h mut ServerContext<'c, 's>,
     /// Number of operations in the open batch before those of the script.
     first: usize,
     rights: Rights,
@@ -87,7 +87,7 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
 
 impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     pub fn new(
-        cx: &'h mut Context<'c, 's>,
+        cx: &'h mut ServerContext<'c, 's>,
         first: usize,
         rights: Rights,
         place: Place,
@@ -137,7 +137,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if !spec.accepts(args.len()) {
             return Err(WRONG_ARGUMENTS);
         }
-        let changes_session = matches!(spec.id, CommandId::READONLY | CommandId::READWRITE);
+        let changes_session = matches!(spec.special, Special::ReadOnly | Special::ReadWrite);
         if changes_session || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) {
             return Err(NOT_ALLOWED);
         }
@@ -155,7 +155,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             }
             let grows = spec.flags.contains(Flags::DENYOOM);
             let is_limited = !self.rights.ignores_data_limit;
-            let is_refused = self.cx.server().data_limit.refuses_scripts_of(self.cx.session.sender);
+            let is_refused = self.cx.server().data.limit.refuses_scripts_of(self.cx.session.sender);
             if grows && is_limited && is_refused {
                 return Err(OUT_OF_MEMORY);
             }
@@ -202,11 +202,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// Whether the script began on a leader that has a successor now. It cannot commit then.
     fn is_deposed(&self) -> bool {
         let (Source::Leader(term), Some(cluster)) =
-            (self.cx.turn.source, &self.cx.server().cluster)
+            (self.cx.turn.access.source, &self.cx.server().cluster)
         else {
             return false;
         };
-        cluster.shards.of(self.cx.queue_id.shard()).has_lost(term)
+        cluster.shards.of(self.cx.call.queue_id.shard()).has_lost(term)
     }
 
     /// Whether a command may write a locked key.
@@ -223,10 +223,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if reserved::is_reserved(key) {
             return Err(RESERVED);
         }
-        if !server.is_sharded() {
+        if !server.data.is_sharded() {
             return Ok(());
         }
-        if !self.rights.has_keys || server.write_queues.queue_of(key) != self.cx.queue_id {
+        if !self.rights.has_keys || server.data.write_queues.queue_of(key) != self.cx.call.queue_id
+        {
             return Err(NOT_LOCAL);
         }
         match self.rights.slot {
@@ -249,11 +250,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         {
             running.note_write();
         }
-        let (first_own, queue_id) = (self.first, self.cx.queue_id);
+        let (first_own, queue_id) = (self.first, self.cx.call.queue_id);
         let cx = &mut *self.cx;
         let is_on_own_thread = matches!(self.place, Place::OwnThread(_));
-        if is_on_own_thread && cx.turn.source == Source::Follower {
-            cx.turn.records_lock = Some(lock_records(cx.turn.server, queue_id)?);
+        if is_on_own_thread && cx.turn.access.source == Source::Follower {
+            cx.turn.access.records_lock = Some(lock_records(cx.turn.server, queue_id)?);
         }
         cx.time_part(spec, args, |cx| {
             // The script needs the whole reply, however long it is.
@@ -266,7 +267,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             cx.turn.runs_script = false;
             cx.session.sender = sender;
             if is_on_own_thread {
-                cx.turn.records_lock = None;
+                cx.turn.access.records_lock = None;
             }
             result
         })
@@ -313,7 +314,7 @@ impl Host for ScriptHost<'_, '_, '_> {
             }
             Place::OwnThread(_) => {
                 // Otherwise the store could free no space until the script ends.
-                self.cx.turn.reader.interrupted(|| ());
+                self.cx.turn.access.reader.interrupted(|| ());
                 false
             }
             Place::Transaction { .. } => false,
@@ -325,7 +326,9 @@ impl Host for ScriptHost<'_, '_, '_> {
         let took = |since: Duration| clock::monotonic().saturating_sub(since);
         // Nothing is written before the end, so a shutdown or a handover need not wait for it.
         let must_end = |running: &Running| {
-            running.is_killed() || self.cx.turn.server.is_closing() || self.is_deposed()
+            running.is_killed()
+                || self.cx.turn.server.data.shutdown.is_closing()
+                || self.is_deposed()
         };
         let is_over = match &self.place {
             Place::Worker { since, .. } => took(*since) > TIME_ON_WORKER,

@@ -10,19 +10,19 @@
 
 use std::sync::Arc;
 
+use aryavarth_data::error::{CommandError, CommandResult, LOST, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_data::write_lock::WriteLock;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_scripting::RunError;
+use aryavarth_write_path::{Locked, QueueIds};
 
 use super::host::{Place, Rights, ScriptHost};
 use super::{BEFORE_KEYS, Program};
-use crate::data::context::{Context, Mode};
-use crate::error::{CommandError, CommandResult, LOST, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
-use crate::resp::{Args, OwnedRequest, Reply};
-use crate::run::Resolver;
 use crate::run::detached::{Detached, Effects, publish_after_commit};
+use crate::run::{Resolver, ServerContext};
 use crate::scripting::running::Running;
 use crate::server::Server;
-use crate::server::write_lock::WriteLock;
-use crate::write_path::{Locked, QueueIds};
 
 pub(crate) const ENDING: CommandError =
     CommandError::retry("TRYAGAIN The server stops; the script has written nothing");
@@ -38,7 +38,7 @@ struct Long {
 
 /// Starts a program on another thread, while the connection waits.
 pub(super) fn start(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     program: Program,
     (args, keys): (Args<'_>, usize),
     resolver: Resolver,
@@ -53,7 +53,7 @@ impl Long {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         self.program.prepare(server)?;
         let queue_id = self.detached.queue_id;
-        let lock = WriteLock::take(server, QueueIds::only(queue_id), Locked::AllForScript)
+        let lock = WriteLock::take(&server.data, QueueIds::only(queue_id), Locked::AllForScript)
             .map_err(|_| SCRIPT_NOT_RUN)?;
         let (kind, name) = (self.program.kind(), self.program.name());
         let running = Arc::new(Running::new(kind, name, self.request.clone()));
@@ -63,7 +63,7 @@ impl Long {
         let outcome = outcome?;
         match outcome {
             Err(RunError::Stopped) => {
-                let why = if server.is_closing() { ENDING } else { LOST };
+                let why = if server.data.shutdown.is_closing() { ENDING } else { LOST };
                 return Err(running.killed().unwrap_or(why));
             }
             Err(RunError::Raised { text, .. }) if text.starts_with(NO_MEMORY_TEXT) => {

@@ -9,24 +9,25 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::context::Mode;
+use aryavarth_data::handles::work::MAX_ARGUMENTS_ON_WORKER;
+use aryavarth_data::write_lock::WriteLock;
+use aryavarth_resp::Reply;
+use aryavarth_write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
+
 use super::are_unchanged;
 use crate::clients::Publication;
-use crate::data::context::{Context, Mode};
-use crate::data::work::MAX_ARGUMENTS_ON_WORKER;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::Reply;
-use crate::run::Resolver;
 use crate::run::detached::{Detached, publish_after_commit};
 use crate::run::script::ENDING;
+use crate::run::{Resolver, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::server::Server;
-use crate::server::write_lock::WriteLock;
 use crate::session::Transaction;
 use crate::session::loan::Loan;
 use crate::session::watched_keys::WatchedKeys;
-use crate::spec::Spec;
-use crate::spec::flags::Flags;
-use crate::write_path::{BatchId, Locked, QueueGuard, QueueIds, WatchFlag};
 
 struct LongTransaction {
     detached: Detached,
@@ -48,7 +49,7 @@ pub(crate) fn is_long(transaction: &Transaction) -> bool {
 
 /// Runs a transaction while the connection waits.
 pub(super) fn start(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
@@ -57,16 +58,16 @@ pub(super) fn start(
     let long =
         LongTransaction { detached, transaction, resolver, watched, loan: cx.session.lend() };
     // The other thread waits for earlier writes.
-    cx.depends = None;
+    cx.call.depends = None;
     cx.offload(reply, move |server, reply| long.run(server, reply))
 }
 
 impl LongTransaction {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         let queue_ids = QueueIds::only(self.detached.queue_id);
-        let lock = WriteLock::take(server, queue_ids, self.keys_to_lock());
+        let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock());
         let done = lock.and_then(|_lock| self.perform(server, reply));
-        server.unwatch(&mut QueueGuard::new(&server.write_queues), self.watched);
+        server.unwatch(&mut QueueGuard::new(&server.data.write_queues), self.watched);
         if let Some(mut session) = self.loan.end() {
             server.leave(&mut session);
         }
@@ -98,19 +99,20 @@ impl LongTransaction {
         reply: &mut Reply<'_>,
     ) -> Result<(Option<BatchId>, Vec<Publication>), CommandError> {
         let (watched, flag) = &self.watched;
-        if !are_unchanged(server, watched, flag, server.store.now()) {
+        if !are_unchanged(server, watched, flag, server.data.store.now()) {
             reply.null_array();
             return Ok((None, Vec::new()));
         }
         super::check_log(
-            &server.write_queues.of(self.detached.queue_id).lock(),
+            &server.data.write_queues.of(self.detached.queue_id).lock(),
             &self.transaction,
         )?;
         let session = &mut self.loan.session();
         let (outcome, mut effects) =
             self.detached.run_in(server, session, Mode::Transaction, |cx| {
                 super::run_all(cx, &self.transaction, self.resolver, reply)?;
-                let is_cut_short = cx.turn.allowance == Allowance::Spent && server.is_closing();
+                let is_cut_short =
+                    cx.turn.allowance == Allowance::Spent && server.data.shutdown.is_closing();
                 if is_cut_short { Err(ENDING) } else { Ok(()) }
             });
         outcome?;

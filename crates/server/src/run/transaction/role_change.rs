@@ -9,16 +9,17 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Spec;
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::context::Mode;
+use aryavarth_resp::Reply;
+
 use super::{aborted, run_all};
-use crate::data::context::{Context, Mode};
-use crate::error::CommandResult;
-use crate::replica::{Source, sentinels};
-use crate::resp::Reply;
-use crate::run::Resolver;
+use crate::psync::replica::{Source, sentinels};
 use crate::run::detached::Detached;
+use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 use crate::session::Transaction;
-use crate::spec::Spec;
 
 fn changes_role(spec: &Spec) -> bool {
     matches!(spec.full_name, "replicaof" | "slaveof")
@@ -35,7 +36,7 @@ pub(super) fn is_role_change(transaction: &Transaction) -> bool {
 
 /// Runs the transaction while the connection waits.
 pub(super) fn start(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
@@ -43,7 +44,7 @@ pub(super) fn start(
     let detached = Detached::of(cx);
     cx.offload(reply, move |server, reply| {
         admit(server, &transaction)?;
-        let run = |cx: &mut Context<'_, '_>| {
+        let run = |cx: &mut ServerContext<'_, '_>| {
             cx.turn.may_change_role = true;
             run_all(cx, &transaction, resolver, reply)
         };

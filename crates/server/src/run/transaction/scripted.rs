@@ -7,17 +7,17 @@
 
 use std::time::Duration;
 
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_data::error::CommandResult;
+use aryavarth_node::clock;
+use aryavarth_resp::Reply;
+
 use super::{long, run_while};
-use crate::clock;
-use crate::data::context::Context;
-use crate::error::CommandResult;
-use crate::resp::Reply;
-use crate::run::Resolver;
 use crate::run::undo::UndoPoint;
+use crate::run::{Resolver, ServerContext};
 use crate::scripting::running::Allowance;
 use crate::session::Transaction;
-use crate::spec::flags::Flags;
-use crate::spec::{CommandId, Spec};
 
 /// Time after which a transaction of many short scripts moves.
 const TIME_ON_WORKER: Duration = Duration::from_millis(50);
@@ -25,12 +25,12 @@ const TIME_ON_WORKER: Duration = Duration::from_millis(50);
 fn can_be_undone(spec: &Spec) -> bool {
     let has_other_effects =
         spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
-    spec.is_script() || spec.id == CommandId::SELECT || !has_other_effects
+    spec.is_script() || spec.special == Special::Select || !has_other_effects
 }
 
 /// Runs a transaction whose watched keys are unchanged, and still watched.
 pub(super) fn run(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,

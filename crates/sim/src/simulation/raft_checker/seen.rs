@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use aryavarth::Effect;
+use aryavarth_node::reserved::is_reserved;
 use aryavarth_replication::entry_log::{LoggedEntry, LoggedPayload, NewEntry, Payload};
 use aryavarth_replication::simulation::read_voters;
 use aryavarth_replication::{EntryId, NodeId, ShardId, split};
-use aryavarth_server::cluster::reserved::is_reserved;
 use aryavarth_topology::Slot;
 
 use crate::simulation::trace::Fnv;

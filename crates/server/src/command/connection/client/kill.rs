@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use aryavarth_commands::counts::parse_positive;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::integer;
+
 use super::{Kind, present};
 use crate::clients::{Client, ClientId, Origin};
-use crate::clock;
-use crate::command::counts::parse_positive;
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult};
-use crate::resp::{Args, Reply};
-use crate::value::integer;
+use crate::run::ServerContext;
 
 /// Whether the calling client is killed, too, if it matches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +49,7 @@ fn age(client: &Client) -> Duration {
 
 /// `CLIENT KILL ip:port` and `CLIENT KILL filter value [filter value …]`
 pub(crate) fn kill(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -70,7 +71,7 @@ pub(crate) fn kill(
     Ok(())
 }
 
-fn parse(cx: &Context<'_, '_>, args: Args<'_>) -> Result<Filter, CommandError> {
+fn parse(cx: &ServerContext<'_, '_>, args: Args<'_>) -> Result<Filter, CommandError> {
     let mut filter = Filter::default();
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
@@ -114,13 +115,13 @@ fn parse_age(value: &[u8]) -> Result<Duration, CommandError> {
 }
 
 /// Kills matching clients. Returns how many.
-fn kill_all(cx: &mut Context<'_, '_>, filter: &Filter) -> usize {
+fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
     let mut killed = 0;
     // The Sentinels of a followed Redis kill all normal clients of its replicas.
     let is_own = |client: &Client| matches!(client.origin, Origin::Server(_));
     for client in present(cx).iter().filter(|client| filter.matches(client) && !is_own(client)) {
         if client.id != cx.session.client.id {
-            cx.server().kill(client);
+            cx.server().workers.kill(client);
         } else if filter.oneself == Oneself::Included {
             // The client still gets the reply.
             cx.session.closing = true;

@@ -6,11 +6,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_resp::{Args, Reply};
+
 use super::is_on;
 use crate::clients::{Caching, Client, ClientId, TrackingMode};
-use crate::data::context::Context;
-use crate::error::{CommandError, CommandResult, whole};
-use crate::resp::{Args, Reply};
+use crate::run::ServerContext;
 
 /// Memory of a prefix in addition to its bytes.
 const MEMORY_OF_PREFIX: usize = 200;
@@ -26,7 +27,7 @@ struct Options<'a> {
     skips_own: bool,
 }
 
-fn parse<'a>(cx: &Context<'_, '_>, args: Args<'a>) -> Result<Options<'a>, CommandError> {
+fn parse<'a>(cx: &ServerContext<'_, '_>, args: Args<'a>) -> Result<Options<'a>, CommandError> {
     let mut options = Options::default();
     let mut at = 3;
     while at < args.len() {
@@ -135,7 +136,7 @@ fn overlaps(prefix: &[u8], which: &str, other: &[u8]) -> CommandError {
 /// `CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT]
 /// [NOLOOP]`
 pub(super) fn tracking(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -175,13 +176,13 @@ pub(super) fn tracking(
     Ok(())
 }
 
-fn mode(cx: &Context<'_, '_>) -> Option<TrackingMode> {
+fn mode(cx: &ServerContext<'_, '_>) -> Option<TrackingMode> {
     cx.session.receiver.as_ref()?.tracking
 }
 
 /// `CLIENT CACHING YES|NO`
 pub(super) fn caching(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -212,7 +213,7 @@ pub(super) fn caching(
 
 /// `CLIENT GETREDIR`
 pub(super) fn get_redirection(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
@@ -222,7 +223,7 @@ pub(super) fn get_redirection(
 
 /// `CLIENT TRACKINGINFO`
 pub(super) fn tracking_info(
-    cx: &mut Context<'_, '_>,
+    cx: &mut ServerContext<'_, '_>,
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {

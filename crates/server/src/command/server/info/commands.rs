@@ -2,17 +2,18 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aryavarth_settings::Switch;
+
 use super::Page;
 use super::process::percentile;
 use crate::clients::Kind;
 use crate::command::registry;
-use crate::config::Switch;
 use crate::server::Server;
 use crate::stats::CommandTotals;
 
 /// `# Stats`
 pub(super) fn stats(page: &mut Page, server: &Server) {
-    let (stats, store) = (&server.stats, server.store.stats());
+    let (stats, store) = (&server.stats, server.data.store.stats());
     let rates = stats.rates();
     let counts = stats.counts();
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
@@ -32,9 +33,9 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("sync_partial_ok", 0);
     page.line("sync_partial_err", 0);
     page.line("expired_keys", stats.expired(store.expired_keys));
-    page.line("evicted_keys", load(&server.eviction.evicted));
-    page.line("evicted_clients", load(&server.memory.evicted));
-    let (current, total) = server.data_limit.exceeded_for();
+    page.line("evicted_keys", load(&server.data.eviction.evicted));
+    page.line("evicted_clients", load(&server.clients.eviction.evicted));
+    let (current, total) = server.data.limit.exceeded_for();
     page.line("total_eviction_exceeded_time", total.as_millis());
     page.line("current_eviction_exceeded_time", current.as_millis());
     page.line("keyspace_hits", counts.hits);

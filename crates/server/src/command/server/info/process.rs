@@ -1,8 +1,9 @@
 //! `INFO`: the process, its clients, its memory and its processor time.
 
+use aryavarth_node::clock;
+use aryavarth_write_path::metrics;
+
 use super::{Page, human};
-use crate::clock;
-use crate::metrics;
 use crate::os::{process, system};
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
@@ -14,14 +15,14 @@ const SECONDS_A_DAY: u64 = 24 * 60 * 60;
 /// `# Server`
 pub(super) fn server(page: &mut Page, server: &Server) {
     let config = server.config.current();
-    let up = clock::monotonic().saturating_sub(server.started).as_secs();
+    let up = clock::monotonic().saturating_sub(server.instance.started).as_secs();
     page.heading("Server");
     page.line("redis_version", REDIS_VERSION);
     page.line("aryavarth_version", VERSION);
     page.line("redis_git_sha1", "00000000");
     page.line("redis_git_dirty", 0);
     page.line("redis_build_id", 0);
-    let mode = if server.is_sharded() { "cluster" } else { "standalone" };
+    let mode = if server.data.is_sharded() { "cluster" } else { "standalone" };
     page.line("redis_mode", mode);
     if server.replicated.is_some() {
         page.line("aryavarth_mode", "replicated");
@@ -32,7 +33,7 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.line("multiplexing_api", if cfg!(target_os = "linux") { "epoll" } else { "kqueue" });
     page.line("process_id", std::process::id());
     page.line("process_supervised", "no");
-    page.line("run_id", &server.run_id);
+    page.line("run_id", &server.instance.run_id);
     page.line("tcp_port", config.port);
     page.line("server_time_usec", clock::wall().as_micros());
     page.line("uptime_in_seconds", up);
@@ -42,9 +43,9 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.line("lru_clock", clock::wall().as_secs() & 0xff_ffff);
     page.line("executable", system::executable().display());
     page.line("config_file", server.config.file().unwrap_or("".as_ref()).display());
-    page.line("io_threads_active", u8::from(server.workers().len() > 1));
-    page.line("aryavarth_workers", server.workers().len());
-    for (number, address) in server.addresses().iter().enumerate() {
+    page.line("io_threads_active", u8::from(server.workers.all().len() > 1));
+    page.line("aryavarth_workers", server.workers.all().len());
+    for (number, address) in server.instance.addresses().iter().enumerate() {
         page.line(&format!("listener{number}"), listener(address));
     }
 }
@@ -82,11 +83,11 @@ pub(super) fn clients(page: &mut Page, server: &Server) {
 
 /// `# Memory`
 pub(super) fn memory(page: &mut Page, server: &Server) {
-    let store = server.store.stats();
-    let clients = server.memory.total() as u64;
+    let store = server.data.store.stats();
+    let clients = server.data.memory.total() as u64;
     let allocated = store.index_bytes + clients;
     // Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
-    let counted = server.data_limit.used(server);
+    let counted = server.data.limit.used(&server.data);
     let (used, dataset) = (counted.unwrap_or(allocated), counted.unwrap_or(0));
     let (resident, peak) = (process::resident_memory(), process::peak_memory());
     let mapped = process::mapped_files();
@@ -124,7 +125,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("active_defrag_running", 0);
     page.line("lazyfree_pending_objects", 0);
     page.line("lazyfreed_objects", 0);
-    page.line("aryavarth_counting_data", u8::from(server.store.is_counting()));
+    page.line("aryavarth_counting_data", u8::from(server.data.store.is_counting()));
     page.line("aryavarth_mapped_log_bytes", mapped);
     page.line("aryavarth_mapped_log_human", human(mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);

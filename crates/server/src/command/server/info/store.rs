@@ -3,20 +3,20 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
+use aryavarth_data::handles::all_keys::{self, KeyCounts};
+use aryavarth_node::Standings;
 
 use super::Page;
 use super::process::percentile;
-use crate::cluster::Standings;
 use crate::command::server::followers::{Follower, Following};
-use crate::data::all_keys::{self, KeyCounts};
-use crate::replica::{self, LinkState, Source};
+use crate::proxy::replicated::{Followed, SHARD};
+use crate::psync::replica::{self, LinkState, Source};
 use crate::server::Server;
-use crate::server::replicated::{Followed, SHARD};
 
 /// `# Persistence`
 pub(super) fn persistence(page: &mut Page, server: &Server) {
     let (checkpoints, store, log) =
-        (&server.checkpoints, server.store.stats(), &server.log_metrics);
+        (&server.checkpoints, server.data.store.stats(), &server.log.metrics);
     let status = |ok| if ok { "ok" } else { "err" };
     let last_seconds = checkpoints.last_seconds().map_or(-1, |seconds| seconds as i64);
     let refused = page.refused.clone();
@@ -34,9 +34,9 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         page.line("loading_eta_seconds", left as u64);
     }
     page.line("async_loading", 0);
-    page.line("rdb_changes_since_last_save", crate::dump_files::schedule::unsaved_changes(server));
+    page.line("rdb_changes_since_last_save", crate::rdb_files::schedule::unsaved_changes(server));
     page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_under_way()));
-    page.line("rdb_last_save_time", server.last_save.load(Ordering::Relaxed));
+    page.line("rdb_last_save_time", server.checkpoints.last_save.load(Ordering::Relaxed));
     page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));
     page.line("rdb_last_bgsave_time_sec", last_seconds);
     page.line("rdb_current_bgsave_time_sec", -1);
@@ -52,7 +52,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aof_base_size", store.live_bytes);
     page.line("aof_pending_bio_fsync", 0);
     page.line("aryavarth_durability", server.durability_text());
-    page.line("aryavarth_directory", server.store.directory().display());
+    page.line("aryavarth_directory", server.data.store.directory().display());
     let config = server.config.current();
     if config.backup_to.reveal().is_some() {
         let (backups, problem) = (&server.backups, server.backups.problem(&config));
@@ -68,7 +68,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     page.line("aryavarth_segments", store.segments);
     page.line("aryavarth_quarantined_segments", store.quarantined_segments);
     page.line("aryavarth_compaction_debt_bytes", store.compaction_debt);
-    if let Ok(space) = server.store.space() {
+    if let Ok(space) = server.data.store.space() {
         page.line("aryavarth_disk_free_bytes", space.free);
         page.line("aryavarth_disk_reserved_bytes", space.reserved);
         page.line("aryavarth_disk_full", u8::from(space.fullness == Fullness::Full));
@@ -103,7 +103,7 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
             following = Following { offset: followed.offset, ..Following::default() };
         }
     }
-    if let Some(cluster) = server.cluster.as_ref().filter(|_| is_followed_elsewhere) {
+    if let Some(cluster) = server.cluster.as_deref().filter(|_| is_followed_elsewhere) {
         let view = cluster.views.newest();
         let node = view.leaders.get(&SHARD).and_then(|node| view.client_address(*node));
         let (host, port) = node.map_or(("?", 0), |node| (node.host(), node.port()));
@@ -121,7 +121,10 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
     }
     page.line("master_failover_state", "no-failover");
     let feed = feed.as_ref();
-    page.line("master_replid", feed.map_or_else(|| server.feed.status().id, |it| it.id.clone()));
+    page.line(
+        "master_replid",
+        feed.map_or_else(|| server.primary.feed.status().id, |it| it.id.clone()),
+    );
     page.line("master_replid2", "0".repeat(40));
     page.line("master_repl_offset", offset);
     page.line("second_repl_offset", -1);
@@ -196,7 +199,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
 /// `# Cluster`
 pub(super) fn cluster(page: &mut Page, server: &Server) {
     page.heading("Cluster");
-    page.line("cluster_enabled", u8::from(server.is_sharded()));
+    page.line("cluster_enabled", u8::from(server.data.is_sharded()));
     let Some(cluster) = &server.cluster else { return };
     let view = cluster.views.newest();
     let Standings { led, followed, leaderless } = cluster.standings();
@@ -218,7 +221,7 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
 /// `# Keyspace`
 pub(super) fn keyspace(page: &mut Page, server: &Server) {
     page.heading("Keyspace");
-    for KeyCounts { database, keys, expiring, average_ttl } in all_keys::key_counts(server) {
+    for KeyCounts { database, keys, expiring, average_ttl } in all_keys::key_counts(&server.data) {
         page.line(
             &format!("db{database}"),
             format_args!("keys={keys},expires={expiring},avg_ttl={average_ttl}"),

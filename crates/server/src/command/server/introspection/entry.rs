@@ -4,12 +4,13 @@
 //!  name  arity  {flags}  first  last  step  {categories}  {tips}  {key specifications}  [subcommands]
 //! ```
 
-use crate::command::Command;
-use crate::resp::Reply;
-use crate::spec::keys::{Begin, FindKeys, KeySpec};
+use aryavarth_acl::spec::keys::{Begin, FindKeys, KeySpec};
+use aryavarth_resp::Reply;
+
+use crate::command::Registered;
 
 /// Writes the fields, including those of the subcommands.
-pub(super) fn write(reply: &mut Reply<'_>, spec: &Command) {
+pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     let range = spec.key_range();
     reply.array(10);
     reply.bulk(spec.full_name.as_bytes());

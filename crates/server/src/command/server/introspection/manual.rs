@@ -1,11 +1,12 @@
 //! The reply of `COMMAND DOCS`: a map for each command, with its arguments as a tree.
 
-use crate::command::Command;
-use crate::resp::Reply;
-use crate::spec::arg::{Argument, ArgumentKind};
+use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
+use aryavarth_resp::Reply;
+
+use crate::command::Registered;
 
 /// Writes the name of a command and the map.
-pub(super) fn write(reply: &mut Reply<'_>, spec: &Command) {
+pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     let docs = &spec.docs;
     let texts = [
         ("summary", docs.summary),

@@ -1,0 +1,276 @@
+//! Whether a user may run a request, and the error if not.
+
+use std::fmt;
+
+use aryavarth_resp::Arguments;
+use aryavarth_topology::Database;
+
+use super::databases::Databases;
+use super::log::Reason;
+use super::selector::Selector;
+use super::store::AclStore;
+use super::user::{User, lossy};
+use crate::spec::flags::{Categories, Flags, KeyFlags};
+use crate::spec::keys::KeyPosition;
+use crate::spec::{Channels, CommandList, Spec};
+
+/// The part of a request that is denied.
+///
+/// Ordered by precedence: if several selectors deny a request, the greatest one is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    /// The selected database, or one that the request names.
+    Database,
+    /// The command.
+    Command,
+    /// The values of all keys, which the command reads or writes without naming them.
+    AllValues,
+    /// A key: the index of the argument.
+    Key(usize),
+    /// A channel: the index of the argument.
+    Channel(usize),
+}
+
+impl Denial {
+    /// The error reply, code included.
+    pub fn message(self, user: &User, spec: &Spec) -> String {
+        match self {
+            Denial::Command => format!(
+                "NOPERM User {} has no permissions to run the '{}' command",
+                lossy(user.name()),
+                spec.full_name
+            ),
+            Denial::AllValues => format!(
+                "NOPERM '{}' needs permission for all keys in all databases",
+                spec.full_name
+            ),
+            Denial::Database => "NOPERM No permissions to access database".to_owned(),
+            Denial::Key(_) => "NOPERM No permissions to access a key".to_owned(),
+            Denial::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
+        }
+    }
+
+    /// The reply of `ACL DRYRUN`: no code, and it names the key.
+    pub fn verbose<A: Arguments + ?Sized>(self, user: &User, spec: &Spec, arguments: &A) -> String {
+        let (name, object) = (lossy(user.name()), lossy(self.object(spec, arguments)));
+        match self {
+            Denial::Command => {
+                format!("User {name} has no permissions to run the '{object}' command")
+            }
+            Denial::Database => {
+                format!("User {name} has no permissions to access the database of '{object}'")
+            }
+            Denial::AllValues => {
+                format!("User {name} has no permissions to access all keys, as '{object}' does")
+            }
+            Denial::Key(_) => {
+                format!("User {name} has no permissions to access the '{object}' key")
+            }
+            Denial::Channel(_) => {
+                format!("User {name} has no permissions to access the '{object}' channel")
+            }
+        }
+    }
+
+    /// What `ACL LOG` names as the object.
+    pub fn object<'a, A: Arguments + ?Sized>(self, spec: &Spec, arguments: &'a A) -> &'a [u8] {
+        match self {
+            Denial::Database | Denial::Command | Denial::AllValues => spec.full_name.as_bytes(),
+            Denial::Key(index) | Denial::Channel(index) => arguments.argument(index),
+        }
+    }
+
+    /// What `ACL LOG` names as the reason.
+    pub fn reason(self) -> Reason {
+        match self {
+            Denial::Database => Reason::Database,
+            Denial::Command | Denial::AllValues => Reason::Command,
+            Denial::Key(_) => Reason::Key,
+            Denial::Channel(_) => Reason::Channel,
+        }
+    }
+}
+
+/// What a command does with a key that it opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opening {
+    Read,
+    Write,
+}
+
+impl User {
+    /// Whether the user may run a request. For a container pass the subcommand; `arguments` begin
+    /// with the container's name all the same.
+    #[inline]
+    pub fn permits<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
+        if self.is_unrestricted() {
+            return Ok(());
+        }
+        self.examine(spec, arguments, selected)
+    }
+
+    /// Whether the user may open a key with this command. Unlike [`permits`](User::permits), it does
+    /// not need to know which arguments are keys.
+    pub fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
+        self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
+    }
+
+    /// Whether the user may subscribe to a channel, or to a pattern.
+    pub fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.all_selectors().any(|selector| selector.allows_channel(name, is_pattern))
+    }
+
+    /// Whether the user may run a request that also reads keys which it does not name.
+    pub fn permits_reading_all_keys<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> bool {
+        self.all_selectors().any(|selector| {
+            selector.allows_every_key(KeyFlags::ACCESS)
+                && selector.permits(spec, arguments, selected).is_ok()
+        })
+    }
+
+    /// Whether the user may see the values of all keys in the reply of this command.
+    pub fn sees_all_values(&self, spec: &Spec) -> bool {
+        self.all_selectors()
+            .any(|it| it.allows_some(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS))
+    }
+
+    fn permits_all_values(&self, selector: &Selector, spec: &Spec, flags: KeyFlags) -> bool {
+        // Redis' users for replicas, Sentinels and exporters look like this: `+psync +replconf +ping`.
+        let is_dedicated =
+            || selector.names(spec) && !self.all_selectors().any(Selector::has_key_patterns);
+        selector.databases == Databases::All && (selector.allows_every_key(flags) || is_dedicated())
+    }
+
+    fn examine<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
+        let mut heaviest = Denial::Database;
+        for selector in self.all_selectors() {
+            let is_permitted = |flags| self.permits_all_values(selector, spec, flags);
+            match selector.permits(spec, arguments, selected) {
+                Ok(()) if spec.all_values.is_none_or(is_permitted) => return Ok(()),
+                Ok(()) => heaviest = heaviest.max(Denial::AllValues),
+                Err(denial) => heaviest = heaviest.max(denial),
+            }
+        }
+        Err(heaviest)
+    }
+}
+
+impl Selector {
+    fn permits<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> Result<(), Denial> {
+        if !self.databases.permit(spec, arguments, selected) {
+            return Err(Denial::Database);
+        }
+        let first = (arguments.count() > 1).then(|| arguments.argument(1));
+        if !spec.flags.contains(Flags::NOAUTH) && !self.allows_command(spec, first) {
+            return Err(Denial::Command);
+        }
+        if !self.allows_all_keys() {
+            let mut keys = spec.accessed_keys(arguments);
+            let denied =
+                |key: &KeyPosition| !self.allows_key(arguments.argument(key.index), key.flags);
+            if let Some(key) = keys.find(denied) {
+                return Err(Denial::Key(key.index));
+            }
+        }
+        let is_pattern = spec.channels == Channels::Patterns;
+        let mut channels = spec.channels.positions(arguments.count());
+        match channels.find(|index| !self.allows_channel(arguments.argument(*index), is_pattern)) {
+            Some(index) => Err(Denial::Channel(index)),
+            None => Ok(()),
+        }
+    }
+
+    fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
+        let specs = spec.key_specs.as_slice();
+        // `XREADGROUP` changes the stream, but only needs permission to read it.
+        let only_reads = specs.iter().all(|keys| keys.flags.contains(KeyFlags::RO));
+        let allows = |flags: KeyFlags| match opening {
+            // A command also looks at keys that it only writes.
+            Opening::Write if flags.contains(KeyFlags::RO) && !only_reads => false,
+            _ => self.allows_key(key, least(flags, opening)),
+        };
+        let allows_key = match specs {
+            [] => self.allows_key(key, KeyFlags::NONE),
+            specs => specs.iter().any(|keys| allows(keys.flags)),
+        };
+        allows_key && self.allows_some(spec)
+    }
+}
+
+/// What a command at least does with a key: its options may decide that.
+fn least(flags: KeyFlags, opening: Opening) -> KeyFlags {
+    match opening {
+        _ if !flags.contains(KeyFlags::VARIABLE_FLAGS) => flags,
+        Opening::Read => KeyFlags::NONE,
+        Opening::Write => KeyFlags::UPDATE,
+    }
+}
+
+/// Why `ACL DRYRUN` has no answer. The text follows `ERR ` in the reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DryRunError {
+    /// There is no such user.
+    User(String),
+    /// There is no such command.
+    Command(String),
+    /// The command does not take so many arguments.
+    Arity(&'static str),
+}
+
+impl fmt::Display for DryRunError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DryRunError::User(name) => write!(f, "User '{name}' not found"),
+            DryRunError::Command(name) => write!(f, "Command '{name}' not found"),
+            DryRunError::Arity(name) => {
+                write!(f, "wrong number of arguments for '{name}' command")
+            }
+        }
+    }
+}
+
+impl std::error::Error for DryRunError {}
+
+/// `ACL DRYRUN`: `None` if the user may run `arguments`, else the reason, which is not an error
+/// reply. `spec` is the command of the arguments, if it is known.
+pub fn dry_run<A: Arguments + ?Sized>(
+    store: &AclStore,
+    user: &[u8],
+    spec: Option<&Spec>,
+    arguments: &A,
+    selected: Database,
+) -> Result<Option<String>, DryRunError> {
+    let user = store.get(user).ok_or_else(|| DryRunError::User(lossy(user)))?;
+    let spec = spec.ok_or_else(|| DryRunError::Command(lossy(arguments.argument(0))))?;
+    if !spec.accepts(arguments.count()) {
+        return Err(DryRunError::Arity(spec.full_name));
+    }
+    let denial = user.permits(spec, arguments, selected).err();
+    Ok(denial.map(|denial| denial.verbose(&user, spec, arguments)))
+}
+
+/// `ACL CAT category`: the full names of the commands in it; `None` if there is no such category.
+pub fn commands_in(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
+    let category = Categories::named(category)?;
+    Some(commands.in_category(category).map(|spec| spec.full_name).collect())
+}

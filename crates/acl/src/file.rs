@@ -1,0 +1,159 @@
+//! The users in a file: a line `user NAME rules...` for each.
+//!
+//! A file is applied whole or not at all. `ACL SAVE` replaces the file, without its comments.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use aryavarth_settings::replace;
+
+use super::error::SetUserError;
+use super::selector::has_spaces;
+use super::shared::Saved;
+use super::store::{AclStore, DEFAULT, UserSet};
+use super::user::{User, UserId, lossy};
+use crate::spec::CommandList;
+
+/// Why a file cannot be read, applied or written. Nothing has changed.
+#[derive(Debug)]
+pub enum FileError {
+    /// The operating system refused to read or write the file.
+    Io(PathBuf, io::Error),
+    /// Some lines are invalid: correct them.
+    Lines(PathBuf, Vec<LineError>),
+    /// The file has no line for the user `default`, who could then do everything without a
+    /// password.
+    NoDefault(PathBuf),
+    /// The file lets `default` in without a password, although `requirepass` is set.
+    OpenDefault(PathBuf),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LineError {
+    /// From 1.
+    pub line: usize,
+    pub message: String,
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FileError::Io(path, error) => {
+                write!(f, "Error loading or saving ACLs, file '{}': {error}", path.display())
+            }
+            FileError::NoDefault(path) => write!(
+                f,
+                "{} has no line for the user `default`, who could do everything without a password: add \
+                 `user default off`, or `user default on nopass ~* &* +@all` if that is meant",
+                path.display()
+            ),
+            FileError::OpenDefault(path) => write!(
+                f,
+                "{} gives the user `default` the rule `nopass`, so `requirepass` would have no effect: \
+                 remove that line or `requirepass`",
+                path.display()
+            ),
+            FileError::Lines(path, errors) => {
+                for LineError { line, message } in errors {
+                    write!(f, "{}:{line}: {message}. ", path.display())?;
+                }
+                f.write_str(
+                    "WARNING: ACL errors detected, no change to the previously active ACL rules \
+                     was performed",
+                )
+            }
+        }
+    }
+}
+
+impl std::error::Error for FileError {}
+
+impl UserSet {
+    /// Whether clients need no login.
+    pub fn is_open(&self) -> bool {
+        self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.needs_no_password())
+    }
+}
+
+impl AclStore {
+    /// Replaces all users by those of a file: `ACL LOAD`, and at the start.
+    pub fn load(&self, path: &Path) -> Result<(), FileError> {
+        self.load_protected(path, None)
+    }
+
+    /// As [`load`](AclStore::load), but if the file has no line for the user `default`, that user
+    /// gets `password`.
+    pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
+        let mut users = self.read_file(path)?;
+        match password {
+            Some(_) if users.is_open() => return Err(FileError::OpenDefault(path.to_owned())),
+            // The file takes precedence over the password, as in Redis.
+            _ if users.contains(DEFAULT) => {}
+            Some(password) => users.protect_default(password, self.commands),
+            None => return Err(FileError::NoDefault(path.to_owned())),
+        }
+        self.replace(users);
+        Ok(())
+    }
+
+    /// The users of a file. The store does not change.
+    pub fn read_file(&self, path: &Path) -> Result<UserSet, FileError> {
+        let text = read(path).map_err(|error| FileError::Io(path.to_owned(), error))?;
+        parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
+    }
+
+    /// Writes users to a file: `ACL SAVE`. After an error the file is as it was.
+    pub fn save(&self, path: &Path, saved: Saved) -> Result<(), FileError> {
+        let _writing = self.writing();
+        let mut text = self.saved_lines(saved).join(&b'\n');
+        text.push(b'\n');
+        replace(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
+    }
+}
+
+/// The users in the text of a file, or all errors in it.
+pub fn parse(text: &[u8], commands: CommandList) -> Result<UserSet, Vec<LineError>> {
+    let (mut users, mut errors) = (UserSet::empty(), Vec::new());
+    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        match parse_line(line, &users, commands) {
+            Ok(Some(user)) => users.insert(user),
+            Ok(None) => {}
+            Err(message) => errors.push(LineError { line: index + 1, message }),
+        }
+    }
+    if errors.is_empty() { Ok(users) } else { Err(errors) }
+}
+
+/// The user of a line; `None` if the line is empty or a comment.
+fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Option<User>, String> {
+    let line = line.trim_ascii();
+    if line.is_empty() || line.starts_with(b"#") {
+        return Ok(None);
+    }
+    let mut words = line.split(|byte| *byte == b' ').map(<[u8]>::trim_ascii);
+    let (Some(b"user"), Some(name)) = (words.next(), words.next()) else {
+        return Err("should start with user keyword followed by the username".to_owned());
+    };
+    if has_spaces(name) {
+        return Err(format!("username '{}' contains invalid characters", lossy(name)));
+    }
+    if users.contains(name) {
+        return Err(format!("duplicate user '{}'", lossy(name)));
+    }
+    // `AclStore::replace` assigns the id.
+    let mut user = User::new(UserId(0), name);
+    let rules: Vec<&[u8]> = words.collect();
+    user.apply_all(&rules, commands).map_err(|error| match error {
+        SetUserError::Rule(rule, error) => format!("'{rule}': {error}"),
+        SetUserError::Parenthesis(start) => {
+            format!("unmatched parenthesis in selector definition starting at '{start}'")
+        }
+        SetUserError::Name => error.to_string(),
+    })?;
+    Ok(Some(user))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the file of users is not part of the store")]
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(path)
+}

@@ -1,0 +1,208 @@
+//! Cluster-wide users. Each hides the node's own user of that name, which is kept for the node's
+//! files, and for the time when the cluster no longer defines that name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::error::SetUserError;
+use super::password::PasswordDigest;
+use super::selector::has_spaces;
+use super::store::{AclStore, DEFAULT, UserSet};
+use super::user::{User, UserId, lossy};
+
+/// `None` stands for a user that does not exist.
+#[derive(Clone, Debug)]
+pub(super) struct Layers {
+    pub shared: Option<Arc<User>>,
+    pub own: Option<Arc<User>>,
+}
+
+pub(super) type SharedUsers = BTreeMap<Box<[u8]>, Layers>;
+
+/// The user to which `ACL CLUSTER-SETUSER` applies its rules.
+pub enum Basis {
+    New,
+    Existing(Arc<User>),
+}
+
+/// What has happened to the cluster's entry for a name.
+pub enum Update {
+    Unchanged,
+    /// The user has new rules, and keeps its connections.
+    Changed(User),
+    /// The user was deleted and created again.
+    Recreated(User),
+    Deleted,
+}
+
+/// Which users a node writes to its files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Saved {
+    /// Its own ones, even if the cluster hides them.
+    Own,
+    InForce,
+}
+
+impl UserSet {
+    /// Lets cluster-wide users hide those of a set that was read from a file.
+    pub(super) fn cover(&mut self, before: &UserSet) {
+        for (name, Layers { shared, .. }) in &before.shared {
+            let own = self.put(name, shared.clone());
+            self.shared.insert(name.clone(), Layers { shared: shared.clone(), own });
+        }
+        self.admit_only(before.admitted.clone());
+    }
+
+    /// Hides the node's own users that are not in the list.
+    fn admit_only(&mut self, admitted: Option<BTreeSet<String>>) {
+        self.admitted = admitted;
+        let own = self.by_name.keys().filter(|name| !self.shared.contains_key(*name));
+        for name in own.filter(|name| !self.admits(name)).cloned().collect::<Vec<_>>() {
+            let own = self.put(&name, None);
+            self.shared.insert(name, Layers { shared: None, own });
+        }
+    }
+
+    fn admits(&self, name: &[u8]) -> bool {
+        let is_in = |names: &BTreeSet<String>| names.contains(&*String::from_utf8_lossy(name));
+        name == DEFAULT || self.admitted.as_ref().is_none_or(is_in)
+    }
+
+    /// A user of the node, even if a cluster-wide one hides it.
+    pub(super) fn own(&self, name: &[u8]) -> Option<&Arc<User>> {
+        self.shared.get(name).map_or(self.by_name.get(name), |layers| layers.own.as_ref())
+    }
+
+    /// Returns the user that had the name.
+    fn put(&mut self, name: &[u8], user: Option<Arc<User>>) -> Option<Arc<User>> {
+        match user {
+            Some(user) => self.by_name.insert(name.into(), user),
+            None => self.by_name.remove(name),
+        }
+    }
+}
+
+impl AclStore {
+    /// The user that results from rules. The store does not change.
+    pub fn draft<R: AsRef<[u8]>>(
+        &self,
+        name: &[u8],
+        basis: Basis,
+        rules: &[R],
+    ) -> Result<User, SetUserError> {
+        if has_spaces(name) {
+            return Err(SetUserError::Name);
+        }
+        let mut user = match basis {
+            Basis::New => self.new_user(name),
+            Basis::Existing(user) => User::clone(&user),
+        };
+        // A stored line does not say what `reset` grants.
+        user.starts_with_channels = self.grants_channels();
+        user.apply_all(rules, self.commands)?;
+        Ok(user)
+    }
+
+    /// The user that a line of `ACL LIST` describes.
+    pub fn parse_shared(&self, name: &str, line: &str) -> Result<User, SetUserError> {
+        let rules: Vec<&str> = line.split(' ').skip(2).collect();
+        let mut user = User::powerless(name.as_bytes());
+        user.apply_all(&rules, self.commands)?;
+        Ok(user)
+    }
+
+    /// Puts the cluster's users in force, in one step. `entries` has all names that the cluster defines.
+    /// Other names get the node's own user, unless there is a list `admitted` that lacks them.
+    pub fn set_shared(&self, entries: BTreeMap<&[u8], Update>, admitted: Option<BTreeSet<String>>) {
+        self.change(|users| {
+            if users.admitted != admitted {
+                // Users with an entry are hidden by that entry, and keep their connections.
+                for name in entries.keys() {
+                    let own = users.own(name).cloned();
+                    users.shared.entry((*name).into()).or_insert(Layers { shared: None, own });
+                }
+                users.admit_only(admitted);
+            }
+            for (name, layers) in std::mem::take(&mut users.shared) {
+                if entries.contains_key(&*name) {
+                    users.shared.insert(name, layers);
+                } else if layers.own.is_none() || users.admits(&name) {
+                    self.put_with_id(users, &name, layers.own);
+                } else {
+                    users.put(&name, None);
+                    users.shared.insert(name, Layers { shared: None, ..layers });
+                }
+            }
+            entries.into_iter().for_each(|(name, update)| self.update(users, name, update));
+        });
+    }
+
+    fn update(&self, users: &mut UserSet, name: &[u8], update: Update) {
+        let own = users.own(name).cloned();
+        let shared = match update {
+            Update::Unchanged => return,
+            Update::Changed(user) => Some(user),
+            Update::Recreated(user) => {
+                users.put(name, None);
+                Some(user)
+            }
+            Update::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
+        };
+        let shared = shared.map(Arc::new);
+        self.put_with_id(users, name, shared.clone());
+        users.shared.insert(name.into(), Layers { shared, own });
+    }
+
+    /// Whether the cluster defines the user `default`.
+    pub fn is_default_shared(&self) -> bool {
+        self.read(|users| users.shared.contains_key(DEFAULT))
+    }
+
+    /// The names of the node's own users that the cluster has deleted, or defines with other rules.
+    pub fn overridden(&self) -> Vec<String> {
+        let line = |user: &Option<Arc<User>>| user.as_deref().map(User::line);
+        self.read(|users| {
+            let differs = |it: &Layers| it.own.is_some() && line(&it.own) != line(&it.shared);
+            let found = users.shared.iter().filter(|(_, layers)| differs(layers));
+            found.map(|(name, _)| lossy(name)).collect()
+        })
+    }
+
+    /// As [`lines`](AclStore::lines), for the node's files.
+    pub fn saved_lines(&self, saved: Saved) -> Vec<Vec<u8>> {
+        self.saved(saved).users().map(User::line).collect()
+    }
+
+    /// Whether this is the only password of the user `default`.
+    pub fn is_default_password(&self, saved: Saved, password: &[u8]) -> bool {
+        let only = PasswordDigest::of(password).to_string();
+        let users = self.saved(saved);
+        users.by_name.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
+    }
+
+    fn saved(&self, saved: Saved) -> UserSet {
+        let mut users = self.read(UserSet::clone);
+        if saved == Saved::Own {
+            for (name, layers) in std::mem::take(&mut users.shared) {
+                users.put(&name, layers.own);
+            }
+        }
+        users
+    }
+
+    /// Keeps the id of an existing user, so that its connections stay open.
+    fn put_with_id(&self, users: &mut UserSet, name: &[u8], mut user: Option<Arc<User>>) {
+        if let Some(user) = &mut user {
+            let known = users.by_name.get(name).map(|known| known.id);
+            Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
+        }
+        users.put(name, user);
+    }
+}
+
+impl User {
+    /// A user that cannot log in and may do nothing. The store assigns its id.
+    fn powerless(name: &[u8]) -> User {
+        User::new(UserId(0), name)
+    }
+}

@@ -1,0 +1,58 @@
+//! All commands, for modules that the registry itself needs.
+
+use std::fmt;
+
+use aryavarth_resp::Args;
+
+use super::Spec;
+use super::flags::Categories;
+
+/// All commands, each followed by its subcommands.
+#[derive(Clone, Copy)]
+pub struct CommandList(&'static [&'static Spec]);
+
+impl CommandList {
+    pub const fn new(all: &'static [&'static Spec]) -> CommandList {
+        CommandList(all)
+    }
+
+    /// How many commands and subcommands there are.
+    pub fn count(self) -> usize {
+        self.0.len()
+    }
+
+    /// The command with this [index](super::CommandId::index).
+    pub fn get(self, index: usize) -> Option<&'static Spec> {
+        self.0.get(index).copied()
+    }
+
+    /// The command of that name, in any case: `get`, `config|get`.
+    pub fn find(self, full_name: &[u8]) -> Option<&'static Spec> {
+        let mut all = self.0.iter().copied();
+        all.find(|spec| spec.full_name.as_bytes().eq_ignore_ascii_case(full_name))
+    }
+
+    /// The command or subcommand of a request, by its original name.
+    pub fn of_request(self, args: Args<'_>) -> Option<&'static Spec> {
+        let command = self.find(args.get(0)?)?;
+        Some(self.subcommands(command).find(|sub| args.is(1, sub.name)).unwrap_or(command))
+    }
+
+    /// The subcommands of a command.
+    pub fn subcommands(self, spec: &Spec) -> impl Iterator<Item = &'static Spec> {
+        let following = self.0.iter().copied().skip(spec.id.index() + 1);
+        let is_container = !spec.is_subcommand();
+        following.take_while(move |next| is_container && next.is_subcommand())
+    }
+
+    /// The commands and subcommands in a category.
+    pub fn in_category(self, category: Categories) -> impl Iterator<Item = &'static Spec> {
+        self.0.iter().copied().filter(move |spec| spec.categories.contains(category))
+    }
+}
+
+impl fmt::Debug for CommandList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} commands", self.0.len())
+    }
+}

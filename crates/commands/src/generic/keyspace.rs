@@ -1,0 +1,112 @@
+//! `DEL UNLINK EXISTS TYPE`: whether keys exist, and of which type; removes keys.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::distinct_keys::DistinctKeys;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::types::ValueType;
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("del", del)
+        .arity(-2)
+        .write()
+        .keys_in(1, -1, 1, "RM delete")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs(
+            "Delete a key",
+            "1.0.0",
+            "O(N) where N is the number of keys that will be removed. When a key to remove \
+             holds a value other than a string, the individual complexity for this key is O(M) \
+             where M is the number of elements in the list, set, sorted set or hash. Removing \
+             a single key that holds a string value is O(1).",
+        )
+        .arguments(&[arg::key("key", 0).multiple()]),
+    Command::new("unlink", del)
+        .arity(-2)
+        .write()
+        .fast()
+        .keys_in(1, -1, 1, "RM delete")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs(
+            "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but \
+             non blocking.",
+            "4.0.0",
+            "O(1) for each key removed regardless of its size. Then the command does O(N) work \
+             in a different thread in order to reclaim memory, where N is the number of \
+             allocations the deleted objects where composed of.",
+        )
+        .arguments(&[arg::key("key", 0).multiple()]),
+    Command::new("exists", exists)
+        .unused()
+        .arity(-2)
+        .readonly()
+        .fast()
+        .keys_in(1, -1, 1, "RO")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs("Determine if a key exists", "1.0.0", "O(N) where N is the number of keys to check.")
+        .arguments(&[arg::key("key", 0).multiple()]),
+    Command::new("type", kind)
+        .unused()
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .docs("Determine the type stored at key", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+];
+
+/// `DEL key [key …]`, `UNLINK key [key …]`: nothing here takes long to free, so they are the same.
+fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let mut keys = vec![&args[1]];
+    if args.len() > 2 {
+        // Also checks that all records can be read, before the first key is removed.
+        keys = DistinctKeys::of(args.iter().skip(1)).keys;
+        let mut existing = Vec::with_capacity(keys.len());
+        for key in keys {
+            if cx.exists(key)? {
+                existing.push(key);
+            }
+        }
+        cx.limits().check_removals(existing.iter().copied())?;
+        keys = existing;
+    }
+    let mut removed = 0;
+    for key in keys {
+        if cx.exists(key)? {
+            cx.remove(key);
+            removed += 1;
+        }
+    }
+    reply.integer(removed);
+    Ok(())
+}
+
+/// `EXISTS key [key …]`, `TOUCH key [key …]`: a key that is given twice counts twice.
+pub(crate) fn exists(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() == 2 {
+        reply.integer(i64::from(cx.exists(&args[1])?));
+        return Ok(());
+    }
+    // Of a key that is renamed meanwhile, exactly one name must exist.
+    cx.see_uncommitted();
+    let DistinctKeys { keys, places } = DistinctKeys::of(args.iter().skip(1));
+    let mut exist = Vec::with_capacity(keys.len());
+    for key in keys {
+        exist.push(cx.exists(key)?);
+    }
+    reply.count(places.into_iter().filter(|place| exist[*place]).count());
+    Ok(())
+}
+
+/// `TYPE key`
+fn kind(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.simple(cx.key(&args[1]).value_type()?.map_or("none", ValueType::name));
+    Ok(())
+}

@@ -1,0 +1,20 @@
+//! `RANDOMKEY`. All keys have the same chance.
+
+use aryavarth_data::Context;
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::all_keys;
+use aryavarth_resp::{Args, Reply};
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
+    .arity(1)
+    .readonly()
+    .about_all_keys()
+    .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
+    .docs("Return a random key from the keyspace", "1.0.0", "O(1)")];
+
+/// `RANDOMKEY`
+fn random_key(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    all_keys::show_random(cx, reply)
+}

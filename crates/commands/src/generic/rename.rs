@@ -1,0 +1,118 @@
+//! Values that move to another key or database, or are copied: `RENAME RENAMENX MOVE COPY`. The
+//! deadline goes with them.
+
+use crate::database;
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::key::IfTaken;
+use aryavarth_resp::{Args, Reply};
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("rename", rename)
+        .arity(3)
+        .write()
+        .key(1, "RW access delete")
+        .key(2, "OW update")
+        .docs("Rename a key", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
+    Command::new("renamenx", rename_nx)
+        .arity(3)
+        .write()
+        .fast()
+        .key(1, "RW access delete")
+        .key(2, "OW insert")
+        .docs("Rename a key, only if the new key does not exist", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
+    Command::new("move", move_key)
+        .arity(3)
+        .write()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Move a key to another database", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::integer("db")]),
+    Command::new("copy", copy)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .key(1, "RO access")
+        .key(2, "OW update")
+        .hits()
+        .docs(
+            "Copy a key",
+            "6.2.0",
+            "O(N) worst case for collections, where N is the number of nested items. O(1) for \
+             string values.",
+        )
+        .arguments(&[
+            arg::key("source", 0),
+            arg::key("destination", 1),
+            arg::integer("destination-db").token("DB").optional(),
+            arg::token("replace", "REPLACE").optional(),
+        ]),
+];
+
+const SAME: CommandError = CommandError::text("ERR source and destination objects are the same");
+
+/// `RENAME key newkey`
+fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (from, to) = (&args[1], &args[2]);
+    if from != to {
+        cx.key(from).rename(to)?;
+    } else if !cx.exists(from)? {
+        return Err(CommandError::NoSuchKey);
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// `RENAMENX key newkey`
+fn rename_nx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (from, to) = (&args[1], &args[2]);
+    if !cx.exists(from)? {
+        return Err(CommandError::NoSuchKey);
+    }
+    if cx.exists(to)? {
+        reply.integer(0);
+        return Ok(());
+    }
+    cx.key(from).rename(to)?;
+    reply.integer(1);
+    Ok(())
+}
+
+/// `MOVE key db`
+fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (key, database) = (&args[1], database::parse(cx, &args[2])?);
+    if database == cx.database() {
+        return Err(SAME);
+    }
+    let moved = cx.key(key).move_to(database)?;
+    reply.integer(i64::from(moved));
+    Ok(())
+}
+
+/// `COPY source destination [DB destination-db] [REPLACE]`
+fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (from, to) = (&args[1], &args[2]);
+    let (mut if_taken, mut database, mut number) = (IfTaken::Keep, cx.database(), 3);
+    while number < args.len() {
+        if args.is(number, "REPLACE") {
+            if_taken = IfTaken::Replace;
+        } else if args.is(number, "DB") && number + 1 < args.len() {
+            number += 1;
+            database = database::parse(cx, &args[number])?;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        number += 1;
+    }
+    if from == to && database == cx.database() {
+        return Err(SAME);
+    }
+    let copied = cx.key(from).copy_to(database, to, if_taken)?;
+    reply.integer(i64::from(copied));
+    Ok(())
+}

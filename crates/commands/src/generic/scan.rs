@@ -1,0 +1,141 @@
+//! `KEYS` and `SCAN`.
+//!
+//! A cursor of `SCAN` is the number of a [`ScanPosition`]. A key that exists from the first call to
+//! the last is returned at least once. In a transaction, the call with cursor 0 returns uncommitted
+//! keys, and no call returns keys that the transaction has removed. In a cluster, the keys are
+//! those of the command's [`Scope`].
+//!
+//! Each store has its own order of keys. So on a replicated server, where a client may reach another
+//! node at any time, a cursor also names its node. In a sharded cluster it names the shards of its scan,
+//! which must not continue without one of them.
+
+use aryavarth::ScanPosition;
+use aryavarth_acl::spec::arg;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::all_keys::{self, OnCorruption, Scan, Types};
+use aryavarth_data::scope::Scope;
+use aryavarth_data::{Context, ReadFrom};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::types::ValueType;
+
+use crate::definition::Command;
+use crate::element_scan::parse_cursor;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("keys", keys)
+        .arity(2)
+        .readonly()
+        .categories("keyspace dangerous")
+        .about_all_keys()
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+        .docs(
+            "Find all keys matching the given pattern",
+            "1.0.0",
+            "O(N) with N being the number of keys in the database, under the assumption that \
+             the key names in the database and the given pattern have limited length.",
+        )
+        .arguments(&[arg::pattern("pattern")]),
+    Command::new("scan", scan)
+        .arity(-2)
+        .readonly()
+        .about_all_keys()
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .docs(
+            "Incrementally iterate the keys space",
+            "2.8.0",
+            "O(1) for every call. O(N) for a complete iteration, including enough command \
+             calls for the cursor to return back to 0. N is the number of elements inside the \
+             collection.",
+        )
+        .arguments(&[
+            arg::integer("cursor"),
+            arg::pattern("pattern").token("MATCH").optional(),
+            arg::integer("count").token("COUNT").optional(),
+            arg::string("type").token("TYPE").optional().since("6.0.0"),
+            arg::token("strict", "STRICT").optional(),
+        ]),
+];
+
+/// The default of `COUNT`, as in Redis.
+const DEFAULT_COUNT: usize = 10;
+
+/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
+/// into a double, as in JavaScript and Lua.
+const POSITION_BITS: u32 = 36;
+const MARKS: u64 = u16::MAX as u64;
+
+const CURSOR_OF_OTHER_NODE: CommandError =
+    CommandError::text("ERR invalid cursor: another node has returned it");
+const CURSOR_OF_OTHER_SHARDS: CommandError = CommandError::text(
+    "TRYAGAIN The shards of this node changed during the scan; try again from cursor 0",
+);
+
+/// `KEYS pattern`
+fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    all_keys::show_matching(cx, &args[1], reply)
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
+fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scope = cx.scope();
+    let mark = mark(cx, &scope);
+    let asked = parse(args, position(cx, parse_cursor(&args[1])?, mark)?, mark << POSITION_BITS)?;
+    all_keys::show_page(cx, scope, asked, reply)
+}
+
+/// The part of a cursor that names this node or its shards; 0 on a single server.
+fn mark(cx: &Context<'_, '_>, scope: &Scope) -> u64 {
+    let named = cx.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
+    named.map_or(0, |number| number % MARKS + 1)
+}
+
+/// Where the scan with this cursor continues.
+fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition, CommandError> {
+    if mark == 0 || cursor >> POSITION_BITS == mark {
+        // A cursor from another server may be past the end.
+        let position = ScanPosition::from_number(cursor - (mark << POSITION_BITS));
+        return Ok(position.unwrap_or(ScanPosition::LAST));
+    }
+    match cx.caller.reads {
+        _ if cursor != 0 && cx.is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
+        // A client that alternates between followers would begin again for ever.
+        ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
+        // After a change of the leader, the scan begins again. It may return a key twice anyway.
+        _ => Ok(ScanPosition::START),
+    }
+}
+
+fn parse(args: Args<'_>, from: ScanPosition, cursor_base: u64) -> Result<Scan, CommandError> {
+    let mut asked = Scan {
+        from,
+        count: DEFAULT_COUNT,
+        pattern: None,
+        types: Types::All,
+        on_corruption: OnCorruption::Skip,
+        cursor_base,
+    };
+    let mut number = 2;
+    while number < args.len() {
+        if args.is(number, "STRICT") {
+            asked.on_corruption = OnCorruption::Fail;
+            number += 1;
+            continue;
+        }
+        let Some(value) = args.get(number + 1) else { return Err(CommandError::Syntax) };
+        if args.is(number, "COUNT") {
+            let count = whole(value)?;
+            asked.count = usize::try_from(count).map_err(|_| CommandError::Syntax)?;
+            if asked.count == 0 {
+                return Err(CommandError::Syntax);
+            }
+        } else if args.is(number, "MATCH") {
+            asked.pattern = Some(value.to_vec());
+        } else if args.is(number, "TYPE") {
+            asked.types = ValueType::named(value).map_or(Types::None, Types::One);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        number += 2;
+    }
+    Ok(asked)
+}

@@ -1,0 +1,213 @@
+//! `GEORADIUS` and `GEORADIUSBYMEMBER`, which newer commands replace.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::sorted_set::Points;
+use aryavarth_resp::{Args, Arguments, Reply};
+
+use super::query::{Query, Stored, Taker, target};
+use super::{ORDER, UNIT};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("georadius", georadius)
+        .arity(-6)
+        .write()
+        .denyoom()
+        .key(1, "RO access")
+        .key_after(("STORE", 6), |args| stored_in(args, 6, Stored::Points), "OW update")
+        .key_after(("STOREDIST", 6), |args| stored_in(args, 6, Stored::Distances), "OW update")
+        .hits()
+        .docs(
+            "Query a sorted set representing a geospatial index to fetch members matching a given \
+             maximum distance from a point",
+            "3.2.0",
+            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
+             circular area delimited by center and radius and M is the number of items inside the \
+             index.",
+        )
+        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::double("longitude"),
+            arg::double("latitude"),
+            arg::double("radius"),
+            UNIT,
+            arg::token("withcoord", "WITHCOORD").optional(),
+            arg::token("withdist", "WITHDIST").optional(),
+            arg::token("withhash", "WITHHASH").optional(),
+            arg::block(
+                "count",
+                &[
+                    arg::integer("count").token("COUNT"),
+                    arg::token("any", "ANY").optional().since("6.2.0"),
+                ],
+            )
+            .optional(),
+            ORDER,
+            arg::key("key", 1).token("STORE").optional(),
+            arg::key("key", 2).token("STOREDIST").optional(),
+        ]),
+    Command::new("georadius_ro", georadius_ro)
+        .arity(-6)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "A read-only variant for GEORADIUS",
+            "3.2.10",
+            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
+             circular area delimited by center and radius and M is the number of items inside the \
+             index.",
+        )
+        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::double("longitude"),
+            arg::double("latitude"),
+            arg::double("radius"),
+            UNIT,
+            arg::token("withcoord", "WITHCOORD").optional(),
+            arg::token("withdist", "WITHDIST").optional(),
+            arg::token("withhash", "WITHHASH").optional(),
+            arg::block(
+                "count",
+                &[
+                    arg::integer("count").token("COUNT"),
+                    arg::token("any", "ANY").optional().since("6.2.0"),
+                ],
+            )
+            .optional(),
+            ORDER,
+        ]),
+    Command::new("georadiusbymember", georadiusbymember)
+        .arity(-5)
+        .write()
+        .denyoom()
+        .key(1, "RO access")
+        .key_after(("STORE", 5), |args| stored_in(args, 5, Stored::Points), "OW update")
+        .key_after(("STOREDIST", 5), |args| stored_in(args, 5, Stored::Distances), "OW update")
+        .hits()
+        .docs(
+            "Query a sorted set representing a geospatial index to fetch members matching a given \
+             maximum distance from a member",
+            "3.2.0",
+            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
+             circular area delimited by center and radius and M is the number of items inside the \
+             index.",
+        )
+        .deprecated(
+            "6.2.0",
+            "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("member"),
+            arg::double("radius"),
+            UNIT,
+            arg::token("withcoord", "WITHCOORD").optional(),
+            arg::token("withdist", "WITHDIST").optional(),
+            arg::token("withhash", "WITHHASH").optional(),
+            arg::block(
+                "count",
+                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
+            )
+            .optional(),
+            ORDER,
+            arg::key("key", 1).token("STORE").optional(),
+            arg::key("key", 2).token("STOREDIST").optional(),
+        ]),
+    Command::new("georadiusbymember_ro", georadiusbymember_ro)
+        .arity(-5)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "A read-only variant for GEORADIUSBYMEMBER",
+            "3.2.10",
+            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
+             circular area delimited by center and radius and M is the number of items inside the \
+             index.",
+        )
+        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("member"),
+            arg::double("radius"),
+            UNIT,
+            arg::token("withcoord", "WITHCOORD").optional(),
+            arg::token("withdist", "WITHDIST").optional(),
+            arg::token("withhash", "WITHHASH").optional(),
+            arg::block(
+                "count",
+                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
+            )
+            .optional(),
+            ORDER,
+        ]),
+];
+
+/// The number of the key that the result is stored in, if the option for these scores counts.
+fn stored_in(args: &dyn Arguments, from: usize, scores: Stored) -> Option<usize> {
+    target(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
+}
+
+/// `GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count
+/// [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
+fn georadius(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    around_point(cx, args, Taker::Radius, reply)
+}
+
+/// `GEORADIUS_RO`: as `GEORADIUS`, without `STORE` and `STOREDIST`.
+fn georadius_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    around_point(cx, args, Taker::ReadOnlyRadius, reply)
+}
+
+fn around_point(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    taker: Taker,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let index = Points::of(cx, &args[1], &[])?;
+    let mut query = Query::new(taker, args);
+    query.begin_at(&args[2], &args[3])?;
+    query.within_circle(&args[4], &args[5])?;
+    query.parse(args.from(6), None)?;
+    query.run(cx, index.as_ref(), reply)
+}
+
+/// `GEORADIUSBYMEMBER key member radius unit …`, with the options of `GEORADIUS`.
+fn georadiusbymember(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    around_member(cx, args, Taker::Radius, reply)
+}
+
+/// `GEORADIUSBYMEMBER_RO`: as `GEORADIUSBYMEMBER`, without `STORE` and `STOREDIST`.
+fn georadiusbymember_ro(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    around_member(cx, args, Taker::ReadOnlyRadius, reply)
+}
+
+fn around_member(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    taker: Taker,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let index = Points::of(cx, &args[1], &[&args[2]])?;
+    let set = index.as_ref().map(Points::centers);
+    let mut query = Query::new(taker, args);
+    // If the key does not exist, Redis does not check the radius.
+    if set.is_some() {
+        query.begin_at_member(set, &args[2])?;
+        query.within_circle(&args[3], &args[4])?;
+    }
+    query.parse(args.from(5), set)?;
+    query.run(cx, index.as_ref(), reply)
+}

@@ -1,0 +1,140 @@
+//! `GEOSEARCH` and `GEOSEARCHSTORE`.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::sorted_set::Points;
+use aryavarth_resp::{Args, Reply};
+
+use super::query::{Query, Taker};
+use super::{ORDER, UNIT};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("geosearch", geosearch)
+        .arity(-7)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "Query a sorted set representing a geospatial index to fetch members inside an area \
+             of a box or a circle.",
+            "6.2.0",
+            "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area \
+             around the shape provided as the filter and M is the number of items inside the \
+             shape",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::one_of(
+                "from",
+                &[
+                    arg::string("member").token("FROMMEMBER"),
+                    arg::block(
+                        "longitude_latitude",
+                        &[arg::double("longitude"), arg::double("latitude")],
+                    )
+                    .token("FROMLONLAT"),
+                ],
+            ),
+            arg::one_of(
+                "by",
+                &[
+                    arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
+                    arg::block(
+                        "box",
+                        &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT],
+                    ),
+                ],
+            ),
+            ORDER,
+            arg::block(
+                "count",
+                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
+            )
+            .optional(),
+            arg::token("withcoord", "WITHCOORD").optional(),
+            arg::token("withdist", "WITHDIST").optional(),
+            arg::token("withhash", "WITHHASH").optional(),
+        ]),
+    Command::new("geosearchstore", geosearchstore)
+        .arity(-8)
+        .write()
+        .denyoom()
+        .key(1, "OW update")
+        .key(2, "RO access")
+        .hits()
+        .docs(
+            "Query a sorted set representing a geospatial index to fetch members inside an area \
+             of a box or a circle, and store the result in another key.",
+            "6.2.0",
+            "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area \
+             around the shape provided as the filter and M is the number of items inside the \
+             shape",
+        )
+        .arguments(&[
+            arg::key("destination", 0),
+            arg::key("source", 1),
+            arg::one_of(
+                "from",
+                &[
+                    arg::string("member").token("FROMMEMBER"),
+                    arg::block(
+                        "longitude_latitude",
+                        &[arg::double("longitude"), arg::double("latitude")],
+                    )
+                    .token("FROMLONLAT"),
+                ],
+            ),
+            arg::one_of(
+                "by",
+                &[
+                    arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
+                    arg::block(
+                        "box",
+                        &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT],
+                    ),
+                ],
+            ),
+            ORDER,
+            arg::block(
+                "count",
+                &[arg::integer("count").token("COUNT"), arg::token("any", "ANY").optional()],
+            )
+            .optional(),
+            arg::token("storedist", "STOREDIST").optional(),
+        ]),
+];
+
+/// The points at `key`, among them the member that `FROMMEMBER` names.
+fn open(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    options: Args<'_>,
+) -> Result<Option<Points>, CommandError> {
+    let places = (1..options.len()).filter(|at| options.is(at - 1, "FROMMEMBER"));
+    let centers: Vec<&[u8]> = places.filter_map(|at| options.get(at)).collect();
+    Points::of(cx, key, &centers)
+}
+
+/// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
+/// width height unit [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+fn geosearch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let index = open(cx, &args[1], args.from(2))?;
+    let mut query = Query::new(Taker::Search, args);
+    query.parse(args.from(2), index.as_ref().map(Points::centers))?;
+    query.run(cx, index.as_ref(), reply)
+}
+
+/// `GEOSEARCHSTORE destination source …`, with the options of `GEOSEARCH` except `WITHCOORD` and
+/// its like, and with `STOREDIST`
+fn geosearchstore(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let index = open(cx, &args[2], args.from(3))?;
+    let mut query = Query::new(Taker::SearchStore, args);
+    query.store_in(args.get(1));
+    query.parse(args.from(3), index.as_ref().map(Points::centers))?;
+    query.run(cx, index.as_ref(), reply)
+}

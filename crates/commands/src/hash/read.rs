@@ -1,0 +1,264 @@
+//! Reads hashes: `HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN`.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::Needed;
+use aryavarth_data::handles::draws::OUT_OF_RANGE;
+use aryavarth_data::random::generator;
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_values::hash::{Field, Fields};
+use aryavarth_values::picks;
+
+use crate::definition::Command;
+use crate::element_scan::{ElementScan, NoValues, show_page};
+use crate::random_elements::Wanted;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("hget", hget)
+        .arity(3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .element(2)
+        .docs("Get the value of a hash field", "2.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field")]),
+    Command::new("hmget", hmget)
+        .arity(-3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .docs(
+            "Get the values of all the given hash fields",
+            "2.0.0",
+            "O(N) where N is the number of fields being requested.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
+    Command::new("hexists", hexists)
+        .arity(3)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .element(2)
+        .docs("Determine if a hash field exists", "2.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field")]),
+    Command::new("hstrlen", hstrlen)
+        .arity(3)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .element(2)
+        .docs("Get the length of the value of a hash field", "3.2.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field")]),
+    Command::new("hlen", hlen)
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .docs("Get the number of fields in a hash", "2.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("hgetall", hgetall)
+        .arity(2)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .docs(
+            "Get all the fields and values in a hash",
+            "2.0.0",
+            "O(N) where N is the size of the hash.",
+        )
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("hkeys", hkeys)
+        .arity(2)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .docs("Get all the fields in a hash", "2.0.0", "O(N) where N is the size of the hash.")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("hvals", hvals)
+        .arity(2)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .docs("Get all the values in a hash", "2.0.0", "O(N) where N is the size of the hash.")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("hrandfield", hrandfield)
+        .arity(-2)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Get one or multiple random fields from a hash",
+            "6.2.0",
+            "O(N) where N is the number of fields returned",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::block(
+                "options",
+                &[arg::integer("count"), arg::token("withvalues", "WITHVALUES").optional()],
+            )
+            .optional(),
+        ]),
+    Command::new("hscan", hscan)
+        .arity(-3)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Incrementally iterate hash fields and associated values",
+            "2.8.0",
+            "O(1) for every call. O(N) for a complete iteration, including enough command \
+             calls for the cursor to return back to 0. N is the number of elements inside the \
+             collection..",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::integer("cursor"),
+            arg::pattern("pattern").token("MATCH").optional(),
+            arg::integer("count").token("COUNT").optional(),
+        ]),
+];
+
+/// `HGET key field`
+fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let start = reply.buffer().len();
+    cx.hash(&args[1]).get(&args[2], |value| {
+        reply.buffer().truncate(start);
+        reply.bulk_or_null(value);
+    })
+}
+
+/// `HMGET key field [field …]`
+fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let names = args.from(2);
+    let needed: Vec<&[u8]> = names.iter().collect();
+    cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {
+        reply.array(names.len());
+        fields.get_all(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
+    })
+}
+
+/// `HEXISTS key field`
+fn hexists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let exists = cx.hash(&args[1]).get(&args[2], |value| value.is_some())?;
+    reply.integer(i64::from(exists));
+    Ok(())
+}
+
+/// `HSTRLEN key field`
+fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let length = |value: Option<&[u8]>| value.map_or(0, <[u8]>::len);
+    reply.count(cx.hash(&args[1]).get(&args[2], length)?);
+    Ok(())
+}
+
+/// `HLEN key`
+fn hlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.hash(&args[1]).len()?);
+    Ok(())
+}
+
+/// `HGETALL key`
+fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.map(count);
+    cx.hash(&args[1]).show(reply, header, |reply, name, value| {
+        reply.bulk(name);
+        reply.bulk(value);
+    })
+}
+
+/// `HKEYS key`
+fn hkeys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.array(count);
+    cx.hash(&args[1]).show(reply, header, |reply, name, _| reply.bulk(name))
+}
+
+/// `HVALS key`
+fn hvals(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.array(count);
+    cx.hash(&args[1]).show(reply, header, |reply, _, value| reply.bulk(value))
+}
+
+/// Maximum number of fields that `HRANDFIELD` returns with their values, as in Redis.
+const MOST_PAIRS: usize = i64::MAX as usize / 2;
+
+/// What `HRANDFIELD` returns of a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    Name,
+    /// `WITHVALUES`
+    Pair,
+}
+
+impl Shown {
+    fn header(self, count: usize, reply: &mut Reply<'_>) {
+        let is_flat = self == Shown::Pair && reply.protocol() == Protocol::Two;
+        reply.array(if is_flat { 2 * count } else { count });
+    }
+
+    fn show(self, field: Field<'_>, reply: &mut Reply<'_>) {
+        if self == Shown::Pair && reply.protocol() == Protocol::Three {
+            reply.array(2);
+        }
+        reply.bulk(field.name);
+        if self == Shown::Pair {
+            reply.bulk(field.value);
+        }
+    }
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`
+fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let pick =
+        |fields: &Fields<'_>, count| picks::distinct(count, fields.count_all(), &mut generator());
+    let Some(count) = args.get(2) else {
+        return cx.hash(&args[1]).view(Needed::Random(1), reply, |mut fields, reply| {
+            let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
+            reply.bulk_or_null(field.map(|field| field.name));
+        });
+    };
+    let wanted = Wanted::parse(count)?;
+    let shown = match args.len() {
+        3 => Shown::Name,
+        4 if args.is(3, "WITHVALUES") => Shown::Pair,
+        _ => return Err(CommandError::Syntax),
+    };
+    if shown == Shown::Pair && wanted.count() > MOST_PAIRS {
+        return Err(OUT_OF_RANGE);
+    }
+    match wanted {
+        Wanted::Distinct(count) => {
+            cx.hash(&args[1]).view(Needed::Random(count), reply, |fields, reply| {
+                let picked = pick(&fields, count);
+                shown.header(picked.len(), reply);
+                picks::at(&picked, fields).for_each(|field| shown.show(field, reply));
+            })
+        }
+        Wanted::Repeated(count) => {
+            let (hash, draws) = cx.hash(&args[1]).draw(count)?;
+            let fields: Vec<Field<'_>> = hash.fields().collect();
+            shown.header(draws.count, reply);
+            draws.show(cx, fields.len(), reply, |position, reply| {
+                shown.show(fields[position], reply);
+            })
+        }
+    }
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scan = ElementScan::parse(args, NoValues::Allowed)?;
+    let hashes = |length| scan.hashes(length);
+    let page = cx.hash(&args[1]).page(hashes, |fields, length| {
+        let mut page = scan.page(length, reply)?;
+        for field in fields {
+            if page.has(field.name) {
+                page.add(field.name);
+                page.add_value(field.value);
+            }
+        }
+        Ok::<_, CommandError>(page)
+    })?;
+    show_page(page.transpose()?, reply);
+    Ok(())
+}

@@ -1,0 +1,163 @@
+//! Changes hashes: `HSET HMSET HSETNX HDEL HINCRBY HINCRBYFLOAT`.
+use std::iter;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::float::{self, Float, FloatError};
+use aryavarth_values::integer::{self, Text};
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("hset", hset)
+        .arity(-4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW update")
+        .element(2)
+        .docs(
+            "Set the string value of a hash field",
+            "2.0.0",
+            "O(1) for each field/value pair added, so O(N) to add N field/value pairs when \
+             the command is called with multiple field/value pairs.",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
+        ]),
+    Command::new("hmset", hmset)
+        .arity(-4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW update")
+        .docs(
+            "Set multiple hash fields to multiple values",
+            "2.0.0",
+            "O(N) where N is the number of fields being set.",
+        )
+        .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
+        ]),
+    Command::new("hsetnx", hsetnx)
+        .arity(4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW insert")
+        .element(2)
+        .docs("Set the value of a hash field, only if the field does not exist", "2.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field"), arg::string("value")]),
+    Command::new("hdel", hdel)
+        .arity(-3)
+        .write()
+        .fast()
+        .key(1, "RW delete")
+        .element(2)
+        .docs(
+            "Delete one or more hash fields",
+            "2.0.0",
+            "O(N) where N is the number of fields to be removed.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
+    Command::new("hincrby", hincrby)
+        .arity(4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .element(2)
+        .docs("Increment the integer value of a hash field by the given number", "2.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field"), arg::integer("increment")]),
+    Command::new("hincrbyfloat", hincrbyfloat)
+        .arity(4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .element(2)
+        .docs("Increment the float value of a hash field by the given amount", "2.6.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("field"), arg::double("increment")]),
+];
+
+/// `HSET key field value [field value …]`
+fn hset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(set_fields(cx, args)?);
+    Ok(())
+}
+
+/// `HMSET key field value [field value …]`
+fn hmset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_fields(cx, args)?;
+    reply.ok();
+    Ok(())
+}
+
+/// Returns the number of new fields.
+fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize, CommandError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::WrongArguments(cx.spec.full_name));
+    }
+    cx.hash(&args[1]).set(args.from(2))
+}
+
+/// `HSETNX key field value`
+fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let is_set = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+        if fields.get(&args[2]).is_some() {
+            return Ok((false, None));
+        }
+        fields.set(&args[2], &args[3], None);
+        Ok((true, Some("hset")))
+    })?;
+    reply.integer(i64::from(is_set));
+    Ok(())
+}
+
+/// `HDEL key field [field …]`
+fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.hash(&args[1]).remove(args.from(2))?);
+    Ok(())
+}
+
+/// `HINCRBY key field increment`
+fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let by = whole(&args[3])?;
+    let new = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+        let (old, deadline) = match fields.get(&args[2]) {
+            Some((value, deadline)) => (integer::parse_i64(value), deadline),
+            None => (Some(0), None),
+        };
+        let old = old.ok_or(CommandError::text("ERR hash value is not an integer"))?;
+        let new = integer::increment(old, by).map_err(CommandError::because)?;
+        fields.set(&args[2], Text::of_i64(new).as_bytes(), deadline);
+        Ok((new, Some("hincrby")))
+    })?;
+    reply.integer(new);
+    Ok(())
+}
+
+/// `HINCRBYFLOAT key field increment`
+fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let by = Float::parse(&args[3]).map_err(CommandError::because)?;
+    if by.plus(Float::ZERO).is_err() {
+        return Err(CommandError::text("ERR value is NaN or Infinity"));
+    }
+    let new = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+        let (old, deadline) = fields.get(&args[2]).unzip();
+        let new = float::increment(old, &args[3]);
+        let new = new.map_err(|error| match error {
+            FloatError::NotAFloat => CommandError::text("ERR hash value is not a float"),
+            FloatError::NotFinite => CommandError::because(error),
+        })?;
+        fields.set(&args[2], &new, deadline.flatten());
+        Ok((new, Some("hincrbyfloat")))
+    })?;
+    reply.bulk(&new);
+    Ok(())
+}

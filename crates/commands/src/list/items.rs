@@ -1,0 +1,291 @@
+//! Lists: `LPUSH RPUSH LPOP RPOP LRANGE` and others. Commands that move items, or wait for them,
+//! are in `moves`.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::list::Insertion;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::list::End;
+
+use crate::counts::parse_pop_count;
+use crate::definition::Command;
+use crate::keywords::one_of;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("lpush", lpush)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW insert")
+        .docs("Prepend one or multiple elements to a list", "1.0.0", PUSH_TIME)
+        .arguments(PUSH_ARGUMENTS),
+    Command::new("rpush", rpush)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW insert")
+        .docs("Append one or multiple elements to a list", "1.0.0", PUSH_TIME)
+        .arguments(PUSH_ARGUMENTS),
+    Command::new("lpushx", lpushx)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW insert")
+        .docs("Prepend an element to a list, only if the list exists", "2.2.0", PUSH_TIME)
+        .arguments(PUSH_ARGUMENTS),
+    Command::new("rpushx", rpushx)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW insert")
+        .docs("Append an element to a list, only if the list exists", "2.2.0", PUSH_TIME)
+        .arguments(PUSH_ARGUMENTS),
+    Command::new("lpop", lpop)
+        .arity(-2)
+        .write()
+        .fast()
+        .key(1, "RW access delete")
+        .docs(
+            "Remove and get the first elements in a list",
+            "1.0.0",
+            "O(N) where N is the number of elements returned",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
+    Command::new("rpop", rpop)
+        .arity(-2)
+        .write()
+        .fast()
+        .key(1, "RW access delete")
+        .docs(
+            "Remove and get the last elements in a list",
+            "1.0.0",
+            "O(N) where N is the number of elements returned",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
+    Command::new("llen", llen)
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .docs("Get the length of a list", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("lrange", lrange)
+        .arity(4)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "Get a range of elements from a list",
+            "1.0.0",
+            "O(S+N) where S is the distance of start offset from HEAD for small lists, from \
+             nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the \
+             specified range.",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
+    Command::new("lindex", lindex)
+        .arity(3)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "Get an element from a list by its index",
+            "1.0.0",
+            "O(N) where N is the number of elements to traverse to get to the element at index. \
+             This makes asking for the first or the last element of the list O(1).",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("index")]),
+    Command::new("lset", lset)
+        .arity(4)
+        .write()
+        .denyoom()
+        .key(1, "RW update")
+        .docs(
+            "Set the value of an element in a list by its index",
+            "1.0.0",
+            "O(N) where N is the length of the list. Setting either the first or the last element \
+             of the list is O(1).",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("index"), arg::string("element")]),
+    Command::new("lrem", lrem)
+        .arity(4)
+        .write()
+        .key(1, "RW delete")
+        .docs(
+            "Remove elements from a list",
+            "1.0.0",
+            "O(N+M) where N is the length of the list and M is the number of elements removed.",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("count"), arg::string("element")]),
+    Command::new("ltrim", ltrim)
+        .arity(4)
+        .write()
+        .key(1, "RW delete")
+        .docs(
+            "Trim a list to the specified range",
+            "1.0.0",
+            "O(N) where N is the number of elements to be removed by the operation.",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
+    Command::new("linsert", linsert)
+        .arity(5)
+        .write()
+        .denyoom()
+        .key(1, "RW insert")
+        .docs(
+            "Insert an element before or after another element in a list",
+            "2.2.0",
+            "O(N) where N is the number of elements to traverse before seeing the value pivot. \
+             This means that inserting somewhere on the left end on the list (head) can be \
+             considered O(1) and inserting somewhere on the right end (tail) is O(N).",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::one_of("where", &[arg::token("before", "BEFORE"), arg::token("after", "AFTER")]),
+            arg::string("pivot"),
+            arg::string("element"),
+        ]),
+];
+
+const PUSH_TIME: &str = "O(1) for each element added, so O(N) to add N elements when the command \
+                         is called with multiple arguments.";
+const PUSH_ARGUMENTS: &[arg::Argument] = &[arg::key("key", 0), arg::string("element").multiple()];
+
+/// `LPUSH key element [element …]`
+fn lpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    push(cx, args, End::Left, reply)
+}
+
+/// `RPUSH key element [element …]`
+fn rpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    push(cx, args, End::Right, reply)
+}
+
+/// `LPUSHX key element [element …]`
+fn lpushx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    push_if_present(cx, args, End::Left, reply)
+}
+
+/// `RPUSHX key element [element …]`
+fn rpushx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    push_if_present(cx, args, End::Right, reply)
+}
+
+fn push_if_present(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    end: End,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let items: Vec<&[u8]> = args.iter().skip(2).collect();
+    reply.count(cx.list(&args[1]).push_if_present(end, &items)?);
+    Ok(())
+}
+
+fn push(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    end: End,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let items: Vec<&[u8]> = args.iter().skip(2).collect();
+    reply.count(cx.list(&args[1]).push(end, &items)?);
+    Ok(())
+}
+
+/// `LPOP key [count]`
+fn lpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    pop(cx, args, End::Left, reply)
+}
+
+/// `RPOP key [count]`
+fn rpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    pop(cx, args, End::Right, reply)
+}
+
+fn pop(cx: &mut Context<'_, '_>, args: Args<'_>, end: End, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() > 3 {
+        return Err(CommandError::WrongArguments(cx.spec.full_name));
+    }
+    let count = args.get(2).map(parse_pop_count).transpose()?;
+    let Some(items) = cx.list(&args[1]).pop(end, count.unwrap_or(1))? else {
+        match count {
+            Some(_) => reply.null_array(),
+            None => reply.null(),
+        }
+        return Ok(());
+    };
+    if count.is_some() {
+        reply.array(items.len());
+    }
+    items.iter().for_each(|item| reply.bulk(item));
+    Ok(())
+}
+
+/// `LLEN key`
+fn llen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.list(&args[1]).len()?);
+    Ok(())
+}
+
+/// `LRANGE key start stop`
+fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (start, stop) = (whole(&args[2])?, whole(&args[3])?);
+    cx.list(&args[1]).show_range(start, stop, reply)
+}
+
+/// The index in an argument. `None` if it is invalid and there is no list: then Redis does not check it.
+fn parse_index(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<Option<i64>, CommandError> {
+    match whole(&args[2]) {
+        Err(_) if cx.list(&args[1]).len()? == 0 => Ok(None),
+        index => index.map(Some),
+    }
+}
+
+/// `LINDEX key index`
+fn lindex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let Some(index) = parse_index(cx, args)? else {
+        reply.null();
+        return Ok(());
+    };
+    cx.list(&args[1]).show_item(index, reply)
+}
+
+/// `LSET key index element`
+fn lset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let index = parse_index(cx, args)?.ok_or(CommandError::NoSuchKey)?;
+    cx.list(&args[1]).replace_item(index, &args[3])?;
+    reply.ok();
+    Ok(())
+}
+
+/// `LREM key count element`: removes from the end if the count is negative, and all if it is 0.
+fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let count = whole(&args[2])?;
+    let end = if count < 0 { End::Right } else { End::Left };
+    let most = match usize::try_from(count.unsigned_abs()) {
+        Ok(most) if most > 0 => most,
+        _ => usize::MAX,
+    };
+    reply.count(cx.list(&args[1]).remove(&args[3], end, most)?);
+    Ok(())
+}
+
+/// `LTRIM key start stop`
+fn ltrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.list(&args[1]).trim(whole(&args[2])?, whole(&args[3])?)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `LINSERT key BEFORE|AFTER pivot element`
+fn linsert(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let side = one_of(args, 2, &[("BEFORE", End::Left), ("AFTER", End::Right)])?;
+    match cx.list(&args[1]).insert(side, &args[3], &args[4])? {
+        Insertion::NoList => reply.integer(0),
+        Insertion::NoPivot => reply.integer(-1),
+        Insertion::Done(length) => reply.count(length),
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Members between two bounds: `ZCOUNT ZLEXCOUNT ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREMRANGEBYLEX`.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandResult, whole};
+use aryavarth_data::handles::sorted_set::{Members, Span};
+use aryavarth_resp::{Args, Reply};
+
+use super::{members_between, scores_between};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("zcount", zcount)
+        .arity(4)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .docs(
+            "Count the members in a sorted set with scores within the given values",
+            "2.0.0",
+            "O(log(N)) with N being the number of elements in the sorted set.",
+        )
+        .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
+    Command::new("zlexcount", zlexcount)
+        .arity(4)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .docs(
+            "Count the number of members in a sorted set between a given lexicographical range",
+            "2.8.9",
+            "O(log(N)) with N being the number of elements in the sorted set.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
+    Command::new("zremrangebyrank", zremrangebyrank)
+        .arity(4)
+        .write()
+        .key(1, "RW delete")
+        .docs(
+            "Remove all members in a sorted set within the given indexes",
+            "2.0.0",
+            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
+             of elements removed by the operation.",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
+    Command::new("zremrangebyscore", zremrangebyscore)
+        .arity(4)
+        .write()
+        .key(1, "RW delete")
+        .docs(
+            "Remove all members in a sorted set within the given scores",
+            "1.2.0",
+            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
+             of elements removed by the operation.",
+        )
+        .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
+    Command::new("zremrangebylex", zremrangebylex)
+        .arity(4)
+        .write()
+        .key(1, "RW delete")
+        .docs(
+            "Remove all members in a sorted set between the given lexicographical range",
+            "2.8.9",
+            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
+             of elements removed by the operation.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
+];
+
+/// `ZCOUNT key min max`
+fn zcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let span = scores_between(&args[2], &args[3])?;
+    reply.count(cx.sorted_set(&args[1]).count(&span)?);
+    Ok(())
+}
+
+/// `ZLEXCOUNT key min max`
+fn zlexcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let span = members_between(&args[2], &args[3])?;
+    reply.count(cx.sorted_set(&args[1]).count(&span)?);
+    Ok(())
+}
+
+/// `ZREMRANGEBYRANK key start stop`
+fn zremrangebyrank(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let span = Span::Ranks(whole(&args[2])?, whole(&args[3])?);
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    Ok(())
+}
+
+/// `ZREMRANGEBYSCORE key min max`
+fn zremrangebyscore(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let span = scores_between(&args[2], &args[3])?;
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    Ok(())
+}
+
+/// `ZREMRANGEBYLEX key min max`
+fn zremrangebylex(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let span = members_between(&args[2], &args[3])?;
+    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! `ZRANDMEMBER` and `ZSCAN`.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::Needed;
+use aryavarth_data::handles::draws::OUT_OF_RANGE;
+use aryavarth_data::random::generator;
+use aryavarth_resp::double::write_f64;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::picks;
+
+use super::{Scores, show};
+use crate::definition::Command;
+use crate::element_scan::{ElementScan, NoValues, show_page};
+use crate::random_elements::Wanted;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("zrandmember", zrandmember)
+        .arity(-2)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Get one or multiple random elements from a sorted set",
+            "6.2.0",
+            "O(N) where N is the number of elements returned",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::block(
+                "options",
+                &[arg::integer("count"), arg::token("withscores", "WITHSCORES").optional()],
+            )
+            .optional(),
+        ]),
+    Command::new("zscan", zscan)
+        .arity(-3)
+        .readonly()
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Incrementally iterate sorted sets elements and associated scores",
+            "2.8.0",
+            "O(1) for every call. O(N) for a complete iteration, including enough command calls \
+             for the cursor to return back to 0. N is the number of elements inside the \
+             collection..",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::integer("cursor"),
+            arg::pattern("pattern").token("MATCH").optional(),
+            arg::integer("count").token("COUNT").optional(),
+        ]),
+];
+
+/// `ZRANDMEMBER key [count [WITHSCORES]]`
+fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let wanted = args.get(2).map(Wanted::parse).transpose()?;
+    let scores = match args.len() {
+        ..4 => Scores::Hidden,
+        4 if args.is(3, "WITHSCORES") => Scores::Shown,
+        _ => return Err(CommandError::Syntax),
+    };
+    if scores == Scores::Shown && wanted.is_some_and(|wanted| wanted.count() > usize::MAX / 4) {
+        return Err(OUT_OF_RANGE);
+    }
+    let count = match wanted {
+        None => 1,
+        Some(Wanted::Distinct(count)) => count,
+        Some(Wanted::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
+    };
+    let set = cx.sorted_set(&args[1]).view(Needed::Random(count))?;
+    let picked = picks::distinct(count, set.len(), &mut generator());
+    let entries: Vec<(&[u8], f64)> = picks::at(&picked, set.iter()).collect();
+    match (wanted, entries.first()) {
+        (Some(_), _) => show(entries.into_iter(), scores, reply),
+        (None, Some((member, _))) => reply.bulk(member),
+        (None, None) => reply.null(),
+    }
+    Ok(())
+}
+
+/// Replies with members that may repeat.
+fn repeat(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    count: usize,
+    scores: Scores,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (set, draws) = cx.sorted_set(key).draw(count)?;
+    scores.header(draws.count, reply);
+    draws.show(cx, set.len(), reply, |place, reply| {
+        set.slice(place..place + 1).for_each(|entry| scores.show(entry, reply));
+    })
+}
+
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
+fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scan = ElementScan::parse(args, NoValues::Refused)?;
+    let hashes = |length| scan.hashes(length);
+    let page = cx.sorted_set(&args[1]).page(hashes, |entries, length| {
+        let mut page = scan.page(length, reply)?;
+        let mut text = Vec::new();
+        for (member, score) in entries {
+            if page.has(member) {
+                text.clear();
+                write_f64(&mut text, score);
+                page.add(member);
+                page.add_value(&text);
+            }
+        }
+        Ok::<_, CommandError>(page)
+    })?;
+    show_page(page.transpose()?, reply);
+    Ok(())
+}

@@ -1,0 +1,279 @@
+//! Members of a sorted set: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::Needed;
+use aryavarth_data::handles::sorted_set::{Direction, Members};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::score;
+use aryavarth_values::sorted_set::{Comparison, Condition};
+
+use super::presence;
+use crate::definition::Command;
+use crate::keywords::leading_flags;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("zadd", zadd)
+        .arity(-4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW update")
+        .element(3)
+        .docs(
+            "Add one or more members to a sorted set, or update its score if it already exists",
+            "1.2.0",
+            "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::one_of("condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
+                .optional()
+                .since("3.0.2"),
+            arg::one_of("comparison", &[arg::token("gt", "GT"), arg::token("lt", "LT")])
+                .optional()
+                .since("6.2.0"),
+            arg::token("change", "CH").optional().since("3.0.2"),
+            arg::token("increment", "INCR").optional().since("3.0.2"),
+            arg::block("score_member", &[arg::double("score"), arg::string("member")]).multiple(),
+        ]),
+    Command::new("zincrby", zincrby)
+        .arity(4)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .element(3)
+        .docs(
+            "Increment the score of a member in a sorted set",
+            "1.2.0",
+            "O(log(N)) where N is the number of elements in the sorted set.",
+        )
+        .arguments(&[arg::key("key", 0), arg::integer("increment"), arg::string("member")]),
+    Command::new("zrem", zrem)
+        .arity(-3)
+        .write()
+        .fast()
+        .key(1, "RW delete")
+        .element(2)
+        .docs(
+            "Remove one or more members from a sorted set",
+            "1.2.0",
+            "O(M*log(N)) with N being the number of elements in the sorted set and M the number \
+             of elements to be removed.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+    Command::new("zcard", zcard)
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .docs("Get the number of members in a sorted set", "1.2.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("zscore", zscore)
+        .arity(3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .element(2)
+        .docs("Get the score associated with the given member in a sorted set", "1.2.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("member")]),
+    Command::new("zmscore", zmscore)
+        .arity(-3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .docs(
+            "Get the score associated with the given members in a sorted set",
+            "6.2.0",
+            "O(N) where N is the number of members being requested.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
+    Command::new("zrank", zrank)
+        .arity(-3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .element(2)
+        .docs("Determine the index of a member in a sorted set", "2.0.0", "O(log(N))")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("member"),
+            arg::token("withscore", "WITHSCORE").optional(),
+        ]),
+    Command::new("zrevrank", zrevrank)
+        .arity(-3)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .element(2)
+        .docs(
+            "Determine the index of a member in a sorted set, with scores ordered from high to low",
+            "2.0.0",
+            "O(log(N))",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("member"),
+            arg::token("withscore", "WITHSCORE").optional(),
+        ]),
+];
+
+/// What `ZADD` replies with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// Number of new members.
+    Added,
+    /// Number of members that are new or have a new score (`CH`).
+    Changed,
+}
+
+/// Whether a score replaces the old one, or is added to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Meaning {
+    Score,
+    Increment,
+}
+
+/// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`
+fn zadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    add(cx, args, Meaning::Score, reply)
+}
+
+/// `ZINCRBY key increment member`
+fn zincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    add(cx, args, Meaning::Increment, reply)
+}
+
+fn add(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    meaning: Meaning,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let ([nx, xx, gt, lt, ch, incr], rest) =
+        leading_flags(args.from(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
+    let meaning = if incr { Meaning::Increment } else { meaning };
+    if rest.is_empty() || !rest.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let presence = presence(nx, xx)?;
+    if [gt, lt, nx].iter().filter(|given| **given).count() > 1 {
+        return Err(CommandError::text(
+            "ERR GT, LT, and/or NX options at the same time are not compatible",
+        ));
+    }
+    if meaning == Meaning::Increment && rest.len() > 2 {
+        return Err(CommandError::text("ERR INCR option supports a single increment-element pair"));
+    }
+    let comparison = match (gt, lt) {
+        (true, _) => Comparison::Greater,
+        (_, true) => Comparison::Less,
+        _ => Comparison::Any,
+    };
+    let condition = Condition { presence, comparison };
+    let pairs = parse_pairs(rest)?;
+    if meaning == Meaning::Increment {
+        let (member, by) = pairs[0];
+        show_score(cx.sorted_set(&args[1]).increment(member, by, condition)?, reply);
+        return Ok(());
+    }
+    let answer = if ch { Answer::Changed } else { Answer::Added };
+    put(cx, &args[1], &pairs, condition, answer, reply)
+}
+
+/// Members with their scores, which precede them.
+fn parse_pairs(args: Args<'_>) -> Result<Vec<(&[u8], f64)>, CommandError> {
+    args.pairs()
+        .map(|(score, member)| {
+            let score = score::parse(score).ok_or(CommandError::NotAFloat)?;
+            Ok((member, score))
+        })
+        .collect()
+}
+
+/// Gives members of the set at `key` scores.
+pub(crate) fn put(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    members: &[(&[u8], f64)],
+    condition: Condition,
+    answer: Answer,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let changes = cx.sorted_set(key).add(members, condition)?;
+    reply.count(match answer {
+        Answer::Added => changes.added,
+        Answer::Changed => changes.total(),
+    });
+    Ok(())
+}
+
+/// `ZREM key member [member …]`
+fn zrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.sorted_set(&args[1]).remove(Members::Named(args.from(2)))?);
+    Ok(())
+}
+
+/// `ZCARD key`
+fn zcard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.sorted_set(&args[1]).len()?);
+    Ok(())
+}
+
+/// `ZSCORE key member`
+fn zscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_score(cx.sorted_set(&args[1]).score(&args[2])?, reply);
+    Ok(())
+}
+
+fn show_score(score: Option<f64>, reply: &mut Reply<'_>) {
+    match score {
+        Some(score) => reply.double(score),
+        None => reply.null(),
+    }
+}
+
+/// `ZMSCORE key member [member …]`
+fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let members: Vec<&[u8]> = args.iter().skip(2).collect();
+    let scores = cx.sorted_set(&args[1]).view(Needed::Named(&members))?.scores(&members);
+    reply.array(scores.len());
+    scores.into_iter().for_each(|score| show_score(score, reply));
+    Ok(())
+}
+
+/// `ZRANK key member [WITHSCORE]`
+fn zrank(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    rank(cx, args, Direction::Forward, reply)
+}
+
+/// `ZREVRANK key member [WITHSCORE]`
+fn zrevrank(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    rank(cx, args, Direction::Reverse, reply)
+}
+
+fn rank(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    direction: Direction,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let has_score = match args.len() {
+        3 => false,
+        4 if args.is(3, "WITHSCORE") => true,
+        4 => return Err(CommandError::Syntax),
+        _ => return Err(CommandError::WrongArguments(cx.spec.full_name)),
+    };
+    match cx.sorted_set(&args[1]).rank(&args[2], direction)? {
+        Some((rank, score)) if has_score => {
+            reply.array(2);
+            reply.count(rank);
+            reply.double(score);
+        }
+        Some((rank, _)) => reply.count(rank),
+        None if has_score => reply.null_array(),
+        None => reply.null(),
+    }
+    Ok(())
+}

@@ -1,0 +1,258 @@
+//! Entries of streams: `XADD`, `XDEL`, `XLEN`, `XRANGE`, `XREVRANGE`, `XSETID` and `XTRIM`.
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::stream::{EntryRange, NewEntry};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Switch;
+use aryavarth_values::list::End;
+use aryavarth_values::stream::{NewId, StreamId};
+
+use super::deletion::POLICY;
+use super::trim_options::{Options, Trimmer};
+use super::{time_of_day, write_entries, write_id};
+use crate::definition::Command;
+
+const NO_PRODUCERS: &str = "ERR this server cannot keep the ids of idempotent producers (IDMP)";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xadd", xadd)
+        .arity(-5)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW update")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Appends a new entry to a stream",
+            "5.0.0",
+            "O(1) when adding a new entry, O(N) when trimming where N being the number of entries \
+             evicted.",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::token("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
+            POLICY.since("8.2.0"),
+            arg::block("trim", TRIM).optional(),
+            arg::one_of("id_or_auto", &[arg::token("auto_id", "*"), arg::string("id")]),
+            arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
+        ]),
+    Command::new("xdel", xdel)
+        .arity(-3)
+        .write()
+        .fast()
+        .key(1, "RW delete")
+        .docs(
+            "Removes the specified entries from the stream. Returns the number of items actually \
+             deleted, that may be different from the number of IDs passed in case certain IDs do \
+             not exist.",
+            "5.0.0",
+            "O(1) for each single item to delete in the stream, regardless of the stream size.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("id").multiple()]),
+    Command::new("xlen", xlen)
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO")
+        .docs("Return the number of entries in a stream", "5.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("xrange", xrange)
+        .arity(-4)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "Return a range of elements in a stream, with IDs matching the specified IDs interval",
+            "5.0.0",
+            RANGE_COMPLEXITY,
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("start"),
+            arg::string("end"),
+            arg::integer("count").token("COUNT").optional(),
+        ]),
+    Command::new("xrevrange", xrevrange)
+        .arity(-4)
+        .readonly()
+        .key(1, "RO access")
+        .docs(
+            "Return a range of elements in a stream, with IDs matching the specified IDs interval, \
+             in reverse order (from greater to smaller IDs) compared to XRANGE",
+            "5.0.0",
+            RANGE_COMPLEXITY,
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("end"),
+            arg::string("start"),
+            arg::integer("count").token("COUNT").optional(),
+        ]),
+    Command::new("xsetid", xsetid)
+        .arity(-3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW update")
+        .docs("An internal command for replicating stream values", "5.0.0", "O(1)")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("last-id"),
+            arg::integer("entries_added").token("ENTRIESADDED").optional().since("7.0.0"),
+            arg::string("max_deleted_entry_id").token("MAXDELETEDID").optional().since("7.0.0"),
+        ]),
+    Command::new("xtrim", xtrim)
+        .arity(-4)
+        .write()
+        .key(1, "RW delete")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Trims the stream to (approximately if '~' is passed) a certain size",
+            "5.0.0",
+            "O(N), with N being the number of evicted entries. Constant times are very small \
+             however, since entries are organized in macro nodes containing multiple entries that \
+             can be released with a single deallocation.",
+        )
+        .arguments(&[arg::key("key", 0), arg::block("trim", TRIM), POLICY.since("8.2.0")]),
+];
+
+const RANGE_COMPLEXITY: &str = "O(N) with N being the number of elements being returned. If N is \
+                                constant (e.g. always asking for the first 10 elements with \
+                                COUNT), you can consider it O(1).";
+
+const TRIM: &[Argument] = &[
+    arg::one_of(
+        "strategy",
+        &[arg::token("maxlen", "MAXLEN"), arg::token("minid", "MINID").since("6.2.0")],
+    ),
+    arg::one_of("operator", &[arg::token("equal", "="), arg::token("approximately", "~")])
+        .optional(),
+    arg::string("threshold"),
+    arg::integer("count").token("LIMIT").optional().since("6.2.0"),
+];
+
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id
+/// field value …`
+fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = Options::parse(args, Trimmer::Add)?;
+    let fields: Vec<&[u8]> = args.from(options.fields).iter().collect();
+    if fields.is_empty() || fields.len() % 2 == 1 {
+        return Err(CommandError::WrongArguments("xadd"));
+    }
+    if options.id == NewId::Given(StreamId::MIN) {
+        return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    let Options { id, trim, policy, missing, producer, .. } = options;
+    // Redis passes on a new entry with its id, and a duplicate with `*`, as a client sends it.
+    let keeps_entry = || {
+        matches!(id, NewId::Given(_))
+            && cx.caller.sender.is_trusted()
+            && cx.config().current().skip_unreadable == Switch::Yes
+    };
+    if producer.is_some() && !keeps_entry() {
+        return Err(CommandError::text(NO_PRODUCERS));
+    }
+    let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy, missing };
+    match cx.stream(&args[1]).add(&entry)? {
+        // The entry is kept. The error makes the load count the lost id.
+        Some(_) if producer.is_some() => reply.error(NO_PRODUCERS),
+        Some(id) => write_id(reply, id),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// `XDEL key id …`
+fn xdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.stream(&args[1]).remove(|| parse_ids(args.from(2)))?);
+    Ok(())
+}
+
+pub(super) fn parse_ids(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
+    let ids = args.iter().map(|text| StreamId::parse(text, 0));
+    ids.collect::<Result<_, _>>().map_err(CommandError::because)
+}
+
+/// `XLEN key`
+fn xlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.stream(&args[1]).len()?);
+    Ok(())
+}
+
+/// `XRANGE key start end [COUNT count]`
+fn xrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    range(cx, args, End::Left, reply)
+}
+
+/// `XREVRANGE key end start [COUNT count]`
+fn xrevrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    range(cx, args, End::Right, reply)
+}
+
+/// Replies with a range of entries, beginning at an end.
+fn range(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    end: End,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (from, to) = match end {
+        End::Left => (&args[2], &args[3]),
+        End::Right => (&args[3], &args[2]),
+    };
+    let from = StreamId::parse_start(from).map_err(CommandError::because)?;
+    let to = StreamId::parse_end(to).map_err(CommandError::because)?;
+    let mut count = usize::MAX;
+    for at in (4..args.len()).step_by(2) {
+        if !args.is(at, "COUNT") || at + 1 == args.len() {
+            return Err(CommandError::Syntax);
+        }
+        count = usize::try_from(whole(&args[at + 1])?).unwrap_or(0);
+    }
+    let start = reply.buffer().len();
+    let found = cx.stream(&args[1]).range(EntryRange { from, to, count, end }, |entries| {
+        reply.buffer().truncate(start);
+        if count == 0 { reply.null_array() } else { write_entries(reply, entries) }
+    })?;
+    if found.is_none() {
+        reply.array(0);
+    }
+    Ok(())
+}
+
+/// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
+fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let parse = |text| StreamId::parse(text, 0).map_err(CommandError::because);
+    let last_id = parse(&args[2])?;
+    let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
+    for at in (3..args.len()).step_by(2) {
+        let Some(value) = args.get(at + 1) else { return Err(CommandError::Syntax) };
+        if args.is(at, "ENTRIESADDED") {
+            let count = u64::try_from(whole(value)?);
+            entries_added = Some(count.map_err(|_| NEGATIVE_COUNT)?);
+        } else if args.is(at, "MAXDELETEDID") {
+            max_deleted_id = parse(value)?;
+            if last_id < max_deleted_id {
+                return Err(BELOW_GIVEN_DELETED);
+            }
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    cx.stream(&args[1]).set_last_id(last_id, entries_added, max_deleted_id)?;
+    reply.ok();
+    Ok(())
+}
+
+const NEGATIVE_COUNT: CommandError = CommandError::text("ERR entries_added must be positive");
+const BELOW_GIVEN_DELETED: CommandError = CommandError::text(
+    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+);
+
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
+fn xtrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = Options::parse(args, Trimmer::Trim)?;
+    reply.count(cx.stream(&args[1]).trim(options.trim, options.policy)?);
+    Ok(())
+}

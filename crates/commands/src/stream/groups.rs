@@ -1,0 +1,192 @@
+//! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::stream::Missing;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::stream::StreamId;
+
+use super::entries::parse_ids;
+use crate::definition::Command;
+use crate::help;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xack", xack)
+        .arity(-4)
+        .write()
+        .fast()
+        .key(1, "RW update")
+        .docs(
+            "Marks a pending message as correctly processed, effectively removing it from the \
+             pending entries list of the consumer group. Return value of the command is the number \
+             of messages successfully acknowledged, that is, the IDs we were actually able to \
+             resolve in the PEL.",
+            "5.0.0",
+            "O(1) for each message ID processed.",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("group"), arg::string("id").multiple()]),
+    Command::container("xgroup", SUBCOMMANDS).docs(
+        "A container for consumer groups commands",
+        "5.0.0",
+        "Depends on subcommand.",
+    ),
+];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("xgroup|create", create)
+        .arity(-5)
+        .write()
+        .denyoom()
+        .key(2, "RW insert")
+        .docs("Create a consumer group.", "5.0.0", "O(1)")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::string("groupname"),
+            LAST_ID,
+            arg::token("mkstream", "MKSTREAM").optional(),
+            ENTRIES_READ,
+        ]),
+    Command::new("xgroup|createconsumer", create_consumer)
+        .arity(5)
+        .write()
+        .denyoom()
+        .key(2, "RW insert")
+        .docs("Create a consumer in a consumer group.", "6.2.0", "O(1)")
+        .arguments(CONSUMER),
+    Command::new("xgroup|delconsumer", delete_consumer)
+        .arity(5)
+        .write()
+        .key(2, "RW delete")
+        .docs("Delete a consumer from a consumer group.", "5.0.0", "O(1)")
+        .arguments(CONSUMER),
+    Command::new("xgroup|destroy", destroy)
+        .arity(4)
+        .write()
+        .key(2, "RW delete")
+        .docs(
+            "Destroy a consumer group.",
+            "5.0.0",
+            "O(N) where N is the number of entries in the group's pending entries list (PEL).",
+        )
+        .arguments(&[arg::key("key", 0), arg::string("groupname")]),
+    Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+    Command::new("xgroup|setid", set_id)
+        .arity(-5)
+        .write()
+        .key(2, "RW update")
+        .docs("Set a consumer group to an arbitrary last delivered ID value.", "5.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("groupname"), LAST_ID, ENTRIES_READ]),
+];
+
+const LAST_ID: Argument = arg::one_of("id", &[arg::string("id"), arg::token("new_id", "$")]);
+const ENTRIES_READ: Argument = arg::integer("entries_read").token("ENTRIESREAD").optional();
+const CONSUMER: &[Argument] =
+    &[arg::key("key", 0), arg::string("groupname"), arg::string("consumername")];
+
+const NEGATIVE_COUNT: CommandError =
+    CommandError::text("ERR value for ENTRIESREAD must be positive or -1");
+
+/// The options of `XGROUP CREATE` and `XGROUP SETID`.
+struct Options {
+    missing: Missing,
+    entries_read: Option<u64>,
+}
+
+impl Options {
+    fn parse(args: Args<'_>) -> Result<Options, CommandError> {
+        let mut options = Options { missing: Missing::Leave, entries_read: None };
+        let mut at = 5;
+        while at < args.len() {
+            if args.is(at, "MKSTREAM") && args.is(1, "CREATE") {
+                options.missing = Missing::Create;
+            } else if args.is(at, "ENTRIESREAD") && at + 1 < args.len() {
+                at += 1;
+                options.entries_read = match whole(&args[at])? {
+                    -1 => None,
+                    count => Some(u64::try_from(count).map_err(|_| NEGATIVE_COUNT)?),
+                };
+            } else {
+                return Err(CommandError::wrong_subcommand("XGROUP", &args[1]));
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}
+
+/// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
+fn create(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let Options { missing, entries_read } = Options::parse(args)?;
+    let last_id = |of_stream| match &args[4] {
+        b"$" => Ok(of_stream),
+        id => StreamId::parse(id, 0).map_err(CommandError::because),
+    };
+    cx.stream(&args[2]).group(&args[3]).create(last_id, entries_read, missing)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
+fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = Options::parse(args)?;
+    let last_id = |of_stream| match &args[4] {
+        b"$" => Ok(of_stream),
+        id => StreamId::parse_bound(id, 0).map_err(CommandError::because),
+    };
+    cx.stream(&args[2]).group(&args[3]).set_last_id(last_id, options.entries_read)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `XGROUP DESTROY key group`: clients that wait for entries of the group get an error.
+fn destroy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).destroy()?));
+    Ok(())
+}
+
+/// `XGROUP CREATECONSUMER key group consumer`
+fn create_consumer(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).add_consumer(&args[4])?));
+    Ok(())
+}
+
+/// `XGROUP DELCONSUMER key group consumer`: replies with the number of its pending entries.
+fn delete_consumer(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    reply.count(cx.stream(&args[2]).group(&args[3]).remove_consumer(&args[4])?);
+    Ok(())
+}
+
+const HELP: &[&str] = &[
+    "CREATE <key> <groupname> <id|$> [option]",
+    "    Create a new consumer group. Options are:",
+    "    * MKSTREAM",
+    "      Create the empty stream if it does not exist.",
+    "    * ENTRIESREAD entries_read",
+    "      Set the group's entries_read counter (internal use).",
+    "CREATECONSUMER <key> <groupname> <consumer>",
+    "    Create a new consumer in the specified group.",
+    "DELCONSUMER <key> <groupname> <consumer>",
+    "    Remove the specified consumer.",
+    "DESTROY <key> <groupname>",
+    "    Remove the specified group.",
+    "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
+    "    Set the current group ID and entries_read counter.",
+];
+
+/// `XACK key group id …`
+fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.from(3)))?);
+    Ok(())
+}

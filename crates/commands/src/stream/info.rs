@@ -1,0 +1,233 @@
+//! `XINFO`: a stream, its groups and their consumers.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::handles::stream::{EntryRange, Needed, decode_groups, no_such_group};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::stream::{Extent, Group, Groups, Stream, StreamId};
+use aryavarth_values::time_to_live::Now;
+
+use super::{write_entries, write_entry, write_id};
+use crate::definition::Command;
+use crate::help;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::container("xinfo", SUBCOMMANDS).docs(
+    "A container for stream introspection commands",
+    "5.0.0",
+    "Depends on subcommand.",
+)];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("xinfo|consumers", consumers)
+        .arity(4)
+        .readonly()
+        .key(2, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs("List the consumers in a consumer group", "5.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::string("groupname")]),
+    Command::new("xinfo|groups", groups)
+        .arity(3)
+        .readonly()
+        .key(2, "RO access")
+        .docs("List the consumer groups of a stream", "5.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+    Command::new("xinfo|stream", stream)
+        .arity(-3)
+        .readonly()
+        .key(2, "RO access")
+        .docs("Get information about a stream", "5.0.0", "O(1)")
+        .arguments(&[
+            arg::key("key", 0),
+            arg::block("full", &[arg::integer("count").token("COUNT").optional()])
+                .token("FULL")
+                .optional(),
+        ]),
+];
+
+/// `XINFO CONSUMERS key group`
+fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let now = cx.beginning().time;
+    let (_, mut groups) = open(cx, &args[2], &[Needed::Consumers(&args[3])])?;
+    let group = groups.remove(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))?;
+    reply.array(group.consumers.len());
+    for (consumer, pending) in group.consumers.iter().zip(group.pending_counts()) {
+        reply.map(4);
+        reply.field("name").bulk(&consumer.name);
+        reply.field("pending").count(pending);
+        reply.field("idle").integer(now.saturating_sub(consumer.seen_at).max(0));
+        reply
+            .field("inactive")
+            .integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
+    }
+    Ok(())
+}
+
+/// `XINFO GROUPS key`
+fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (extent, groups) = open(cx, &args[2], &[Needed::FirstEntry, Needed::GroupTotals])?;
+    reply.array(groups.len());
+    for (name, group) in &groups {
+        reply.map(6);
+        reply.field("name").bulk(name);
+        reply.field("consumers").count(group.consumer_count());
+        reply.field("pending").count(group.pending_count());
+        write_progress(&extent, group, reply);
+    }
+    Ok(())
+}
+
+fn open(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    needed: &[Needed<'_>],
+) -> Result<(Extent, Groups), CommandError> {
+    let found =
+        cx.stream(key).view(needed, |stream| (Extent::of(stream), decode_groups(stream)))?;
+    let (extent, groups) = found.ok_or(CommandError::NoSuchKey)?;
+    Ok((extent, groups?))
+}
+
+/// Three fields of a group: its last id, the number of entries read, and of those not yet read.
+fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
+    write_id(reply.field("last-delivered-id"), group.last_id);
+    reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
+    reply.field("lag").integer_or_null(extent.lag(group));
+}
+
+const HELP: &[&str] = &[
+    "CONSUMERS <key> <groupname>",
+    "    Show consumers of <groupname>.",
+    "GROUPS <key>",
+    "    Show the stream consumer groups.",
+    "STREAM <key> [FULL [COUNT <count>]",
+    "    Show information about the stream.",
+];
+
+/// How many entries `XINFO STREAM FULL` shows by default.
+const DEFAULT_COUNT: usize = 10;
+
+/// `XINFO STREAM key [FULL [COUNT count]]`
+fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (now, start) = (cx.beginning(), reply.buffer().len());
+    // An error of the key precedes one of the options.
+    let needed: &[Needed<'_>] = match parse_full(args) {
+        Ok(None) => &[Needed::RadixTree, Needed::Groups, Needed::LastEntry],
+        Ok(Some(count)) => {
+            let entries = EntryRange::starting_at(StreamId::MIN, count);
+            &[Needed::RadixTree, Needed::Range(entries), Needed::FirstPending(count)]
+        }
+        Err(_) => &[],
+    };
+    let found = cx.stream(&args[2]).view(needed, |stream| -> CommandResult {
+        reply.buffer().truncate(start);
+        match parse_full(args)? {
+            None => {
+                write_summary(reply, stream, 10);
+                write_ends(reply, stream, decode_groups(stream)?.len());
+            }
+            Some(count) => {
+                write_summary(reply, stream, 9);
+                write_all(reply, stream, &decode_groups(stream)?, (count, now));
+            }
+        }
+        Ok(())
+    });
+    found?.ok_or(CommandError::NoSuchKey)?
+}
+
+/// The maximum number of entries to show, or `None` without `FULL`.
+fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
+    match (args.len(), args.is(3, "FULL"), args.is(4, "COUNT")) {
+        (3, ..) => Ok(None),
+        (4, true, _) => Ok(Some(DEFAULT_COUNT)),
+        (6, true, true) => Ok(Some(match usize::try_from(whole(&args[5])?) {
+            Ok(0) => usize::MAX,
+            count => count.unwrap_or(DEFAULT_COUNT),
+        })),
+        _ => Err(CommandError::wrong_subcommand("XINFO", &args[1])),
+    }
+}
+
+/// Begins a map with this number of fields, and writes those that both forms have.
+fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize) {
+    reply.map(fields);
+    reply.field("length").count(stream.count());
+    reply.field("radix-tree-keys").count(stream.block_count());
+    reply.field("radix-tree-nodes").count(stream.node_count());
+    write_id(reply.field("last-generated-id"), stream.last_id);
+    write_id(reply.field("max-deleted-entry-id"), stream.max_deleted_id);
+    reply.field("entries-added").integer(stream.entries_added as i64);
+    write_id(
+        reply.field("recorded-first-entry-id"),
+        stream.first().map_or(StreamId::MIN, |entry| entry.id),
+    );
+}
+
+fn write_ends(reply: &mut Reply<'_>, stream: &Stream<'_>, groups: usize) {
+    reply.field("groups").count(groups);
+    for (name, entry) in [("first-entry", stream.first()), ("last-entry", stream.last())] {
+        reply.bulk(name.as_bytes());
+        match entry {
+            Some(entry) => write_entry(reply, &entry),
+            None => reply.null(),
+        }
+    }
+}
+
+/// Writes at most `count` entries, and at most `count` pending entries of each group and each
+/// consumer.
+fn write_all(
+    reply: &mut Reply<'_>,
+    stream: &Stream<'_>,
+    groups: &Groups,
+    (count, now): (usize, Now),
+) {
+    reply.bulk(b"entries");
+    let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
+    write_entries(reply, &entries);
+    reply.field("groups").array(groups.len());
+    let extent = Extent::of(stream);
+    for (name, group) in groups {
+        reply.map(7);
+        reply.field("name").bulk(name);
+        write_progress(&extent, group, reply);
+        reply.field("pel-count").count(group.pending_count());
+        reply.field("pending").array(group.pending_count().min(count));
+        for (id, pending) in group.pending.iter().take(count) {
+            reply.array(4);
+            write_id(reply, *id);
+            reply.bulk(&group.consumers[pending.consumer].name);
+            reply.integer(pending.delivered_at.saturating_sub(now.deviation));
+            reply.integer(pending.deliveries);
+        }
+        write_consumers(reply, group, (count, now));
+    }
+}
+
+fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, Now)) {
+    reply.field("consumers").array(group.consumers.len());
+    let counts = group.pending_counts();
+    let mut loaded = vec![Vec::new(); group.consumers.len()];
+    group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
+    for (place, (consumer, pending)) in group.consumers.iter().zip(loaded).enumerate() {
+        reply.map(5);
+        reply.field("name").bulk(&consumer.name);
+        reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));
+        reply.bulk(b"active-time");
+        let active_at = consumer.active_at.map(|time| time.saturating_sub(now.deviation));
+        reply.integer(active_at.unwrap_or(-1));
+        reply.field("pel-count").count(counts[place]);
+        reply.field("pending").array(counts[place].min(count));
+        for (id, pending) in pending.into_iter().take(count) {
+            reply.array(3);
+            write_id(reply, *id);
+            reply.integer(pending.delivered_at.saturating_sub(now.deviation));
+            reply.integer(pending.deliveries);
+        }
+    }
+}

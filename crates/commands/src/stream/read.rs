@@ -1,0 +1,133 @@
+//! `XREAD` and `XREADGROUP`: the entries after an id, of one or several streams.
+//!
+//! ```text
+//!  XREAD       $  ─▶ the last id at the time of the call, also if the command then waits
+//!  XREADGROUP  >  ─▶ entries that no consumer of the group has: they become pending. With `CLAIM`,
+//!                    before them those that have been pending for too long
+//!              id ─▶ pending entries of the consumer
+//! ```
+
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::handles::stream::EntryRange;
+use aryavarth_data::handles::waiting::Nil;
+use aryavarth_resp::{Args, CountedItems, OwnedRequest, Reply};
+use aryavarth_values::stream::StreamId;
+
+use super::read_group::xreadgroup;
+use super::read_request::{Reader, Request, begin_part, first_key, write_parts};
+use super::write_entries;
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xread", xread)
+        .arity(-4)
+        .readonly()
+        .flags("blocking")
+        .keys_after(("STREAMS", 1), first_key, 2, "RO access")
+        .docs(
+            "Return never seen elements in multiple streams, with IDs greater than the ones \
+             reported by the caller for each stream. Can block.",
+            "5.0.0",
+            "For each stream mentioned: O(N) with N being the number of elements being returned, \
+             it means that XREAD-ing with a fixed COUNT is O(1). Note that when the BLOCK option \
+             is used, XADD will pay O(M) time in order to serve the M clients blocked on the \
+             stream getting new data.",
+        )
+        .arguments(&[
+            arg::integer("count").token("COUNT").optional(),
+            arg::integer("milliseconds").token("BLOCK").optional(),
+            arg::block("streams", &[arg::key("key", 0).multiple(), arg::string("id").multiple()])
+                .token("STREAMS"),
+        ]),
+    Command::new("xreadgroup", xreadgroup)
+        .arity(-7)
+        .write()
+        .flags("blocking")
+        .keys_after(("STREAMS", 4), first_key, 2, "RO access")
+        .docs(
+            "Return new entries from a stream using a consumer group, or access the history of the \
+             pending entries for a given consumer. Can block.",
+            "5.0.0",
+            "For each stream mentioned: O(M) with M being the number of elements returned. If M is \
+             constant (e.g. always asking for the first 10 elements with COUNT), you can consider \
+             it O(1). On the other side when XREADGROUP blocks, XADD will pay the O(N) time in \
+             order to serve the N clients blocked on the stream getting new data.",
+        )
+        .arguments(&[
+            arg::block("group_consumer", &[arg::string("group"), arg::string("consumer")])
+                .token("GROUP"),
+            arg::integer("count").token("COUNT").optional(),
+            arg::integer("milliseconds").token("BLOCK").optional(),
+            arg::integer("min-idle-time").token("CLAIM").optional().since("8.4.0"),
+            arg::token("noack", "NOACK").optional(),
+            arg::block("streams", &[arg::key("key", 0).multiple(), arg::string("id").multiple()])
+                .token("STREAMS"),
+        ]),
+];
+
+const NEW_OUTSIDE_GROUP: CommandError = CommandError::text(
+    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
+     option.",
+);
+
+/// A stream that `XREAD` reads.
+struct Read<'a> {
+    key: &'a [u8],
+    /// The last id that the client knows.
+    after: StreamId,
+    has_entries: bool,
+}
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key … id …`
+fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let request = Request::parse(args, Reader::Client)?;
+    if request.keys.len() > 1 || request.timeout.is_some() {
+        // The command must not wait if there already is an entry, committed or not.
+        cx.see_uncommitted();
+    }
+    let mut reads = Vec::with_capacity(request.keys.len());
+    for (key, id) in request.keys.iter().copied().zip(&request.ids) {
+        reads.push(find(cx, key, id)?);
+    }
+    let mut parts = CountedItems::new(reply);
+    for read in reads.iter().filter(|read| read.has_entries) {
+        let Some(from) = read.after.next() else { continue };
+        let end = parts.end();
+        cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
+            parts.truncate(end);
+            write_entries(&mut begin_part(&mut parts, read.key), entries);
+        })?;
+    }
+    match request.timeout {
+        _ if parts.count() > 0 => write_parts(&parts, reply),
+        None => reply.null_array(),
+        Some(timeout) => {
+            cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
+            cx.run_again_as(with_known_ids(args, &reads));
+        }
+    }
+    Ok(())
+}
+
+fn find<'a>(cx: &mut Context<'_, '_>, key: &'a [u8], id: &[u8]) -> Result<Read<'a>, CommandError> {
+    let (last_id, newest) = cx.stream(key).last_ids()?;
+    let after = match id {
+        b"$" => last_id,
+        b"+" => newest.and_then(StreamId::previous).unwrap_or_default(),
+        b">" => return Err(NEW_OUTSIDE_GROUP),
+        id => StreamId::parse(id, 0).map_err(CommandError::because)?,
+    };
+    Ok(Read { key, after, has_entries: newest.is_some_and(|newest| newest > after) })
+}
+
+/// The request with the id that each `$` means now.
+fn with_known_ids(args: Args<'_>, reads: &[Read<'_>]) -> OwnedRequest {
+    let first = args.len() - reads.len();
+    let ids: Vec<String> = reads.iter().map(|read| read.after.to_string()).collect();
+    OwnedRequest::of(args.iter().enumerate().map(|(at, word)| match word {
+        b"$" if at >= first => ids[at - first].as_bytes(),
+        word => word,
+    }))
+}

@@ -1,0 +1,89 @@
+//! Comparing a value with another or with its digest: `DELEX DIGEST`.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_values::digest::Digest;
+
+use super::options::Comparison;
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("delex", delex)
+        .arity(-2)
+        .write()
+        .fast()
+        .key(1, "RW access delete variable_flags")
+        .key_flags_by(delex_flags)
+        .docs(
+            "Delete a key if its value or the digest of its value meets a condition",
+            "8.4.0",
+            "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string \
+             value.",
+        )
+        .arguments(&[
+            arg::key("key", 0),
+            arg::one_of(
+                "condition",
+                &[
+                    arg::string("ifeq-value").token("IFEQ"),
+                    arg::string("ifne-value").token("IFNE"),
+                    arg::string("ifdeq-digest").token("IFDEQ"),
+                    arg::string("ifdne-digest").token("IFDNE"),
+                ],
+            )
+            .optional(),
+        ]),
+    Command::new("digest", digest)
+        .arity(2)
+        .readonly()
+        .fast()
+        .key(1, "RO access")
+        .docs(
+            "Return the XXH3 hash of the value of a key",
+            "8.4.0",
+            "O(N) where N is the length of the string value.",
+        )
+        .arguments(&[arg::key("key", 0)]),
+];
+
+/// `DELEX key [IFEQ … | IFNE … | IFDEQ … | IFDNE …]`
+fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let key = &args[1];
+    let found = match (args.get(2), args.get(3), args.get(4)) {
+        (None, ..) => cx.exists(key)?.then_some(Ok(true)),
+        (Some(name), Some(with), None) => {
+            let comparison = Comparison::parse(name, with);
+            let unknown =
+                CommandError::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+            cx.string(key).read(|value, _| comparison.ok_or(unknown.clone())?.holds(value))?
+        }
+        _ => return Err(CommandError::WrongArguments("delex")),
+    };
+    let removed = found.unwrap_or(Ok(false))?;
+    if removed {
+        cx.remove(key);
+    }
+    reply.integer(i64::from(removed));
+    Ok(())
+}
+
+/// A condition on the value reveals something about it, which needs permission to read.
+fn delex_flags(args: &dyn Arguments) -> KeyFlags {
+    match args.count() > 2 {
+        true => const { KeyFlags::parse("RW access delete") },
+        false => const { KeyFlags::parse("RM delete") },
+    }
+}
+
+/// `DIGEST key`
+fn digest(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.work().expect_value(&args[1])?;
+    match cx.string(&args[1]).read(|value, _| Digest::of(value))? {
+        Some(digest) => reply.bulk(&digest.to_hex()),
+        None => reply.null(),
+    }
+    Ok(())
+}

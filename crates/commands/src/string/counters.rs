@@ -1,0 +1,104 @@
+//! Counters: `INCR DECR INCRBY DECRBY INCRBYFLOAT`. The key keeps its deadline.
+use aryavarth_acl::spec::arg;
+use aryavarth_data::Context;
+use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_values::float;
+use aryavarth_values::integer::{self, Overflow, Text};
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("incr", incr)
+        .arity(2)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Increment the integer value of a key by one", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("decr", decr)
+        .arity(2)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Decrement the integer value of a key by one", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0)]),
+    Command::new("incrby", incrby)
+        .arity(3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Increment the integer value of a key by the given amount", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::integer("increment")]),
+    Command::new("decrby", decrby)
+        .arity(3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Decrement the integer value of a key by the given number", "1.0.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::integer("decrement")]),
+    Command::new("incrbyfloat", incrbyfloat)
+        .arity(3)
+        .write()
+        .denyoom()
+        .fast()
+        .key(1, "RW access update")
+        .docs("Increment the float value of a key by the given amount", "2.6.0", "O(1)")
+        .arguments(&[arg::key("key", 0), arg::double("increment")]),
+];
+
+/// `INCR key`
+fn incr(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    count(cx, &args[1], reply, |old| integer::increment(old, 1))
+}
+
+/// `DECR key`
+fn decr(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    count(cx, &args[1], reply, |old| integer::decrement(old, 1))
+}
+
+/// `INCRBY key increment`
+fn incrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let by = whole(&args[2])?;
+    count(cx, &args[1], reply, |old| integer::increment(old, by))
+}
+
+/// `DECRBY key decrement`
+fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let by = whole(&args[2])?;
+    // `i64::MIN` has no opposite. This is an error whatever the value is.
+    if by == i64::MIN {
+        return Err(CommandError::because(Overflow::Decrement));
+    }
+    count(cx, &args[1], reply, |old| integer::decrement(old, by))
+}
+
+#[inline]
+fn count(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    reply: &mut Reply<'_>,
+    change: impl FnOnce(i64) -> Result<i64, Overflow>,
+) -> CommandResult {
+    let found = cx.string(key).number(integer::parse_i64)?;
+    let (old, expires_at) = found.unwrap_or((Some(0), None));
+    let new = change(old.ok_or(CommandError::NotAnInteger)?).map_err(CommandError::because)?;
+    cx.string(key).set(Text::of_i64(new).as_bytes(), expires_at, "incrby")?;
+    reply.integer(new);
+    Ok(())
+}
+
+/// `INCRBYFLOAT key increment`
+fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let by = &args[2];
+    let found = cx.string(&args[1]).number(|old| float::increment(Some(old), by))?;
+    let (new, expires_at) = found.unwrap_or_else(|| (float::increment(None, by), None));
+    let new = new.map_err(CommandError::because)?;
+    cx.string(&args[1]).set(&new, expires_at, "incrbyfloat")?;
+    reply.bulk(&new);
+    Ok(())
+}

@@ -1,0 +1,14 @@
+//! Commands without a server: what they read and write. The golden scripts of the server check their replies.
+
+mod batch_limits;
+mod chunks;
+mod client;
+mod copies;
+mod elements;
+mod ends;
+mod expiring_fields;
+mod large_lists;
+mod models;
+mod named;
+mod stepped_log;
+mod work;

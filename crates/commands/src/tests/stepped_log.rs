@@ -1,0 +1,150 @@
+//! A log for tests in which batches are in flight.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::client::{Client, with_log};
+use aryavarth::KvStore;
+use aryavarth_write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, QueueId};
+use fastrand::Rng;
+use parking_lot::Mutex;
+
+/// When the log commits a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Commit {
+    AtOnce,
+    /// When the test has applied and completed the batch.
+    Later,
+}
+
+/// A log whose batches are applied and completed when a test says so.
+pub struct SteppedLog {
+    store: KvStore,
+    commit: Commit,
+    refuses: AtomicBool,
+    in_flight: Mutex<VecDeque<InFlight>>,
+}
+
+struct InFlight {
+    number: BatchNumber,
+    /// `None` if the batch is applied, or was refused.
+    pending: Option<Arc<Proposed>>,
+}
+
+impl Log for SteppedLog {
+    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        if self.refuses.load(Ordering::Relaxed) {
+            return Err(BatchError::NotLed);
+        }
+        if self.commit == Commit::AtOnce {
+            self.store.write_unsynced(&proposed.batch)?;
+            return Ok(Accepted::Committed);
+        }
+        let (number, pending) = (proposed.number, Some(Arc::clone(proposed)));
+        self.in_flight.lock().push_back(InFlight { number, pending });
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, number: BatchNumber) {
+        self.in_flight.lock().push_back(InFlight { number, pending: None });
+    }
+}
+
+impl SteppedLog {
+    pub fn new(store: KvStore, commit: Commit) -> SteppedLog {
+        let (refuses, in_flight) = (AtomicBool::new(false), Mutex::default());
+        SteppedLog { store, commit, refuses, in_flight }
+    }
+
+    /// Applies the next batch, if there is one.
+    pub fn apply(&self) {
+        let next = self.in_flight.lock().iter_mut().find_map(|batch| batch.pending.take());
+        if let Some(proposed) = next {
+            self.store.write_unsynced(&proposed.batch).unwrap();
+        }
+    }
+
+    /// Completes the oldest batch if it is applied, or was refused.
+    pub fn complete(&self, client: &mut Client<'_>) {
+        let mut in_flight = self.in_flight.lock();
+        let Some(InFlight { number, pending: None }) = in_flight.front() else { return };
+        let number = *number;
+        in_flight.pop_front();
+        client.access.guard.release();
+        client.access.data.write_queues.of(QueueId::FIRST).completed(number);
+    }
+
+    /// Refuses the open batch.
+    pub fn refuse(&self, client: &mut Client<'_>) {
+        self.refuses.store(true, Ordering::Relaxed);
+        propose(client);
+        self.refuses.store(false, Ordering::Relaxed);
+    }
+
+    pub fn commit_all(&self, client: &mut Client<'_>) {
+        propose(client);
+        while !self.in_flight.lock().is_empty() {
+            self.apply();
+            self.complete(client);
+        }
+    }
+}
+
+pub fn propose(client: &mut Client<'_>) {
+    client.queue().flush();
+}
+
+/// A model of a large collection.
+pub trait Modeled: Clone {
+    fn create(client: &mut Client<'_>) -> Self;
+
+    /// Makes a random change to the collection and to the model, and checks the reply.
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng);
+
+    /// Checks that the collection equals the model.
+    fn check(&self, client: &mut Client<'_>);
+}
+
+/// Compares a collection with its model while batches are proposed, refused, applied and completed at
+/// random moments, and some changes are rolled back.
+pub fn compare<M: Modeled>() {
+    (0..8).for_each(|seed| compare_with_seed::<M>(seed, Commit::Later));
+    (8..10).for_each(|seed| compare_with_seed::<M>(seed, Commit::AtOnce));
+}
+
+fn compare_with_seed<M: Modeled>(seed: u64, commit: Commit) {
+    with_log(
+        |store| SteppedLog::new(store, commit),
+        |client, log| {
+            let (mut random, mut model) = (Rng::with_seed(seed), M::create(client));
+            propose(client);
+            let mut proposed = model.clone();
+            for _ in 0..2000 {
+                match random.u8(..16) {
+                    0..8 => model.change(client, &mut random),
+                    8 => {
+                        propose(client);
+                        proposed.clone_from(&model);
+                    }
+                    9 => log.apply(),
+                    10 => log.complete(client),
+                    11 => {
+                        log.refuse(client);
+                        model.clone_from(&proposed);
+                    }
+                    12 | 13 => {
+                        let savepoint = client.queue().savepoint();
+                        let mut changed = model.clone();
+                        (0..3).for_each(|_| changed.change(client, &mut random));
+                        changed.check(client);
+                        client.queue().roll_back(savepoint);
+                    }
+                    _ => model.check(client),
+                }
+            }
+            log.commit_all(client);
+            model.check(client);
+        },
+    );
+}

@@ -1,0 +1,201 @@
+//! Commands read and write only the elements that they need, however large the collections are.
+
+use super::client::{Client, with_client};
+
+/// Number of elements of each large collection.
+const MANY: usize = 3000;
+/// Elements that a command may read that needs a few.
+const FEW: usize = 60;
+
+fn commit(client: &mut Client<'_>) {
+    client.queue().propose_gathered();
+}
+
+/// Runs a command several times, each time with some of `rest`: with many arguments, it would run on
+/// another thread, which this server does not have.
+fn run_with(client: &mut Client<'_>, words: &[&str], rest: impl Iterator<Item = String>) {
+    let rest: Vec<String> = rest.collect();
+    for some in rest.chunks(3000) {
+        let words: Vec<&str> =
+            words.iter().copied().chain(some.iter().map(String::as_str)).collect();
+        client.run(&words);
+    }
+}
+
+/// The reply to a command, and the number of elements that it has read.
+fn reads(client: &mut Client<'_>, command: &str) -> (String, usize) {
+    let words: Vec<&str> = command.split(' ').collect();
+    let reply = client.run(&words);
+    (reply, client.access.element_reads.count())
+}
+
+fn check_reads(client: &mut Client<'_>, commands: &[(&str, &str)]) {
+    for (command, expected) in commands {
+        let (reply, count) = reads(client, command);
+        let words: Vec<&str> =
+            reply.split("\r\n").filter(|it| !it.starts_with(['*', '$'])).collect();
+        assert_eq!(words.join(" ").trim_end(), *expected, "{command}");
+        assert!(count <= FEW, "{command} has read {count} elements");
+    }
+}
+
+#[test]
+fn sets_are_combined_in_proportion_to_the_smallest_one() {
+    with_client(|client, _| {
+        for key in ["large", "other"] {
+            run_with(client, &["SADD", key], (0..MANY).map(|number| number.to_string()));
+        }
+        let pairs = (0..MANY).flat_map(|number| [number.to_string(), number.to_string()]);
+        run_with(client, &["ZADD", "sorted"], pairs);
+        client.run(&["SADD", "small", "5", "7", "x"]);
+        client.run(&["ZADD", "zsmall", "1", "5", "2", "7", "3", "x"]);
+        let commands = [
+            ("SINTER small large", "5 7"),
+            ("SINTER large small other", "5 7"),
+            ("SINTERCARD 2 large small", ":2"),
+            ("SINTERCARD 2 large other LIMIT 9", ":9"),
+            ("SINTERSTORE d large small", ":2"),
+            ("SUNIONCARD 2 large other LIMIT 9", ":9"),
+            ("SDIFF small large", "x"),
+            ("SDIFFSTORE d small large other", ":1"),
+            ("SDIFFCARD 2 large small LIMIT 9", ":9"),
+            ("SMISMEMBER large 1 x", ":1 :0"),
+            ("ZINTER 2 sorted zsmall WITHSCORES", "5 6 7 9"),
+            ("ZINTER 2 small sorted WEIGHTS 2 1 WITHSCORES", "5 7 7 9"),
+            ("ZINTER 3 large zsmall sorted", "5 7"),
+            ("ZINTERCARD 2 sorted zsmall", ":2"),
+            ("ZINTERCARD 2 sorted large LIMIT 9", ":9"),
+            ("ZINTERSTORE d 2 sorted zsmall", ":2"),
+            ("ZDIFF 2 zsmall sorted", "x"),
+            ("ZDIFFSTORE d 2 zsmall large", ":1"),
+        ];
+        check_reads(client, &commands);
+        commit(client);
+        check_reads(client, &commands);
+        // One change is committed, and one is not.
+        client.run(&["SREM", "large", "5"]);
+        client.run(&["ZADD", "sorted", "1", "x"]);
+        let changed = [("SINTER small large", "7"), ("ZINTER 2 sorted zsmall", "x 5 7")];
+        check_reads(client, &changed);
+        commit(client);
+        client.run(&["SADD", "large", "x"]);
+        check_reads(client, &[("SINTER small large", "7 x"), ("SDIFF small large", "5")]);
+    });
+}
+
+/// A difference reads each set at most once, and searches it as often.
+#[test]
+fn a_difference_reads_each_set_once() {
+    with_client(|client, _| {
+        run_with(client, &["SADD", "large"], (0..MANY).map(|number| number.to_string()));
+        run_with(client, &["SADD", "less"], (0..MANY / 5).map(|number| number.to_string()));
+        let (reply, count) = reads(client, "SDIFFSTORE d large less");
+        assert_eq!(reply, format!(":{}\r\n", MANY - MANY / 5));
+        assert!(count <= MANY + 2 * MANY / 5 + FEW, "{count}");
+    });
+}
+
+#[test]
+fn a_search_reads_the_cells_of_its_area() {
+    with_client(|client, _| {
+        let points = (0..MANY).flat_map(|number| {
+            let (east, north) = (number % 60, number / 60);
+            [format!("{east}.5"), format!("{north}.5"), number.to_string()]
+        });
+        run_with(client, &["GEOADD", "points"], points);
+        let commands = [
+            ("GEOSEARCH points FROMLONLAT 10.5 10.5 BYRADIUS 2 km", "610"),
+            ("GEOSEARCH points FROMMEMBER 610 BYBOX 2 2 km", "610"),
+            ("GEOSEARCH points FROMMEMBER 610 BYRADIUS 9000 km COUNT 1 ANY", "0"),
+            ("GEORADIUS points 10.5 10.5 120 km COUNT 1", "610"),
+            ("GEORADIUSBYMEMBER points 610 2 km", "610"),
+            ("GEOSEARCHSTORE d points FROMMEMBER 610 BYRADIUS 2 km", ":1"),
+        ];
+        check_reads(client, &commands);
+        commit(client);
+        check_reads(client, &commands);
+    });
+}
+
+#[test]
+fn items_are_found_without_the_rest_of_the_list() {
+    with_client(|client, _| {
+        run_with(client, &["RPUSH", "list"], (0..MANY).map(|number| number.to_string()));
+        commit(client);
+        let pairs = (0..MANY).flat_map(|number| [number.to_string(), number.to_string()]);
+        run_with(client, &["ZADD", "sorted"], pairs);
+        let last = (MANY - 1).to_string();
+        check_reads(
+            client,
+            &[
+                ("LPOS list x MAXLEN 20", ""),
+                ("LPOS list 2990 RANK -1", ":2990"),
+                ("LREM list 1 5", ":1"),
+                ("LREM list -1 2995", ":1"),
+                ("LINSERT list AFTER 10 x", ":2999"),
+                ("SORT list BY nosort LIMIT 20 2", "20 21"),
+                ("SORT sorted BY nosort LIMIT 20 2", "20 21"),
+                ("SORT sorted BY nosort DESC LIMIT 0 1", &last),
+            ],
+        );
+    });
+}
+
+#[test]
+fn a_few_random_elements_may_repeat() {
+    with_client(|client, _| {
+        let names = || (0..MANY).map(|number| number.to_string());
+        run_with(client, &["SADD", "set"], names());
+        let pairs = || names().flat_map(|name| [name.clone(), name]);
+        run_with(client, &["HSET", "hash"], pairs());
+        run_with(client, &["ZADD", "sorted"], pairs());
+        for command in ["SRANDMEMBER set -9", "HRANDFIELD hash -9", "ZRANDMEMBER sorted -9"] {
+            let (reply, count) = reads(client, command);
+            assert!(reply.starts_with("*9\r\n") && count <= FEW, "{command}: {count}, {reply}");
+        }
+    });
+}
+
+/// Runs a command on a stream, which may write this number of bytes.
+fn check_written(client: &mut Client<'_>, command: &str, most: u64) -> String {
+    let words: Vec<&str> = command.split(' ').collect();
+    let reply = client.run(&words);
+    let (effects, bytes) = client.queue().gathered();
+    assert!(effects <= 8 && bytes <= most, "{command} writes {effects} records, {bytes} bytes");
+    commit(client);
+    reply
+}
+
+#[test]
+fn a_group_with_many_consumers_is_written_in_parts() {
+    with_client(|client, _| {
+        client.run(&["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"]);
+        for number in 0..MANY {
+            client.run(&["XGROUP", "CREATECONSUMER", "s", "g", &format!("old-{number}")]);
+            client.run(&["XGROUP", "CREATE", "s", &format!("group-{number}"), "0"]);
+        }
+        for id in 1..=9 {
+            client.run(&["XADD", "s", &id.to_string(), "f", "v"]);
+        }
+        commit(client);
+        let replies = [
+            ("XREADGROUP GROUP g new COUNT 2 STREAMS s >", "1-0"),
+            ("XREADGROUP GROUP g old-7 COUNT 1 STREAMS s >", "3-0"),
+            ("XREADGROUP GROUP g new STREAMS s 0", "2-0"),
+            ("XACK s g 1", ":1"),
+            ("XCLAIM s g old-8 0 2 JUSTID", "2-0"),
+            ("XAUTOCLAIM s g old-9 0 0 COUNT 1 JUSTID", "3-0"),
+            ("XGROUP SETID s g 5", "+OK"),
+            ("XGROUP CREATECONSUMER s g another", ":1"),
+            ("XGROUP DELCONSUMER s g old-9", ":1"),
+            ("XACK s g 3", ":1"),
+            ("XADD s 10 f v", "10-0"),
+            ("XDEL s 4", ":1"),
+            ("XGROUP DESTROY s g", ":1"),
+        ];
+        for (command, expected) in replies {
+            let reply = check_written(client, command, 800);
+            assert!(reply.contains(expected), "{command}: {reply}");
+        }
+    });
+}

@@ -1,0 +1,83 @@
+//! What the data knows of the client that has sent a command.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth_acl::Login;
+use aryavarth_write_path::ClientId;
+
+use crate::fieldsets::Fieldsets;
+
+/// The part of a session that a command of a data type may use.
+pub struct Caller<'c> {
+    pub login: &'c Login,
+    pub sender: Sender,
+    pub reads: &'c ReadFrom,
+    pub flags: &'c Arc<ClientFlags>,
+    /// The client, if it caches keys and wants no invalidations for its own writes.
+    pub author: Option<&'c ClientId>,
+    /// What `HIMPORT PREPARE` has prepared.
+    pub fieldsets: &'c mut Fieldsets,
+}
+
+/// The flags of a client that its commands obey, on any thread.
+#[derive(Debug, Default)]
+pub struct ClientFlags {
+    /// `CLIENT NO-TOUCH`.
+    pub no_touch: AtomicBool,
+    /// Whether the connection is closed, or must be.
+    pub killed: AtomicBool,
+}
+
+/// Who sends the requests of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sender {
+    /// A client of this node.
+    Client,
+    /// Another node, which forwards requests of its client. The session has that client's user.
+    ForwardingNode,
+    /// Another node on its own behalf, which may read and write every key.
+    Node,
+    /// This server, which loads and saves files, and may do everything.
+    Server,
+}
+
+impl Sender {
+    /// Whether all permissions are granted, and no limit of clients applies. Such requests replay
+    /// writes that were acknowledged elsewhere, so a refusal would lose them.
+    #[inline]
+    pub fn is_trusted(self) -> bool {
+        matches!(self, Sender::Node | Sender::Server)
+    }
+}
+
+/// Which replicas may answer a client's reads, in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadFrom {
+    #[default]
+    Leader,
+    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
+    Local,
+    /// Any replica that is fresh enough.
+    Replicas {
+        /// Maximum staleness; `None` for the setting `replica-max-staleness`.
+        max_staleness: Option<Duration>,
+    },
+}
+
+/// The keys that the commands of one thread have found, and missed.
+#[derive(Debug, Default)]
+pub struct Lookups {
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
+}
+
+impl Lookups {
+    #[inline]
+    pub fn count<T>(&self, found: &Option<T>) {
+        let counter = if found.is_some() { &self.hits } else { &self.misses };
+        // Cheaper than an atomic addition, and only one thread counts.
+        counter.store(counter.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+}

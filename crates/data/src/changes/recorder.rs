@@ -1,0 +1,211 @@
+//! Adds the records of its changes to a batch.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+
+use aryavarth::limits::MAX_SEGMENT_SIZE;
+use aryavarth::{Effect, Operation, UnixMillis, ValueTag, WriteBatch};
+use aryavarth_resp::cmd;
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, Database, ShardId};
+use aryavarth_write_path::{Commands, Note, Recorder};
+
+use super::record::{self, Head, Record};
+use super::{ChangeStream, Position, keys_of};
+use crate::changes::translate;
+
+/// A record takes no further change once it exceeds this number of bytes.
+const RECORD_LENGTH: usize = 64 << 10;
+/// Descriptions may fill a batch up to this number of bytes,
+const ROOM: u64 = 64 << 20;
+/// and may always have this many. Commands leave that much of the store's limit unused.
+const LEAST_ROOM: u64 = 512 << 10;
+/// Maximum size of an operation besides its key and its value, in bytes.
+const OPERATION: u64 = 48;
+/// If descriptions do not fit, those above the first of these lengths are shortened, then those above the next.
+const SHORTENED_ABOVE: [usize; 3] = [1 << 20, 1 << 10, 0];
+
+type Change<'n> = (Database, Cow<'n, Commands>);
+
+impl Recorder for ChangeStream {
+    fn record(
+        &self,
+        shard: ShardId,
+        in_flight: Option<Effect<'_>>,
+        batch: &mut WriteBatch,
+        notes: &[Note],
+    ) {
+        if !self.is_on() && self.keyspace.is_empty() {
+            return;
+        }
+        let head = || match restored_head(batch).or(in_flight) {
+            Some(Effect::Set { value, .. }) => Head::decode(value),
+            Some(Effect::Remove) => None,
+            None => self.head(shard).ok().flatten(),
+        };
+        let changes = match self.is_on() {
+            true => self.changes(batch, notes),
+            false if head().is_none() => return,
+            false => None,
+        };
+        let mut added = WriteBatch::new();
+        added.in_keyspace(CHANGES.number);
+        match changes {
+            Some(changes) if changes.is_empty() && !asks_for_head(batch) => return,
+            Some(changes) => self.add_records(shard, head(), &changes, &mut added),
+            None => {
+                tracing::warn!(%shard, "change stream interrupted: a write is not recorded");
+                added.remove(changes_head(shard));
+            }
+        }
+        append(batch, &added);
+    }
+
+    fn committed(&self) {
+        self.news.note_commit();
+    }
+}
+
+impl ChangeStream {
+    pub(super) fn head(&self, shard: ShardId) -> aryavarth::Result<Option<Head>> {
+        Ok(self.keyspace.get(changes_head(shard))?.as_deref().and_then(Head::decode))
+    }
+
+    /// Two batches for a change that is in no batch. The first one must be committed before the change, and
+    /// the second one afterwards, with its description. A crash between them interrupts the stream.
+    ///
+    /// # Errors
+    /// If the head cannot be read.
+    pub fn brackets(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
+        let head = self.head_or_start(shard, self.head(shard)?);
+        Ok([Head { is_in_doubt: true, ..head }, head].map(|head| {
+            let mut batch = WriteBatch::new();
+            batch.in_keyspace(CHANGES.number).set(changes_head(shard), head.encode());
+            batch
+        }))
+    }
+
+    /// The changes of keys in a batch. `None` if one has no description, or they do not fit into the batch.
+    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Vec<Change<'n>>> {
+        let mut changes = Vec::new();
+        for (keyspace, commands) in translate::changes(&self.store, batch, notes)? {
+            // Changes of functions have no keyspace.
+            let Some(keyspace) = keyspace else { continue };
+            changes.push((self.databases.of_keyspace(keyspace)?, commands));
+        }
+        let room = ROOM.saturating_sub(length(batch)).max(LEAST_ROOM);
+        let fits = |changes: &[Change<'_>]| {
+            changes.iter().map(|(_, it)| it.packed.len() as u64).sum::<u64>() <= room
+        };
+        for longest in SHORTENED_ABOVE {
+            if fits(&changes) {
+                break;
+            }
+            for (_, commands) in changes.iter_mut().filter(|(_, it)| it.packed.len() > longest) {
+                *commands = Cow::Owned(shortened(commands));
+            }
+        }
+        fits(&changes).then_some(changes)
+    }
+
+    /// Adds the records of `changes` and the new head to `batch`.
+    fn add_records(
+        &self,
+        shard: ShardId,
+        head: Option<Head>,
+        changes: &[Change<'_>],
+        batch: &mut WriteBatch,
+    ) {
+        let now = self.store.clock().running();
+        let expires_at = Some(UnixMillis(now.0.saturating_add(self.keep.as_millis() as u64)));
+        let mut head = self.head_or_start(shard, head);
+        let time = self.store.clock().time_of_day(now).0;
+        let mut last = Position { time, number: 0 }.max(head.last);
+        let batch_end = last.number + changes.iter().map(|(_, it)| it.count as u64).sum::<u64>();
+        let (mut commands, mut selected, mut first) = (Vec::new(), None, last.number + 1);
+        for (database, change) in changes {
+            if selected.replace(*database) != Some(*database) {
+                let select = cmd("SELECT").number(database.0.into());
+                let is_loading = self.is_loading.load(Ordering::Relaxed);
+                if is_loading { select.arg(record::OF_LOAD) } else { select }
+                    .pack_into(&mut commands);
+            }
+            commands.extend_from_slice(&change.packed);
+            last.number += change.count as u64;
+            if commands.len() < RECORD_LENGTH && last.number < batch_end {
+                continue;
+            }
+            let (previous, offset) = (head.last, head.offset);
+            let record = Record { previous, first, last, batch_end, offset, commands: &commands };
+            let (value, tag) = (&record.encode(), ValueTag::PLAIN);
+            batch.push(&record::key(shard, last), Effect::Set { value, tag, expires_at });
+            head = Head { last, offset: record.end_offset(), is_in_doubt: false };
+            (selected, first) = (None, last.number + 1);
+            commands.clear();
+        }
+        batch.set(changes_head(shard), head.encode());
+    }
+
+    /// The head if the stream can continue, or else that of a new one after all records.
+    fn head_or_start(&self, shard: ShardId, head: Option<Head>) -> Head {
+        head.filter(|head| !head.is_in_doubt).unwrap_or_else(|| {
+            let entry = self.keyspace.last_in(record::keys_after(shard, Position::ZERO));
+            let record = entry.as_ref().ok().and_then(Option::as_ref).and_then(Record::decode);
+            let (time, offset) = record.map_or((0, 0), |it| (it.last.time, it.end_offset()));
+            let time = head.map_or(time, |head| head.last.time.max(time));
+            let now = self.store.clock().time_of_day(self.store.clock().running());
+            // Differs from that of an earlier start, even if the clock shows the same time.
+            let number = self.store.last_change().0 + 1;
+            Head {
+                last: Position { time: now.0.max(time + 1), number },
+                offset,
+                is_in_doubt: false,
+            }
+        })
+    }
+}
+
+/// Whether a batch begins with the placeholder of [`State::stage_head`](aryavarth_write_path::State::stage_head).
+fn asks_for_head(batch: &WriteBatch) -> bool {
+    let first = batch.operations().next();
+    first.is_some_and(|it| it.keyspace == CHANGES.number && it.effect == Effect::Remove)
+}
+
+/// The head that the second of the [brackets](ChangeStream::brackets) writes.
+fn restored_head(batch: &WriteBatch) -> Option<Effect<'_>> {
+    let first = batch.operations().next().filter(|it| it.keyspace == CHANGES.number);
+    first.map(|it| it.effect).filter(|effect| *effect != Effect::Remove)
+}
+
+/// `CHANGED key` for each key of the commands.
+fn shortened(commands: &Commands) -> Commands {
+    let mut keys: Vec<Vec<u8>> = Vec::new();
+    Commands::each(&commands.packed, |command, _| {
+        keys.extend(keys_of(command).map(<[u8]>::to_vec));
+        keys.dedup();
+    });
+    if keys.is_empty() {
+        return commands.clone();
+    }
+    let mut notices = Commands::default();
+    keys.iter().for_each(|key| notices.add(&cmd("CHANGED").arg(key)));
+    notices
+}
+
+fn length(batch: &WriteBatch) -> u64 {
+    batch.bytes() + batch.len() as u64 * OPERATION
+}
+
+/// Adds operations to a batch. The store accepts a very long value only as the last operation, so such a value
+/// moves behind them.
+fn append(batch: &mut WriteBatch, added: &WriteBatch) {
+    let push = |batch: &mut WriteBatch, Operation { keyspace, key, effect }: Operation<'_>| {
+        batch.in_keyspace(keyspace).push(key, effect);
+    };
+    let mut moved = WriteBatch::new();
+    if length(batch) + length(added) >= MAX_SEGMENT_SIZE {
+        push(&mut moved, batch.operation(batch.len() - 1));
+        batch.truncate(batch.len() - 1);
+    }
+    added.operations().chain(moved.operations()).for_each(|operation| push(batch, operation));
+}

@@ -1,0 +1,243 @@
+//! The state that all readers and writers of keys share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aryavarth::KvStore;
+use aryavarth_node::{Clustered, clock};
+use aryavarth_replication::{Timeout, Timing};
+use aryavarth_resp::{Protocol, Reply};
+use aryavarth_settings::{KeyEvents, LiveConfig};
+use aryavarth_topology::{Database, Mode, NodeId};
+use aryavarth_write_path::{BatchError, BatchId, Locked, Readiness, State, WriteQueues};
+use parking_lot::MutexGuard;
+
+use crate::caller::Sender;
+use crate::changes::ChangeStream;
+use crate::databases::Databases;
+use crate::error::CommandError;
+use crate::eviction::Eviction;
+use crate::eviction::limit::DataLimit;
+use crate::host::Host;
+use crate::memory::{Charge, ClientMemory};
+use crate::shutdown::Shutdown;
+use crate::write_lock::WriteLock;
+
+/// Maximum wait for writes to complete in a shard without a majority.
+const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
+
+/// The keys of a server, with the limits and the queues through which they change.
+pub struct Data {
+    pub config: Arc<LiveConfig>,
+    /// Only the write queues write to it.
+    pub store: KvStore,
+    /// The keyspaces of the store that clients select.
+    pub databases: Arc<Databases>,
+    /// One queue for each shard.
+    pub write_queues: WriteQueues,
+    /// `None` for a single server.
+    pub cluster: Option<Arc<Clustered>>,
+    /// Memory of all clients' buffers.
+    pub memory: Arc<ClientMemory>,
+    /// Whether the data exceeds `maxmemory`.
+    pub limit: DataLimit,
+    /// Removes keys because of `maxmemory`.
+    pub eviction: Eviction,
+    pub shutdown: Shutdown,
+    pub(crate) host: Box<dyn Host>,
+    /// See [`released_locks`](Data::released_locks).
+    pub(crate) released_locks: AtomicU64,
+    /// `None` unless the store has the keyspace of the change stream.
+    changes: Option<Arc<ChangeStream>>,
+    is_sharded: bool,
+}
+
+/// The fields of [`Data`] that its server creates.
+pub struct Parts {
+    pub config: Arc<LiveConfig>,
+    pub store: KvStore,
+    pub databases: Arc<Databases>,
+    pub write_queues: WriteQueues,
+    pub cluster: Option<Arc<Clustered>>,
+    pub memory: Arc<ClientMemory>,
+    pub changes: Option<Arc<ChangeStream>>,
+}
+
+impl Data {
+    pub fn new(parts: Parts, host: impl Host + 'static) -> Data {
+        let Parts { config, store, databases, write_queues, cluster, memory, changes } = parts;
+        let (settings, eviction) = (config.current(), Eviction::default());
+        eviction.follow(settings.maxmemory, settings.maxmemory_policy, &store);
+        Data {
+            limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store),
+            is_sharded: cluster.is_some() && settings.mode() != Mode::Replicated,
+            config,
+            store,
+            databases,
+            write_queues,
+            cluster,
+            memory,
+            eviction,
+            shutdown: Shutdown::default(),
+            host: Box::new(host),
+            released_locks: AtomicU64::new(0),
+            changes,
+        }
+    }
+
+    /// Starts a graceful shutdown.
+    pub fn request_shutdown(&self) {
+        self.shutdown.request();
+        self.eviction.end();
+    }
+
+    /// Ends long reads and scripts.
+    pub fn begin_closing(&self) {
+        self.shutdown.begin_closing();
+        self.changes.iter().for_each(|stream| stream.news.wake());
+    }
+
+    /// Whether the server is a node of a sharded cluster, whose clients know slots.
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.is_sharded
+    }
+
+    /// This node, if it belongs to a replicated server.
+    pub fn replicated_node(&self) -> Option<NodeId> {
+        self.cluster.as_ref().filter(|_| !self.is_sharded)?.views.newest().myself
+    }
+
+    /// The keyspace events that clients can subscribe to.
+    #[inline]
+    pub(crate) fn events(&self) -> KeyEvents {
+        self.write_queues.observed().events()
+    }
+
+    /// Publishes `keymiss`, unless workers cannot keep up: reads do not wait, and one can miss many keys.
+    #[cold]
+    pub(crate) fn publish_miss(&self, database: Database, key: &[u8]) {
+        if !self.host.is_congested() {
+            self.host.publish_event(KeyEvents::MISS, "keymiss", database, key);
+        }
+    }
+
+    /// The change stream, if this server records its changes.
+    pub fn change_stream(&self) -> Option<&Arc<ChangeStream>> {
+        self.changes.as_ref().filter(|stream| stream.is_on())
+    }
+
+    /// `maxmemory-clients`, as far as it applies to the requests of `sender`.
+    #[inline]
+    fn clients_memory(&self, sender: Sender) -> Option<usize> {
+        if sender.is_trusted() { Some(usize::MAX) } else { self.config.hot().clients_memory() }
+    }
+
+    /// Begins a reply that takes its memory from that of all clients.
+    #[inline]
+    pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol, to: Sender) -> Reply<'r> {
+        Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
+    }
+
+    /// Begins to charge a command with memory besides its reply, which all clients share.
+    #[inline]
+    pub fn charge(&self, sender: Sender) -> Charge<'_> {
+        self.memory.charge(self.clients_memory(sender))
+    }
+
+    /// Bytes of writes that may wait for the log: a quarter of the memory of clients.
+    pub fn memory_for_writes(&self) -> usize {
+        self.memory.budget(self.config.hot().clients_memory()).limit / 4
+    }
+
+    /// Maximum length of a reply. Those to other nodes must be complete.
+    #[inline]
+    pub fn longest_reply(&self, sender: Sender) -> usize {
+        match self.config.hot().output_limit().hard {
+            0 => usize::MAX,
+            _ if sender != Sender::Client => usize::MAX,
+            hard => usize::try_from(hard).unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Prepares a locked queue for a write of the server itself. In a cluster, only the leader of
+    /// the queue's shard may write to it. Returns whether this node does now.
+    pub fn leads(&self, state: &mut State) -> bool {
+        let Some(cluster) = &self.cluster else { return true };
+        let local = cluster.shards.of(state.queue_id().shard());
+        let lease = local.lease().filter(|_| !local.is_closed());
+        lease.is_some_and(|lease| state.lead(lease.term) == Readiness::Ready)
+    }
+
+    /// Number of released write locks that commands have waited for. When it changes, these are retried.
+    #[inline]
+    pub fn released_locks(&self) -> u64 {
+        self.released_locks.load(Ordering::Acquire)
+    }
+
+    /// Runs `work` while all keys are [locked](WriteLock).
+    ///
+    /// # Errors
+    /// The error of `work`, or that of [`WriteLock::take`]. Then `work` has not run.
+    pub fn exclusively<R>(
+        &self,
+        work: impl FnOnce() -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        let _lock = WriteLock::take(self, self.write_queues.queue_ids(), Locked::All)?;
+        work()
+    }
+
+    /// Unlocks a queue to which a thread other than a worker has written. If commands wait for the
+    /// written keys, a worker serves them.
+    pub(crate) fn unlock_written(&self, mut state: MutexGuard<'_, State>) {
+        let (queue_id, has_written) = (state.queue_id(), state.waiters().has_written());
+        drop(state);
+        if has_written {
+            self.host.serve_waiters(queue_id);
+        }
+    }
+
+    /// The timeouts between nodes.
+    pub fn timing(&self) -> Timing {
+        self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
+    }
+
+    /// Blocks until a batch is committed. In a cluster, gives up once the shard has had no majority
+    /// for a while.
+    ///
+    /// # Errors
+    /// Why the batch failed.
+    pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
+        let outcomes = self.write_queues.of(batch.queue_id).outcomes();
+        let shard = self.cluster.as_ref().map(|cluster| cluster.shards.of(batch.queue_id.shard()));
+        let (mut last_lease, mut is_lost) = (clock::monotonic(), false);
+        let queue = self.write_queues.of(batch.queue_id);
+        drop(queue.lock_when(|_| {
+            let now = clock::monotonic();
+            if shard.as_ref().is_none_or(|shard| shard.lease().is_some()) {
+                last_lease = now;
+            }
+            is_lost = now.saturating_sub(last_lease) >= self.timing().of(COMMIT_TIMEOUT);
+            is_lost || outcomes.completed() >= batch.number
+        }));
+        if outcomes.completed() < batch.number {
+            let why = "no majority of the shard's replicas answers";
+            return Err(BatchError::Undecided(why.to_owned()));
+        }
+        outcomes.failure(batch.number).map_or(Ok(()), Err)
+    }
+
+    /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.
+    ///
+    /// # Errors
+    /// If a batch does not complete, as in a shard without a majority.
+    pub fn await_all(&self, batches: &[BatchId]) -> Result<(), CommandError> {
+        for batch in batches {
+            let failed = self.await_commit(*batch).is_err();
+            if failed && !self.write_queues.is_complete(*batch) {
+                return Err(CommandError::retry("TRYAGAIN Earlier writes are not committed yet"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! The fieldsets of a connection: names of fields that it has prepared for `HIMPORT SET`.
+
+use std::collections::BTreeMap;
+
+use aryavarth_resp::{Args, OwnedRequest};
+
+/// The number of the first field in `HIMPORT PREPARE name field [field …]`.
+const FIRST_FIELD: usize = 3;
+
+#[derive(Debug)]
+pub struct Fieldset {
+    /// The whole request that has prepared it.
+    request: OwnedRequest,
+    /// The numbers of the fields, from 0 on, in the order in which Redis returns them: by length,
+    /// and then by bytes.
+    order: Vec<usize>,
+}
+
+impl Fieldset {
+    /// `request` is `HIMPORT PREPARE name field [field …]`. `None` if a field is repeated.
+    pub fn new(request: Args<'_>) -> Option<Fieldset> {
+        let names = request.from(FIRST_FIELD);
+        let mut order: Vec<usize> = (0..names.len()).collect();
+        order.sort_unstable_by(|one, other| {
+            let (one, other) = (&names[*one], &names[*other]);
+            one.len().cmp(&other.len()).then_with(|| one.cmp(other))
+        });
+        let repeats = order.windows(2).any(|pair| names[pair[0]] == names[pair[1]]);
+        (!repeats).then(|| Fieldset { request: OwnedRequest::copy(request), order })
+    }
+
+    /// The request that prepares the same fieldset on another connection.
+    pub fn request(&self) -> Args<'_> {
+        self.request.args()
+    }
+
+    /// The fields with these values, which are in the order of the request. `None` if there are not
+    /// as many values as fields.
+    pub fn with_values<'a>(
+        &'a self,
+        values: Args<'a>,
+    ) -> Option<impl Iterator<Item = (&'a [u8], &'a [u8])>> {
+        let names = self.request().from(FIRST_FIELD);
+        let pair = move |place: &usize| names.get(*place).zip(values.get(*place));
+        (values.len() == self.order.len()).then(|| self.order.iter().filter_map(pair))
+    }
+
+    fn memory(&self) -> usize {
+        let order = self.order.capacity() * size_of::<usize>();
+        size_of::<Fieldset>() + self.request.memory() + order
+    }
+}
+
+/// The fieldsets of a connection, by name.
+#[derive(Debug, Default)]
+pub struct Fieldsets {
+    by_name: BTreeMap<Box<[u8]>, Fieldset>,
+    memory: usize,
+}
+
+impl Fieldsets {
+    pub fn get(&self, name: &[u8]) -> Option<&Fieldset> {
+        self.by_name.get(name)
+    }
+
+    /// Adds a fieldset, or replaces the one of that name.
+    pub fn insert(&mut self, name: &[u8], fieldset: Fieldset) {
+        self.remove(name);
+        self.memory += name.len() + fieldset.memory();
+        self.by_name.insert(name.into(), fieldset);
+    }
+
+    /// Returns whether there was one of that name.
+    pub fn remove(&mut self, name: &[u8]) -> bool {
+        let removed = self.by_name.remove(name);
+        self.memory -= removed.as_ref().map_or(0, |fieldset| name.len() + fieldset.memory());
+        removed.is_some()
+    }
+
+    /// Removes all. Returns how many there were.
+    pub fn clear(&mut self) -> usize {
+        std::mem::take(self).by_name.len()
+    }
+
+    /// In bytes.
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fieldset(names: &[&str]) -> Option<Fieldset> {
+        let words = [&["HIMPORT", "PREPARE", "set"][..], names].concat();
+        let request = OwnedRequest::of(words.iter().map(|word| word.as_bytes()));
+        Fieldset::new(request.args())
+    }
+
+    #[test]
+    fn values_belong_to_the_fields_in_the_order_of_the_request() {
+        let fieldset = fieldset(&["long", "b", "a", ""]).unwrap();
+        let values = OwnedRequest::of([&b"1"[..], b"2", b"3", b"4"]);
+        let pairs: Vec<_> = fieldset.with_values(values.args()).unwrap().collect();
+        let expected = [("", "4"), ("a", "3"), ("b", "2"), ("long", "1")];
+        assert_eq!(pairs, expected.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        assert!(fieldset.with_values(values.args().from(1)).is_none());
+    }
+
+    #[test]
+    fn a_field_cannot_be_repeated() {
+        assert!(fieldset(&["a", "b", "a"]).is_none());
+    }
+
+    #[test]
+    fn removed_fieldsets_take_no_memory() {
+        let mut fieldsets = Fieldsets::default();
+        fieldsets.insert(b"one", fieldset(&["a", "b"]).unwrap());
+        let memory = fieldsets.memory();
+        assert!(memory > 0);
+        fieldsets.insert(b"two", fieldset(&["a", "b"]).unwrap());
+        fieldsets.insert(b"two", fieldset(&["a", "b"]).unwrap());
+        assert_eq!(fieldsets.memory(), 2 * memory);
+        assert!(fieldsets.remove(b"two") && !fieldsets.remove(b"two"));
+        assert_eq!(fieldsets.memory(), memory);
+        assert_eq!((fieldsets.clear(), fieldsets.memory()), (1, 0));
+    }
+}

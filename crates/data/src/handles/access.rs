@@ -1,0 +1,165 @@
+//! What consecutive commands of one client share: a reader of the store, and the lock of a write queue.
+
+use crate::Data;
+use aryavarth::{Keyspace, Reader, Snapshot, Term, UnixMillis};
+use aryavarth_replication::RecordsLock;
+use aryavarth_topology::Database;
+use aryavarth_write_path::{QueueGuard, QueueId, State};
+
+use super::changes::OpenChange;
+use super::context::Mode;
+use super::known_ranks::{KnownRank, KnownRanks};
+use super::work::ElementReads;
+use crate::Lookups;
+use crate::Sender;
+use crate::error::CommandError;
+use crate::memory::Charge;
+
+/// The replica from which a command reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The only copy, on a server without a cluster.
+    Single,
+    /// The replica of the leader. This node leads in this term.
+    Leader(Term),
+    /// A replica that does not lead. The effects in its queue are of an earlier term.
+    Follower,
+}
+
+/// The clock by which a command sees keys and fields as expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadClock {
+    /// The clock by which the store removes them.
+    Expiry,
+    /// For the clients of a replica, whose expiry clock waits for the source.
+    Running,
+}
+
+pub struct DataAccess<'s> {
+    pub data: &'s Data,
+    pub reader: Reader<'s>,
+    pub clock: ReadClock,
+    /// What a long command reads instead of the newest state.
+    pub snapshot: Option<Snapshot>,
+    /// The database of the current command.
+    pub database: Database,
+    /// The keyspace of that database, from which `reader` reads.
+    pub keyspace: &'s Keyspace,
+    pub guard: QueueGuard<'s>,
+    pub lookups: &'s Lookups,
+    /// Whether a command has found a large collection, so that the next ones may, too.
+    pub has_found_collection: bool,
+    /// Whether the current command has failed on a follower, and must run again with the records locked.
+    pub needs_records_lock: bool,
+    /// The replica that the current request reads.
+    pub source: Source,
+    /// Held while a request reads several records of a follower.
+    pub records_lock: Option<RecordsLock>,
+    /// Bytes that `check_all` has checked and the current command has yet to write.
+    pub(crate) unwritten: u64,
+    /// Whether the open batch may be proposed to make room for the current command. `false` once
+    /// the command may have written something, because all its effects must be in one batch.
+    pub may_make_room: bool,
+    /// Whether the current command has written something. Until then, it may write elements of a new
+    /// collection in batches before the one with its other effects.
+    pub has_written: bool,
+    /// Whether the current command has looked up a key. Only known while uses of keys are.
+    pub(crate) has_looked_up: bool,
+    /// The elements of large collections that the current command reads.
+    pub element_reads: ElementReads,
+    /// The ranks of the collection from which a command last drew random elements.
+    pub(crate) known_ranks: KnownRanks,
+    /// The rank of the start of the range whose elements a command last counted.
+    pub(crate) known_start: KnownRank,
+    /// Memory for what the current command copies out of the store.
+    pub copies: Charge<'s>,
+    /// Why a write of the current command was left out.
+    pub(crate) refused_write: Option<CommandError>,
+    /// The described change that the current command is writing.
+    pub change: Option<OpenChange>,
+    /// The keys that commands have opened, if a test wants to know them.
+    #[cfg(any(test, feature = "simulation"))]
+    pub opened: Option<Vec<(Vec<u8>, aryavarth_acl::Opening)>>,
+}
+
+/// Whether a record that expires at `expires_at` is [hidden](DataAccess::hidden_until).
+#[inline]
+pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
+    until.zip(expires_at).is_some_and(|(until, deadline)| deadline <= until)
+}
+
+impl<'s> DataAccess<'s> {
+    /// Begins to serve requests of `sender`.
+    #[inline]
+    pub fn new(
+        data: &'s Data,
+        sender: Sender,
+        clock: ReadClock,
+        lookups: &'s Lookups,
+    ) -> DataAccess<'s> {
+        DataAccess {
+            data,
+            reader: data.store.reader(),
+            clock,
+            lookups,
+            has_found_collection: false,
+            needs_records_lock: false,
+            snapshot: None,
+            database: Database::FIRST,
+            keyspace: &data.store,
+            guard: QueueGuard::new(&data.write_queues),
+            source: Source::Single,
+            records_lock: None,
+            unwritten: 0,
+            may_make_room: false,
+            has_written: false,
+            has_looked_up: false,
+            element_reads: ElementReads::UNLIMITED,
+            known_ranks: KnownRanks::default(),
+            known_start: KnownRank::default(),
+            copies: data.charge(sender),
+            refused_write: None,
+            change: None,
+            #[cfg(any(test, feature = "simulation"))]
+            opened: None,
+        }
+    }
+
+    /// Called before each command that runs on a worker.
+    #[inline]
+    pub fn begin_command(&mut self, mode: Mode) {
+        self.unwritten = 0;
+        self.may_make_room = mode == Mode::Single;
+        self.has_written = false;
+        self.has_looked_up = false;
+        self.element_reads = ElementReads::ON_WORKER;
+    }
+
+    /// The time by which the current command sees keys as expired.
+    #[inline]
+    pub fn now(&self) -> UnixMillis {
+        self.hidden_until().unwrap_or_else(|| self.reader.now())
+    }
+
+    /// The latest deadline that hides a key which the store still has. `None` if the store decides.
+    #[inline]
+    pub(crate) fn hidden_until(&self) -> Option<UnixMillis> {
+        (self.clock == ReadClock::Running).then(|| self.reader.beginning())
+    }
+
+    /// Selects the database of the next command. A write has locked its queue before, so that
+    /// `SWAPDB` cannot run at the same time.
+    #[inline]
+    pub fn select(&mut self, database: Database) {
+        let data = self.data;
+        let keyspace = data.databases.keyspace(database);
+        self.reader.select(keyspace);
+        (self.database, self.keyspace) = (database, keyspace);
+    }
+
+    /// Locks a queue until this is dropped, or until another one is asked for.
+    #[inline]
+    pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
+        self.guard.lock(queue_id)
+    }
+}

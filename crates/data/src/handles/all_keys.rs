@@ -1,0 +1,117 @@
+//! All keys of a database: counts, lists, draws and removes them. Scans take many short steps.
+
+mod count;
+mod random;
+mod remove;
+mod rewrite;
+mod scan;
+mod slot;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::Data;
+use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
+
+pub use self::count::{KeyCounts, key_counts, record_counts, samples_deadlines, show_count};
+pub use self::random::show_random;
+pub use self::remove::{remove_all, remove_in_transaction, remove_led};
+pub use self::rewrite::{Led, all_shards};
+pub use self::scan::{Matches, OnCorruption, Scan, Types, show_matching, show_page};
+pub use self::slot::{show_count_in_slot, show_keys_in_slot};
+use crate::ClientFlags;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::access::is_hidden;
+use crate::handles::context::Mode;
+
+/// Keys of the first step: enough for a search for any key.
+const FIRST_STEP: usize = 1 << 8;
+/// Maximum number of keys of a step.
+const LONGEST_STEP: usize = 1 << 16;
+
+const ENDING: CommandError = CommandError::retry("TRYAGAIN This node is shutting down");
+const LEFT: CommandError = CommandError::text("ERR client disconnected");
+
+/// The command that scans all keys of its database, and its client.
+#[derive(Clone)]
+struct Asker {
+    mode: Mode,
+    keyspace: Keyspace,
+    client: Arc<ClientFlags>,
+    hidden_until: Option<UnixMillis>,
+}
+
+impl Asker {
+    fn of(cx: &Context<'_, '_>) -> Asker {
+        let (client, hidden_until) = (Arc::clone(cx.caller.flags), cx.access.hidden_until());
+        Asker { mode: cx.mode, keyspace: cx.keyspace().clone(), client, hidden_until }
+    }
+
+    fn sees(&self, entry: &EntryRef<'_>) -> bool {
+        !is_hidden(entry.expires_at, self.hidden_until)
+    }
+
+    /// Ends a scan if the server is closing or the client has left. A transaction goes on, so that
+    /// it is not left half done.
+    fn check(&self, data: &Data) -> CommandResult {
+        match self.mode {
+            Mode::Transaction => Ok(()),
+            Mode::Single if data.shutdown.is_closing() => Err(ENDING),
+            Mode::Single if self.client.killed.load(Ordering::Relaxed) => Err(LEFT),
+            Mode::Single => Ok(()),
+        }
+    }
+}
+
+/// Calls `show` for every entry of the asker's database until it returns `Break`.
+///
+/// # Errors
+/// If the server is closing or the client has left. If a key is corrupt, after all others were
+/// shown.
+fn each_entry(
+    data: &Data,
+    asker: &Asker,
+    mut show: impl FnMut(EntryRef<'_>) -> ControlFlow<()>,
+) -> CommandResult {
+    let (mut position, mut damage) = (Some(ScanPosition::START), None);
+    let mut step = FIRST_STEP;
+    while let Some(at) = position {
+        asker.check(data)?;
+        let mut flow = ControlFlow::Continue(());
+        let scanned = asker.keyspace.scan(at, step, |entry| {
+            if flow.is_continue() && asker.sees(&entry) {
+                flow = show(entry);
+            }
+        })?;
+        if flow.is_break() {
+            return Ok(());
+        }
+        damage = damage.or(scanned.corruption);
+        position = scanned.next;
+        step = (step * 2).min(LONGEST_STEP);
+    }
+    damage.map_or(Ok(()), |damage| Err(damage.into()))
+}
+
+/// Calls `show` for every key of a snapshot of the asker's database. Returns `false` if the snapshot has
+/// ended before, as on a full disk. Fails as [`each_entry`] does.
+fn each_key_of_snapshot(
+    data: &Data,
+    asker: &Asker,
+    mut show: impl FnMut(&[u8]),
+) -> Result<bool, CommandError> {
+    let mut corruption = None;
+    for (number, key) in data.store.snapshot()?.iter(&asker.keyspace).keys().enumerate() {
+        if number.is_multiple_of(FIRST_STEP) {
+            asker.check(data)?;
+        }
+        match key {
+            Ok(key) => show(&key),
+            Err(Error::SnapshotEnded) => return Ok(false),
+            Err(error) => corruption = corruption.or(Some(error)),
+        }
+    }
+    corruption.map_or(Ok(true), |error| Err(error.into()))
+}

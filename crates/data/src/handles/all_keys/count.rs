@@ -1,0 +1,140 @@
+//! Counts the keys of a database.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth::{Keyspace, ScanPosition};
+use aryavarth_resp::Reply;
+use aryavarth_topology::Database;
+
+use super::{Asker, each_entry};
+use crate::Context;
+use crate::error::CommandResult;
+use crate::handles::uncommitted::View;
+use crate::scope::Scope;
+
+/// Replies with the number of keys. Expired keys count until the store has removed them, about 100 ms later.
+pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scope = cx.scope();
+    if scope != Scope::All {
+        return count_shards(cx, scope, reply);
+    }
+    let keyspace = cx.keyspace();
+    let own = scope.own_keys(keyspace)?;
+    if !cx.sees_uncommitted() {
+        reply.integer(keyspace.len().saturating_sub(own) as i64);
+        return Ok(());
+    }
+    if cx.is_spread() {
+        let (view, keyspace) = (View::of(cx), keyspace.clone());
+        return cx.offload(reply, move |data, reply| {
+            view.await_commit(data)?;
+            reply.integer(keyspace.len().saturating_sub(own) as i64);
+            Ok(())
+        });
+    }
+    // Batches may be applied meanwhile. That changes only which of these keys the store has.
+    let keys = uncommitted_keys(cx);
+    let mut count = keyspace.len_without(keys.iter().map(Vec::as_slice))?;
+    for key in &keys {
+        count += u64::from(cx.exists(key)?);
+    }
+    reply.integer(count.saturating_sub(own) as i64);
+    Ok(())
+}
+
+/// Counts in a cluster. There is no count for each shard, so all keys are scanned, unless the
+/// scope is the whole store.
+fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -> CommandResult {
+    let (view, asker, keyspace) = (View::of(cx), Asker::of(cx), cx.keyspace().clone());
+    cx.offload(reply, move |data, reply| {
+        view.await_commit(data)?;
+        let now = data.store.now();
+        let at_once = if view.is_bare() { scope.count_at_once(data, &keyspace)? } else { None };
+        let count = match at_once {
+            Some(count) => count,
+            None => {
+                let mut count = view.uncommitted(now).filter(|key| scope.has(key)).count() as u64;
+                each_entry(data, &asker, |entry| {
+                    let counts = view.fate(entry.key, now).is_none() && scope.has(entry.key);
+                    count += u64::from(counts);
+                    ControlFlow::Continue(())
+                })?;
+                count
+            }
+        };
+        reply.integer(count as i64);
+        Ok(())
+    })
+}
+
+/// The keys of all uncommitted writes to its database, each once. The reply then waits for these
+/// writes.
+pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
+    let mut keys = HashSet::new();
+    cx.each_uncommitted(|operation| {
+        if !keys.contains(operation.key) {
+            keys.insert(operation.key.to_vec());
+        }
+    });
+    keys
+}
+
+/// The keys of a database, as `INFO` reports them.
+pub struct KeyCounts {
+    pub database: Database,
+    pub keys: u64,
+    /// Estimated number of keys with a deadline.
+    pub expiring: u64,
+    /// Their estimated average time to live, in milliseconds.
+    pub average_ttl: u64,
+}
+
+/// The counts of the databases that have keys. In a cluster, the keys of all replicas on this node
+/// count.
+pub fn key_counts(data: &Data) -> Vec<KeyCounts> {
+    let scope = Scope::held(data);
+    let counts = data.databases.all().filter_map(|database| {
+        let keyspace = data.databases.keyspace(database);
+        // The server's own keys are left out, unless the store cannot be asked for them.
+        let keys = scope.count_at_once(data, keyspace).ok().flatten().unwrap_or(keyspace.len());
+        (keys > 0).then(|| {
+            let (expiring, average_ttl) = expiring(data, keyspace, keys);
+            KeyCounts { database, keys, expiring, average_ttl }
+        })
+    });
+    counts.collect()
+}
+
+/// Whether [`key_counts`] samples keys for their deadlines, which may wait for the disk.
+pub fn samples_deadlines(data: &Data) -> bool {
+    data.store.may_expire()
+}
+
+/// How many of the `keys` of a keyspace expire, and in how many milliseconds on average. Follows
+/// from the first keys in the order of their hashes, as there is no count.
+fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
+    const SAMPLE: usize = 1000;
+    if !samples_deadlines(data) {
+        return (0, 0);
+    }
+    let (now, mut found, mut total) = (data.store.now(), 0_u64, 0_u64);
+    let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {
+        found += 1;
+        total = total.saturating_add(deadline.0.saturating_sub(now.0));
+    });
+    let expires = match next {
+        Ok(Some(_)) => (found as f64 / SAMPLE as f64 * keys as f64) as u64,
+        // These were all keys.
+        _ => found,
+    };
+    (expires.min(keys), total.checked_div(found).unwrap_or(0))
+}
+
+/// Number of records of each database that has any. Unlike [`key_counts`], this includes the
+/// server's own keys.
+pub fn record_counts(data: &Data) -> Vec<(Database, u64)> {
+    let count = |database| (database, data.databases.keyspace(database).len());
+    data.databases.all().map(count).filter(|(_, records)| *records > 0).collect()
+}

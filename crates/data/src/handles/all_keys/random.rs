@@ -1,0 +1,94 @@
+//! Draws a key of a database. All keys have the same chance.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth_resp::Reply;
+
+use super::count::uncommitted_keys;
+use super::{Asker, each_entry};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::uncommitted::View;
+use crate::random::random;
+use crate::scope::Scope;
+
+/// Random picks that may turn out to be expired or removed, before all keys are scanned for one.
+const TRIES: usize = 100;
+
+/// Replies with a random key; with null only if there is no key. Uncommitted keys are returned only if there
+/// are no others.
+pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scope = cx.scope();
+    if cx.is_spread() {
+        let (view, asker) = (View::of(cx), Asker::of(cx));
+        return cx.offload(reply, move |data, reply| {
+            view.await_commit(data)?;
+            reply.bulk_or_null(committed_key(data, &asker, &scope)?.as_deref());
+            Ok(())
+        });
+    }
+    let keyspace = cx.keyspace();
+    for _ in 0..TRIES {
+        let Some(key) = keyspace.random_key(random)? else { break };
+        if scope.has(&key) && cx.exists(&key)? {
+            reply.bulk(&key);
+            return Ok(());
+        }
+    }
+    let mut removed = HashSet::new();
+    if cx.sees_uncommitted() {
+        for key in uncommitted_keys(cx) {
+            if scope.has(&key) && cx.exists(&key)? {
+                reply.bulk(&key);
+                return Ok(());
+            }
+            removed.insert(key);
+        }
+    }
+    if keyspace.is_empty() {
+        reply.null();
+        return Ok(());
+    }
+    // Nearly all keys of the keyspace are expired, removed, or outside the scope.
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |data, reply| {
+        reply.bulk_or_null(first_key(data, &asker, &scope, &removed)?.as_deref());
+        Ok(())
+    })
+}
+
+/// A random committed key.
+fn committed_key(
+    data: &Data,
+    asker: &Asker,
+    scope: &Scope,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let keyspace = &asker.keyspace;
+    for _ in 0..TRIES {
+        let Some(key) = keyspace.random_key(random)? else { break };
+        if scope.has(&key) && keyspace.reader().read(&key, |it| asker.sees(&it))? == Some(true) {
+            return Ok(Some(key));
+        }
+    }
+    first_key(data, asker, scope, &HashSet::new())
+}
+
+/// The first key of a scan that is not in `removed`.
+fn first_key(
+    data: &Data,
+    asker: &Asker,
+    scope: &Scope,
+    removed: &HashSet<Vec<u8>>,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let mut found = None;
+    each_entry(data, asker, |entry| {
+        if !scope.has(entry.key) || removed.contains(entry.key) {
+            return ControlFlow::Continue(());
+        }
+        found = Some(entry.key.to_vec());
+        ControlFlow::Break(())
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,118 @@
+//! Removes all keys of some databases.
+//!
+//! ```text
+//!  lock all keys ─▶ scan ─▶ each queue: batches of removals, as few as possible ─▶ committed
+//!                                                                 ─▶ sweep expired keys
+//! ```
+//!
+//! No other write runs meanwhile. The reply means that the removals are as durable as any write. If
+//! the keys need several batches and the server crashes before the reply, only some of the keys may
+//! be gone. In a cluster, the keys of the shards that this node leads are removed. If it loses the
+//! leadership of one meanwhile, some of its keys may remain, and the reply says so. Keys that a
+//! corrupt record hides remain, too; the reply names the place.
+
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth_settings::MAX_CLUSTERED_VALUE;
+use aryavarth_topology::{CHANGES, Database, ELEMENTS};
+
+use super::rewrite::{Led, RECORD};
+use super::{Asker, each_entry};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::uncommitted::View;
+use crate::scope::Scope;
+
+/// Maximum bytes of records in one batch, as in a cluster.
+const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
+/// Additional bytes of a record with a deadline.
+const DEADLINE: usize = 8;
+
+/// Removes the keys of these databases from the shards in `led`. The caller has locked all keys.
+pub fn remove_all(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
+    remove_led(data, led, databases)?.map_or(Ok(()), |corruption| Err(corruption.into()))
+}
+
+/// Removes all keys of these databases. Returns the first corrupt record, which may hide keys.
+pub fn remove_led(
+    data: &Data,
+    led: &Led,
+    databases: &[Database],
+) -> Result<Option<aryavarth::Error>, CommandError> {
+    let write_queues = &data.write_queues;
+    let corruption = led.rewrite(data, databases, MAX_BYTES, |keyspace, key, batch| {
+        batch.in_keyspace(keyspace.number()).remove(key);
+        Ok(())
+    })?;
+    if data.cluster.is_none() && corruption.is_none() && have_all_keys(data, databases) {
+        // Otherwise the elements of large collections are removed one by one in the background.
+        for queue_id in write_queues.queue_ids() {
+            write_queues.of(queue_id).lock().clear_summaries();
+        }
+        data.databases.elements().clear()?;
+    }
+    // Expired keys count until they are swept.
+    data.store.sweep_expired()?;
+    Ok(corruption)
+}
+
+/// Whether all other keyspaces are empty, including those of databases that clients cannot select.
+fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
+    let names = databases.iter().map(|database| data.databases.keyspace(*database).name());
+    let names: Vec<Option<String>> = names.collect();
+    let internal = [ELEMENTS.name, CHANGES.name];
+    let mut others = data.store.keyspaces().into_iter().filter(|it| !internal.contains(&&*it.name));
+    others.all(|it| it.len == 0 || names.contains(&Some(it.name)))
+}
+
+/// Removes all keys of these databases in the batch of the transaction. They must fit into it, and
+/// belong to its queue.
+pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -> CommandResult {
+    if cx.data().write_queues.are_several() {
+        return Err(CommandError::text(
+            "ERR a transaction removes keys of one shard; use FLUSHALL outside of MULTI",
+        ));
+    }
+    let (operations, gathered) = cx.queue().gathered();
+    let mut bytes = gathered as usize + operations * (RECORD + DEADLINE);
+    let mut found = Vec::new();
+    for database in databases {
+        found.push(cx.in_database(*database, |cx| keys_in_transaction(cx, &mut bytes))?);
+    }
+    for (database, keys) in databases.iter().zip(found) {
+        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove_noting(key, &[])));
+    }
+    Ok(())
+}
+
+/// All keys of the database, as the transaction sees them. Adds the size of their removals to
+/// `bytes`.
+fn keys_in_transaction(
+    cx: &mut Context<'_, '_>,
+    bytes: &mut usize,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let (view, now, data) = (View::of(cx), cx.now(), cx.data());
+    let mut keys: Vec<Vec<u8>> = view.uncommitted(now).map(<[u8]>::to_vec).collect();
+    *bytes += keys.iter().map(|key| key.len() + RECORD).sum::<usize>();
+    let mut charged = Ok(());
+    each_entry(data, &Asker::of(cx), |entry| {
+        if Scope::All.has(entry.key) && view.fate(entry.key, now).is_none() {
+            *bytes += entry.key.len() + RECORD;
+            charged = cx.charge_element(entry.key.len());
+            keys.push(entry.key.to_vec());
+        }
+        if *bytes <= MAX_BYTES && charged.is_ok() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    charged?;
+    if *bytes > MAX_BYTES {
+        return Err(CommandError::text(
+            "ERR there are more keys than one transaction can remove; use FLUSHALL outside of MULTI",
+        ));
+    }
+    Ok(keys)
+}

@@ -1,0 +1,162 @@
+//! Writes something for each key of the shards that this node leads: a removal, or a move.
+
+use std::collections::BTreeMap;
+
+use crate::Data;
+use aryavarth::{Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
+use aryavarth_topology::{Database, ShardId, ShardSlots};
+
+use crate::Sender;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::copies::LONG_WRITE;
+use crate::scope::Scope;
+
+/// On a full disk, a batch uses at most this part of the reserved space,
+const RESERVED_PART: u64 = 16;
+/// but at least this many bytes.
+const MIN_BYTES: usize = 4 << 10;
+/// Bytes of a record besides its key and its value, at most.
+pub(super) const RECORD: usize = 40;
+/// Maximum number of keys of one step of the scan, and their bytes.
+const STEP: usize = 1 << 16;
+const STEP_BYTES: usize = 4 << 20;
+/// Number of copies of a batch that count as memory of clients.
+const COPIES: usize = 2;
+
+/// The reply if the leadership of a shard was lost meanwhile.
+const LOST: CommandError =
+    CommandError::text("TRYAGAIN Leadership of a shard changed; some of its keys may remain");
+
+/// The shards that this node leads, with their terms. The holder must have locked all keys.
+#[derive(PartialEq, Eq)]
+pub struct Led {
+    scope: Scope,
+    /// Empty on a single server.
+    terms: BTreeMap<ShardId, Term>,
+}
+
+/// All shards, for [`Led::with`].
+pub fn all_shards(data: &Data) -> Vec<Vec<u8>> {
+    shard_slots(data).map(|shard| shard.to_string().into_bytes()).collect()
+}
+
+fn shard_slots(data: &Data) -> impl Iterator<Item = ShardSlots> + use<> {
+    let map = data.cluster.as_ref().and_then(|cluster| cluster.shards.slots().map());
+    map.into_iter().flat_map(ShardSlots::all)
+}
+
+impl Led {
+    /// # Errors
+    /// If this node may not write one of its shards now.
+    pub fn now(data: &Data) -> Result<Led, CommandError> {
+        let scope = Scope::led(data);
+        let term = |it: ShardSlots| {
+            Some((it.shard, data.cluster.as_ref()?.shards.of(it.shard).lease()?.term))
+        };
+        let terms = shard_slots(data).filter_map(term).collect();
+        match Scope::is_hindered(data) || Scope::led(data) != scope {
+            true => Err(LOST),
+            false => Ok(Led { scope, terms }),
+        }
+    }
+
+    /// # Errors
+    /// As [`now`](Led::now), or if this node does not lead all `shards`. Each has the form `id:first-last`.
+    pub fn with(data: &Data, shards: &[Vec<u8>]) -> Result<Led, CommandError> {
+        let led = Led::now(data)?;
+        let own = shard_slots(data).filter(|it| led.terms.contains_key(&it.shard));
+        let own: Vec<Vec<u8>> = own.map(|it| it.to_string().into_bytes()).collect();
+        let leads_any = data.cluster.is_none() || !own.is_empty();
+        if leads_any && shards.iter().all(|it| own.contains(it)) { Ok(led) } else { Err(LOST) }
+    }
+
+    /// Commits what `write` adds to a batch for each key, with at most `most` bytes at a time. Returns the first
+    /// corrupt record, which may hide keys.
+    ///
+    /// # Errors
+    /// That of `write` or of a batch, or if a leadership has changed.
+    pub fn rewrite(
+        &self,
+        data: &Data,
+        databases: &[Database],
+        most: usize,
+        write: impl Fn(&Keyspace, &[u8], &mut WriteBatch) -> CommandResult,
+    ) -> Result<Option<aryavarth::Error>, CommandError> {
+        let most = most.min(room(&data.store)).min(data.memory_for_writes().max(LONG_WRITE));
+        // The change stream needs room for its records in the same batch.
+        let most = most / if data.change_stream().is_some() { 4 } else { 1 };
+        let (mut charge, mut step) = (data.charge(Sender::Server), STEP);
+        let queues = &data.write_queues;
+        let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
+        let (mut held, mut of_key, mut corruption) = (0, WriteBatch::new(), None);
+        for keyspace in databases.iter().map(|database| data.databases.keyspace(*database)) {
+            let mut position = Some(ScanPosition::START);
+            while let Some(at) = position {
+                let (mut keys, mut length) = (Vec::new(), 0);
+                let fits = move |length| length <= STEP_BYTES || step == 1;
+                let scanned = keyspace.scan(at, step, |entry| {
+                    length += entry.key.len();
+                    if self.scope.has(entry.key) && fits(length) {
+                        keys.push(entry.key.to_vec());
+                    }
+                })?;
+                // Aims at half of the limit, so that few steps are repeated.
+                step = (step * (STEP_BYTES / 2) / length.max(1)).clamp(1, STEP);
+                if !fits(length) {
+                    continue;
+                }
+                (position, corruption) = (scanned.next, corruption.or(scanned.corruption));
+                for key in keys {
+                    of_key.clear();
+                    write(keyspace, &key, &mut of_key)?;
+                    let bytes = of_key.bytes() as usize + of_key.len() * RECORD;
+                    if held + bytes > most {
+                        self.commit(data, &mut batches)?;
+                        held = 0;
+                        charge.end();
+                    }
+                    held += bytes;
+                    charge.force(bytes * COPIES);
+                    let batch = &mut batches[queues.queue_of(&key).index()];
+                    for Operation { keyspace, key, effect } in of_key.operations() {
+                        batch.in_keyspace(keyspace).push(key, effect);
+                    }
+                }
+            }
+        }
+        self.commit(data, &mut batches)?;
+        let now = Led::now(data)?;
+        let has_lasted = self.terms.iter().all(|(shard, term)| now.terms.get(shard) == Some(term));
+        let is_same_map = self.scope.has_same_shards(&now.scope);
+        if has_lasted && is_same_map { Ok(corruption) } else { Err(LOST) }
+    }
+
+    /// Proposes the batch of each queue, and waits until all are committed.
+    fn commit(&self, data: &Data, batches: &mut [WriteBatch]) -> CommandResult {
+        for (queue_id, batch) in data.write_queues.queue_ids().zip(batches) {
+            if batch.is_empty() {
+                continue;
+            }
+            let mut state = data.write_queues.of(queue_id).lock();
+            let leads = data.leads(&mut state);
+            let term = data.cluster.as_ref().map(|_| state.term());
+            if !leads || term != self.terms.get(&queue_id.shard()).copied() {
+                return Err(LOST);
+            }
+            let proposed = state.propose(std::mem::take(batch));
+            drop(state);
+            data.await_commit(proposed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Maximum bytes that are written at once. On a nearly full disk, compaction must free space before the next ones.
+fn room(store: &KvStore) -> usize {
+    match store.space() {
+        Ok(space) if space.fullness > Fullness::Ample => {
+            usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
+        }
+        _ => usize::MAX,
+    }
+}

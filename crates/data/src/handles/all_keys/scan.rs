@@ -1,0 +1,178 @@
+//! Lists the keys of a database: all that match a pattern, or a page of them.
+
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth::{ScanPosition, ValueTag};
+use aryavarth_resp::{CountedItems, Reply};
+use aryavarth_values::glob::{self, Pattern, Prefix};
+use aryavarth_values::integer;
+use aryavarth_values::types::ValueType;
+
+use super::{Asker, each_entry, each_key_of_snapshot};
+use crate::Context;
+use crate::error::CommandResult;
+use crate::handles::context::Mode;
+use crate::handles::uncommitted::View;
+use crate::scope::Scope;
+
+/// The highest `COUNT` that the worker serves itself; above it, a job does.
+const AT_ONCE: usize = 1000;
+/// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
+/// all keys.
+const LARGE_STORE: u64 = 1 << 24;
+
+/// Replies with all keys that match a pattern, from a snapshot if possible.
+pub fn show_matching(
+    cx: &mut Context<'_, '_>,
+    pattern: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if let Prefix::Exact(key) = glob::prefix(pattern) {
+        // One lookup rather than one of every key.
+        cx.turn_to(key);
+        let found = cx.scope().has(key) && cx.exists(key)?;
+        reply.array(usize::from(found));
+        if found {
+            reply.bulk(key);
+        }
+        return Ok(());
+    }
+    let (view, scope, pattern) = (View::of(cx), cx.scope(), pattern.to_vec());
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |data, reply| {
+        view.await_commit(data)?;
+        let matches = Matches::new(Some(&pattern));
+        let now = data.store.now();
+        let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
+        let mut found = CountedItems::new(reply);
+        let add = |key: &[u8]| {
+            if accept(key) {
+                found.add().bulk(key);
+            }
+        };
+        // A transaction needs no snapshot: it keeps other writers out. A snapshot lists hidden keys.
+        let wants_snapshot = asker.mode == Mode::Single && asker.hidden_until.is_none();
+        let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
+        if !is_complete {
+            found = CountedItems::new(reply);
+            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add().bulk(key));
+            each_entry(data, &asker, |entry| {
+                if view.fate(entry.key, now).is_none() && accept(entry.key) {
+                    found.add().bulk(entry.key);
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        found.write_array(reply);
+        Ok(())
+    })
+}
+
+/// The keys that one call of `SCAN` asks for.
+pub struct Scan {
+    pub from: ScanPosition,
+    pub count: usize,
+    pub pattern: Option<Vec<u8>>,
+    pub types: Types,
+    pub on_corruption: OnCorruption,
+    /// Added to the number of the next position, to make a cursor of it.
+    pub cursor_base: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnCorruption {
+    /// Leaves out the key. An error has no cursor, so the client could not reach later keys.
+    Skip,
+    Fail,
+}
+
+/// The types that `TYPE` selects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Types {
+    All,
+    One(ValueType),
+    /// The name is no type. As in Redis, this is no error.
+    None,
+}
+
+impl Types {
+    fn accept(self, tag: ValueTag) -> bool {
+        match self {
+            Types::All => true,
+            Types::One(value_type) => ValueType::of(tag) == Some(value_type),
+            Types::None => false,
+        }
+    }
+}
+
+/// Replies with the next cursor and some keys.
+pub fn show_page(
+    cx: &mut Context<'_, '_>,
+    scope: Scope,
+    asked: Scan,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (view, asker) = (View::of(cx), Asker::of(cx));
+    let is_short = asked.count <= AT_ONCE && asker.keyspace.len() <= LARGE_STORE;
+    if is_short && !view.has_to_wait() {
+        return Ok(go_over((cx.data(), &asker), &view, &scope, &asked, reply)?);
+    }
+    cx.offload(reply, move |data, reply| {
+        view.await_commit(data)?;
+        Ok(go_over((data, &asker), &view, &scope, &asked, reply)?)
+    })
+}
+
+/// Serves one call. Writes nothing if it fails.
+fn go_over(
+    (data, asker): (&Data, &Asker),
+    view: &View,
+    scope: &Scope,
+    asked: &Scan,
+    reply: &mut Reply<'_>,
+) -> aryavarth::Result<()> {
+    let matches = Matches::new(asked.pattern.as_deref());
+    let accept = |key: &[u8], tag| asked.types.accept(tag) && scope.has(key) && matches.accept(key);
+    let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
+    let mut found = CountedItems::new(reply);
+    if is_first {
+        let shown = view.tagged(now).filter(|(key, tag)| accept(key, *tag));
+        shown.for_each(|(key, _)| found.add().bulk(key));
+    }
+    let scanned = asker.keyspace.scan(asked.from, asked.count, |entry| {
+        let is_there = match view.fate(entry.key, now) {
+            None => true,
+            // Shown above, in the first call.
+            Some(is_there) => is_there && !is_first,
+        };
+        if is_there && asker.sees(&entry) && accept(entry.key, entry.tag) {
+            found.add().bulk(entry.key);
+        }
+    })?;
+    if let Some(error) = scanned.corruption {
+        if asked.on_corruption == OnCorruption::Fail {
+            return Err(error);
+        }
+        tracing::error!(%error, "SCAN left out a key that cannot be read");
+    }
+    reply.array(2);
+    let cursor = scanned.next.map_or(0, |next| asked.cursor_base + next.number());
+    reply.bulk(integer::Text::of_u64(cursor).as_bytes());
+    found.write_array(reply);
+    Ok(())
+}
+
+/// A pattern that keys are compared with; `None` accepts all.
+pub struct Matches(Option<Pattern>);
+
+impl Matches {
+    pub fn new(pattern: Option<&[u8]>) -> Matches {
+        let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
+        Matches(pattern.map(Pattern::new))
+    }
+
+    pub fn accept(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_none_or(|pattern| pattern.matches(key))
+    }
+}

@@ -1,0 +1,67 @@
+//! Counts and lists the keys of a slot that this node has, whether it leads their shard or not.
+//!
+//! Keys are found by their hashes, not by their slots, so both scan all keys.
+
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth_resp::{CountedItems, Reply};
+use aryavarth_topology::Slot;
+
+use super::{Asker, each_entry};
+use crate::Context;
+use crate::error::CommandResult;
+use crate::scope::Scope;
+
+/// Replies with the number of keys of a slot.
+pub fn show_count_in_slot(
+    cx: &mut Context<'_, '_>,
+    slot: Slot,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |data, reply| {
+        let mut count = 0;
+        each_key(data, &asker, slot, |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        reply.integer(count);
+        Ok(())
+    })
+}
+
+/// Replies with up to `most` keys of a slot.
+pub fn show_keys_in_slot(
+    cx: &mut Context<'_, '_>,
+    slot: Slot,
+    most: usize,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let asker = Asker::of(cx);
+    cx.offload(reply, move |data, reply| {
+        let mut keys = CountedItems::new(reply);
+        each_key(data, &asker, slot, |key| {
+            if keys.count() < most {
+                keys.add().bulk(key);
+            }
+            if keys.count() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        keys.write_array(reply);
+        Ok(())
+    })
+}
+
+/// Calls `show` for every key of a slot until it returns `Break`.
+fn each_key(
+    data: &Data,
+    asker: &Asker,
+    slot: Slot,
+    mut show: impl FnMut(&[u8]) -> ControlFlow<()>,
+) -> CommandResult {
+    let held = Scope::held(data);
+    each_entry(data, asker, |entry| match Slot::of(entry.key) == slot && held.has(entry.key) {
+        true => show(entry.key),
+        false => ControlFlow::Continue(()),
+    })
+}

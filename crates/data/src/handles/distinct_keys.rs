@@ -1,0 +1,42 @@
+//! The keys of a request without repetitions, so that each value is read once. Otherwise a short
+//! request could fill the memory with copies of one large value.
+//!
+//! ```text
+//!  ZUNION 4 a b a a ─▶ keys a b    places 0 1 0 0
+//! ```
+
+use std::collections::HashMap;
+
+pub struct DistinctKeys<'k> {
+    /// In the order in which they first occur.
+    pub keys: Vec<&'k [u8]>,
+    /// For each key of the request, its place in `keys`.
+    pub places: Vec<usize>,
+}
+
+impl<'k> DistinctKeys<'k> {
+    pub fn of(all: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
+        let (mut keys, mut places) = (Vec::new(), Vec::new());
+        let mut known = HashMap::new();
+        for key in all {
+            let place = *known.entry(key).or_insert(keys.len());
+            if place == keys.len() {
+                keys.push(key);
+            }
+            places.push(place);
+        }
+        DistinctKeys { keys, places }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_keys_share_a_place() {
+        let distinct = DistinctKeys::of([&b"a"[..], b"b", b"a", b"a", b"c"].into_iter());
+        assert_eq!(distinct.keys, [b"a", b"b", b"c"]);
+        assert_eq!(distinct.places, [0, 1, 0, 0, 2]);
+    }
+}

@@ -1,0 +1,49 @@
+//! Copies all elements of a collection, in all its parts.
+
+use std::ops::Bound;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_values::elements::{CollectionId, Part};
+use aryavarth_values::list::End;
+
+use super::{Elements, Walk};
+use crate::error::{CommandError, CommandResult};
+use crate::handles::batch_limits::TOO_MUCH;
+
+impl Elements<'_, '_, '_> {
+    /// Iterates over all elements but the owner.
+    fn walk_parts(&mut self) -> Result<Walk, CommandError> {
+        let (owner, end) = (self.id.key(Part::Owner, &[]), self.id.end_of_all());
+        let length = self.count((&owner, &end))?;
+        self.cx.work().expect_elements(length)?;
+        Ok(Walk::new(self, (Bound::Excluded(owner), Bound::Excluded(end)), End::Left))
+    }
+
+    /// Number of elements, and the length of their names and values in bytes.
+    pub fn size(&mut self) -> Result<(usize, u64), CommandError> {
+        let (mut walk, mut elements, mut bytes) = (self.walk_parts()?, 0, 0);
+        while let Some(element) = walk.next(self)? {
+            elements += 1;
+            bytes += (element.key.len() + element.value.len()) as u64;
+        }
+        Ok((elements, bytes))
+    }
+
+    /// Copies all elements to a new collection, whose root is written afterwards.
+    ///
+    /// # Errors
+    /// Also if there are more than 512 MiB: they remain in memory until they are committed.
+    pub fn copy_to(&mut self, copy: CollectionId) -> CommandResult {
+        let (mut walk, mut bytes) = (self.walk_parts()?, 0);
+        self.cx.work().finish_on_thread();
+        while let Some(element) = walk.next(self)? {
+            bytes += element.key.len() + element.value.len();
+            if bytes > MAX_VALUE_LENGTH {
+                return Err(TOO_MUCH);
+            }
+            self.cx.charge_write(bytes)?;
+            self.cx.collections().write_ahead(&copy.key_of_copy(element.key), element.value)?;
+        }
+        Ok(())
+    }
+}

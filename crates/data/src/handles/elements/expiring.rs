@@ -1,0 +1,162 @@
+//! The fields of a large hash that expire.
+//!
+//! ```text
+//!  Names       a c e                             the fields that never expire
+//!  Expiring    b d f                             the others, with their deadlines
+//!  Deadlines   12:00 f │ 12:05 b │ 12:07 d       the same, by deadline
+//!                      └ now: the hash has 3 + 2 fields
+//! ```
+//!
+//! An expired field remains in the store until `server::expired_fields` removes it. So lengths and
+//! places count only later deadlines.
+
+use std::ops::{Bound, RangeInclusive};
+
+use aryavarth::UnixMillis;
+use aryavarth_values::elements::{Element, ElementRef, Part, name_suffix, split_deadline, suffix};
+use aryavarth_values::list::End;
+
+use super::Elements;
+use super::random::AT_ONCE;
+use crate::error::CommandError;
+
+impl Elements<'_, '_, '_> {
+    /// Whether single elements can expire.
+    fn can_expire(&self) -> bool {
+        self.parts.last == Part::Expiring
+    }
+
+    /// Whether the collection may have fields that expire. Without a cached summary, each hash may.
+    fn may_have_expiring(&mut self) -> bool {
+        let id = self.id;
+        let cached = self.queue().and_then(|state| state.read_summary(id, |it| it.has_expiring));
+        cached.map_or(self.can_expire(), |(has_expiring, _)| has_expiring)
+    }
+
+    /// Whether there are fields that expire. Also returns `true` if such a field was removed, but
+    /// the change is not committed yet: a reply based on `false` would have to wait for the change.
+    pub(super) fn finds_expiring(&mut self) -> Result<bool, CommandError> {
+        if !self.can_expire() || self.queue().is_none() {
+            return Ok(self.can_expire());
+        }
+        let (from, to) = self.bounds(Part::Expiring);
+        let range = (Bound::Included(&*from), Bound::Excluded(&*to));
+        let is_changed = self.queue().and_then(|state| state.next_element(range, End::Left));
+        Ok(is_changed.is_some() || self.count((&from, &to))? > 0)
+    }
+
+    /// The lowest suffix in [`Part::Deadlines`] of a field that has not expired.
+    fn next_deadline(&self) -> [u8; 8] {
+        self.cx.now().0.saturating_add(1).to_be_bytes()
+    }
+
+    /// Number of elements that will expire.
+    pub(super) fn expiring_len(&mut self) -> Result<u64, CommandError> {
+        if !self.may_have_expiring() {
+            return Ok(0);
+        }
+        let next = self.next_deadline();
+        self.count_between(Part::Deadlines, &next, None)
+    }
+
+    /// Number of elements in the store, including expired ones.
+    pub fn stored_len(&mut self) -> Result<u64, CommandError> {
+        let expiring = match self.may_have_expiring() {
+            true => self.count_between(Part::Expiring, &[], None)?,
+            false => 0,
+        };
+        Ok(self.main_len()? + expiring)
+    }
+
+    /// When the last element expires, if all elements do.
+    pub fn end(&mut self) -> Result<Option<UnixMillis>, CommandError> {
+        if !self.can_expire() || self.main_len()? > 0 {
+            return Ok(None);
+        }
+        let last = self.outermost(Part::Deadlines, End::Right)?;
+        Ok(last.and_then(|last| split_deadline(last.suffix()).map(|(deadline, _)| deadline)))
+    }
+
+    /// The element of the main parts with this suffix.
+    pub fn with_suffix(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
+        let key = self.id.key(self.parts.main, suffix);
+        match self.value(&key)? {
+            Some(value) => Ok(Some(Element { key, value })),
+            None => self.expiring_field(suffix),
+        }
+    }
+
+    /// The field with this suffix in [`Part::Expiring`].
+    pub fn expiring_field(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
+        if !self.may_have_expiring() {
+            return Ok(None);
+        }
+        let key = self.id.key(Part::Expiring, suffix);
+        let value = self.value(&key)?;
+        Ok(value.map(|value| Element { key, value }))
+    }
+
+    /// The elements whose names have these hashes.
+    pub fn with_hashes(
+        &mut self,
+        hashes: &RangeInclusive<u64>,
+    ) -> Result<Vec<Element>, CommandError> {
+        let from = hashes.start().to_be_bytes();
+        let to = hashes.end().checked_add(1).map(u64::to_be_bytes);
+        let to = to.as_ref().map(<[u8; 8]>::as_slice);
+        let mut found = self.between(self.parts.main, &from, to)?;
+        if self.can_expire() {
+            found.extend(self.between(Part::Expiring, &from, to)?);
+        }
+        Ok(found)
+    }
+
+    /// Ranges that contain one key for each element that has not expired: the main part, and
+    /// [`Part::Deadlines`] for the fields that expire.
+    pub(super) fn ranges(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut ranges = vec![self.bounds(self.parts.main)];
+        if self.can_expire() {
+            let next = self.id.key(Part::Deadlines, &self.next_deadline());
+            ranges.push((next, self.id.end(Part::Deadlines)));
+        }
+        ranges
+    }
+
+    /// The elements with these keys in the [ranges](Elements::ranges).
+    pub(super) fn with_keys(
+        &mut self,
+        keys: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Result<Vec<Element>, CommandError> {
+        let mut found = Vec::new();
+        for key in keys {
+            self.cx.work().count_element()?;
+            if (ElementRef { key: &key, value: &[] }).is_in(Part::Deadlines) {
+                let name = split_deadline(suffix(&key)).map(|(_, name)| name);
+                found.extend(self.with_suffix(&name_suffix(name.unwrap_or_default()))?);
+            } else {
+                let value = self.value(&key)?;
+                found.extend(value.map(|value| Element { key, value }));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The elements with these ascending places, which are less than [`len`](Elements::len). Fields
+    /// that expire come after all others.
+    pub(super) fn at_places(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
+        let (mut found, mut places) = (Vec::with_capacity(places.len()), places.to_vec());
+        // Each call of `keys_at` visits all uncommitted changes. So it gets at least as many
+        // places.
+        let changes = self.queue().map_or(0, |state| state.uncommitted_len());
+        for (from, to) in self.ranges() {
+            let length = self.count((&from, &to))?;
+            let behind = places.split_off(places.partition_point(|place| *place < length));
+            for some in places.chunks(AT_ONCE.max(changes)) {
+                let keys = self.keys_at((&from, &to), some)?;
+                found.extend(self.with_keys(keys)?);
+            }
+            places = behind.into_iter().map(|place| place - length).collect();
+        }
+        Ok(found)
+    }
+}

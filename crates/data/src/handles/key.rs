@@ -1,0 +1,207 @@
+//! A key with a value of any type.
+
+use std::time::Duration;
+
+use aryavarth::limits::{MAX_KEY_LENGTH, MIN_KEY_LENGTH};
+use aryavarth::{EntryRef, UnixMillis, ValueTag};
+use aryavarth_resp::Reply;
+use aryavarth_settings::{KeyEvents, RdbFormat};
+use aryavarth_topology::{Database, Slot};
+use aryavarth_values::rdb;
+use aryavarth_values::time_to_live::Now;
+use aryavarth_values::types::{self, ValueType};
+
+use super::changes::Change;
+use super::collections::MALFORMED;
+use super::{encoding_limits, restore};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::eviction::{Kept, frequency};
+
+/// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
+///
+/// All functions fail if the store cannot be read. If one that writes fails, nothing was written.
+pub struct KeyAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What happens if the target of a copy or of a restore exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfTaken {
+    Keep,
+    Replace,
+}
+
+impl KeyAt<'_, '_, '_> {
+    /// The type of the value.
+    ///
+    /// # Errors
+    /// Also if a later release has written the value.
+    pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
+        let tag = self.cx.read(self.key, |entry| entry.tag)?;
+        tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
+    }
+
+    /// Whether the key has a value of another type. Counts no hit and no miss.
+    pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
+        let found = self.cx.look_up(self.key, |entry| ValueType::of(entry.tag))?;
+        Ok(found.is_some_and(|found| found != Some(expected)))
+    }
+
+    /// Replies with the value in the form of `DUMP`, or with null.
+    pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+        self.cx.work().expect_value(self.key)?;
+        let (start, data) = (reply.buffer().len(), self.cx.data());
+        let encode = |mut object: rdb::Object| {
+            object.convert_field_deadlines(|at| data.store.clock().time_of_day(UnixMillis(at)).0);
+            match data.config.current().rdb_format {
+                RdbFormat::Valkey9 => rdb::encode_for(&object, rdb::Format::Valkey9),
+                _ => rdb::encode(&object),
+            }
+        };
+        let dumped =
+            self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
+                reply.buffer().truncate(start);
+                match tag {
+                    // Without a copy of the value.
+                    _ if !reply.allows(value.len()) => {}
+                    ValueTag::PLAIN => reply.bulk(&rdb::encode_string(value)),
+                    tag => reply.bulk(&encode(types::unpack(tag, value).ok_or(MALFORMED)?)),
+                }
+                Ok(())
+            })?;
+        if dumped.is_none() {
+            reply.null();
+        }
+        dumped.unwrap_or(Ok(()))
+    }
+
+    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` after the check for
+    /// `BUSYKEY`, so that errors have the order of Redis.
+    ///
+    /// # Errors
+    /// Also if the payload is malformed. `BUSYKEY` if the key exists and is kept.
+    pub fn restore(
+        &mut self,
+        payload: &[u8],
+        if_taken: IfTaken,
+        deadline: impl FnOnce(Now) -> Result<Option<UnixMillis>, CommandError>,
+    ) -> CommandResult {
+        restore::restore(self.cx, self.key, payload, if_taken, deadline)
+    }
+
+    /// Writes the value, or the removal of a missing key, to the log again. Publishes no event. Returns
+    /// whether the key exists.
+    pub fn rewrite(&mut self) -> Result<bool, CommandError> {
+        let value = self.cx.value(self.key)?;
+        if let Some(value) = &value {
+            self.cx.put(self.key, value, &[])?;
+        } else if (MIN_KEY_LENGTH..=MAX_KEY_LENGTH).contains(&self.key.len()) {
+            self.cx.remove_noting(self.key, &[]);
+        }
+        Ok(value.is_some())
+    }
+
+    /// Moves the value and its deadline to another key, whose value it replaces.
+    ///
+    /// # Errors
+    /// Also if the key does not exist.
+    pub fn rename(&mut self, to: &[u8]) -> CommandResult {
+        let (cx, from) = (&mut *self.cx, self.key);
+        // The elements of a large collection have the slot of its key. A key with another slot may get
+        // another shard by a split, so it gets copies of the elements.
+        let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
+        let value = match cx.value(from)? {
+            Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
+            value => value,
+        };
+        let value = value.ok_or(CommandError::NoSuchKey)?;
+        // Checked first, as this may fail. Only the last record of a batch may be very large.
+        cx.limits().check_move(from, to, value.bytes.len())?;
+        Change::rename(cx, from, to, &value).write(cx, |cx| {
+            cx.write_together(|cx| {
+                cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
+                cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
+            })
+        })
+    }
+
+    /// Moves the key to another database, unless it exists there. Returns whether it did.
+    pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        let Some(value) = cx.value(key)? else { return Ok(false) };
+        if cx.in_database(database, |cx| cx.exists(key))? {
+            return Ok(false);
+        }
+        // Checked first, as in `rename`.
+        cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
+        Change::move_to(cx, key, database, &value).write(cx, |cx| {
+            cx.write_together(|cx| {
+                cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
+                cx.in_database(database, |cx| {
+                    cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
+                })
+            })
+        })?;
+        Ok(true)
+    }
+
+    /// Copies the value and its deadline to a key of a database. Returns whether it did.
+    pub fn copy_to(
+        &mut self,
+        database: Database,
+        to: &[u8],
+        if_taken: IfTaken,
+    ) -> Result<bool, CommandError> {
+        let (cx, from) = (&mut *self.cx, self.key);
+        let Some(value) = cx.value(from)? else { return Ok(false) };
+        if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
+            return Ok(false);
+        }
+        let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
+        let event = (KeyEvents::GENERIC, "copy_to");
+        Change::copy(cx, from, (database, to), &value).write(cx, |cx| {
+            cx.in_database(database, |cx| cx.collections().put_whole(to, &value, event))
+        })?;
+        Ok(true)
+    }
+
+    /// The name of the encoding that Redis would choose for the value.
+    pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
+        let config = self.cx.data().config.current();
+        let has_default_limits = encoding_limits::are_default(&config);
+        let name = self.cx.read(self.key, |entry| {
+            let stored = types::encoding(entry.tag, entry.value)?;
+            let object =
+                if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
+            Some(
+                object.map_or(stored, |object| encoding_limits::encoding(&config, stored, &object)),
+            )
+        })?;
+        name.map(|name| name.ok_or(MALFORMED)).transpose()
+    }
+
+    /// The encoding with the default limits, and the bytes of the key's own record.
+    pub fn record(&mut self) -> Result<Option<(&'static str, usize)>, CommandError> {
+        let found = self.cx.look_up(self.key, |entry| {
+            Some((types::encoding(entry.tag, entry.value)?, entry.value.len()))
+        })?;
+        found.map(|found| found.ok_or(MALFORMED)).transpose()
+    }
+
+    /// The logarithmic counter of uses. Only known with an LFU policy.
+    pub fn frequency(&mut self) -> u8 {
+        frequency(self.cx.keyspace().mark(self.key))
+    }
+
+    /// The time since the last use. Only known with an LRU policy, and zero otherwise.
+    pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
+        let (uses, keyspace) = (&self.cx.data().eviction.uses, self.cx.keyspace());
+        let version = self.cx.read(self.key, |entry| entry.version)?;
+        Ok(version.map(|version| match uses.kept() {
+            Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
+            Kept::Nothing | Kept::Counts => Duration::ZERO,
+        }))
+    }
+}

@@ -1,0 +1,75 @@
+//! The only door to the data: commands read and write keys with these functions.
+//!
+//! ```text
+//!  cx.sorted_set(key).rank(member, direction)?     a handle for each type, which hides how a value is stored:
+//!                                                  in one record, or with a record for each element
+//!
+//!  handle ─▶ open   is the key reserved? may this user use it?
+//!         ─▶ read   uncommitted effects of the queue, then the store
+//!         ─▶ write  limits ─▶ the open batch: effects, and what clients are notified of
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles |
+//! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
+//! | `context` | `Context`: one call of a command, with the doors to all handles |
+//! | `write` | writes keys, and notifies clients |
+//! | `changes` | describes each change as commands of Redis, for replicas |
+//! | `opening` | the second check of keys |
+//! | `turn`, `prefetch` | what requests share that were read together; loads their elements ahead |
+//! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
+//! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
+//! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
+//! | `copies` | counts what a command copies as memory of clients |
+//! | `distinct_keys` | the keys of a request without repetitions |
+//! | `swap` | `SWAPDB` |
+//! | `awaited_keys` | what a command waits for |
+//!
+//! Behind the handles:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `collections`, `division` | `cx.collections()` finds out how a value is stored, and writes whole ones |
+//! | `selection`, `difference` | `cx.selections()`: the elements that a command needs, and those that it has changed |
+//! | `elements`, `ranked`, `known_ranks`, `open_string` | large collections, element by element; long strings, chunk by chunk |
+
+pub mod access;
+pub mod all_keys;
+pub mod awaited_keys;
+pub mod batch_limits;
+pub mod changes;
+pub mod collections;
+pub mod context;
+pub mod copies;
+mod difference;
+pub mod distinct_keys;
+mod division;
+pub mod draws;
+mod elements;
+mod encoding_limits;
+pub mod hash;
+pub mod key;
+mod known_ranks;
+pub mod list;
+mod open_string;
+mod opening;
+pub mod operands;
+pub mod prefetch;
+#[cfg(feature = "simulation")]
+pub mod probe;
+mod ranked;
+mod restore;
+mod selection;
+pub mod sequence;
+pub mod set;
+pub mod sorted_set;
+pub mod stored_size;
+pub mod stream;
+pub mod string;
+pub mod uncommitted;
+pub mod waiting;
+pub mod work;
+pub mod write;
+
+pub use self::selection::Needed;

@@ -1,0 +1,47 @@
+//! The second check of keys, where a command opens them.
+//!
+//! ```text
+//!  request ─▶ which arguments are keys? ─▶ permissions ─▶ run ─▶ open(key) ─▶ the store
+//!             spec::keys                   acl::check              └ permissions again, no reserved key
+//! ```
+//!
+//! So a command that uses other keys than `spec::keys` has found can read and write none that its
+//! user could not.
+
+use aryavarth_acl::Opening;
+use aryavarth_topology::reserved::is_reserved;
+
+use crate::Context;
+use crate::error::{CommandError, CommandResult, RESERVED};
+
+const NO_PERMISSION: CommandError = CommandError::text("NOPERM No permissions to access a key");
+
+/// Called before a command reads or writes a key.
+///
+/// # Errors
+/// If the key is reserved, or the user has no permission for it.
+#[inline]
+pub(super) fn open(cx: &mut Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
+    #[cfg(any(test, feature = "simulation"))]
+    if let Some(opened) = &mut cx.access.opened {
+        opened.push((key.to_vec(), opening));
+    }
+    if !is_reserved(key) && cx.caller.login.last_seen().opens_all_keys() {
+        return Ok(());
+    }
+    examine(cx, key, opening)
+}
+
+#[cold]
+fn examine(cx: &Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
+    if is_reserved(key) {
+        return Err(RESERVED);
+    }
+    // As in Redis, the names of all keys are visible to every user.
+    let is_exempt = cx.caller.sender.is_trusted() || cx.spec.is_about_all_keys;
+    let user = cx.caller.login.last_seen();
+    match is_exempt || user.permits_opening(cx.spec, key, opening) {
+        true => Ok(()),
+        false => Err(NO_PERMISSION),
+    }
+}

@@ -1,0 +1,340 @@
+//! Loads the elements of a collection that a command needs, and writes those that it has changed.
+//!
+//! ```text
+//!  HSET key a 1 b 2
+//!    small collection   all fields          ─▶ change ─▶ one record
+//!    large collection   fields a and b      ─▶ change ─▶ a record for each field that differs
+//! ```
+//!
+//! So a command is written once, as if the collection had only the elements that it needs. The most
+//! frequent commands, such as `SADD`, use [`NamedElements`]. These avoid the selection for a single
+//! name.
+
+mod named;
+
+use std::ops::{Range, RangeInclusive};
+
+use aryavarth::UnixMillis;
+use aryavarth_values::elements::{
+    CollectionId, MAX_NAME, name, name_suffix, split_deadline, suffix,
+};
+use aryavarth_values::sorted_set::SortedSet;
+use aryavarth_values::types::{Named, Stored};
+
+pub use self::named::NamedElements;
+use super::changes::Change;
+use super::collections::{Found, MALFORMED};
+use super::difference::{Difference, ElementList, scatter};
+use super::elements::{Elements, Root, random};
+use super::ranked::{LargeSortedSet, Ranked};
+use super::write::{DEL, Event};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+/// Number of changes above which a collection that becomes empty is removed as a whole.
+const MANY: usize = 1000;
+
+/// The elements that a command needs. It may get others, too.
+#[derive(Clone, Copy, Debug)]
+pub enum Needed<'n> {
+    All,
+    /// The elements with these names.
+    Named(&'n [&'n [u8]]),
+    /// This number of different elements, chosen at random.
+    Random(usize),
+}
+
+/// Elements of a collection that a command may change.
+#[derive(Debug, Default)]
+pub struct Selection<C> {
+    pub value: C,
+    /// The deadline of the key.
+    pub expires_at: Option<UnixMillis>,
+    /// `None` if the collection is small or missing.
+    large: Option<Before>,
+}
+
+/// The selected elements of a large collection before the command changes them.
+#[derive(Debug)]
+struct Before {
+    root: Root,
+    elements: ElementList,
+}
+
+impl Before {
+    /// The names of the elements.
+    fn names<C: Named>(&self) -> Vec<&[u8]> {
+        let main = self.elements.iter().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
+        main.map(|((_, suffix), _)| name(suffix)).collect()
+    }
+}
+
+impl<C: Named> Selection<C> {
+    /// Elements of a large collection.
+    fn of_large(root: Root, value: C) -> Result<Selection<C>, CommandError> {
+        let elements = scatter(&value).ok_or(MALFORMED)?;
+        let large = Some(Before { root, elements });
+        Ok(Selection { value, expires_at: root.expires_at, large })
+    }
+
+    /// Whether the key does not exist.
+    pub fn is_missing(&self) -> bool {
+        self.large.is_none() && self.value.is_empty()
+    }
+
+    /// Length of a value whose record needs as much room in a batch as the changes.
+    pub fn written_length(&self) -> usize {
+        if let Some(before) = &self.large
+            && let Some(new) = scatter(&self.value)
+        {
+            return Difference::between(before.elements.iter(), new.iter()).length();
+        }
+        let mut bytes = Vec::new();
+        self.value.encode(&mut bytes);
+        bytes.len()
+    }
+}
+
+/// Reads the elements that a command needs, and writes those that it has changed.
+///
+/// Reads fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be read.
+/// Writes fail as [`Context::put`] does.
+pub(crate) struct Selections<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl Selections<'_, '_, '_> {
+    /// The needed elements of a large collection.
+    pub(in crate::handles) fn gather<C: Named>(
+        &mut self,
+        id: CollectionId,
+        needed: Needed<'_>,
+    ) -> Result<C, CommandError> {
+        let mut elements = Elements::of::<C>(self.cx, id);
+        match needed {
+            Needed::All => elements.gather(),
+            Needed::Named(names) => {
+                let possible = names.iter().filter(|name| name.len() <= MAX_NAME);
+                elements.with_suffixes(possible.map(|name| name_suffix(name)))
+            }
+            Needed::Random(count) => {
+                C::gather(&mut random::sample(&mut elements, count)?.into_iter()).ok_or(MALFORMED)
+            }
+        }
+    }
+
+    /// The needed elements of the collection at `key`. An empty selection if the key does not
+    /// exist.
+    pub(in crate::handles) fn select<C: Named>(
+        &mut self,
+        key: &[u8],
+        needed: Needed<'_>,
+    ) -> Result<Selection<C>, CommandError> {
+        match self.cx.collections().find_decoded::<C>(key)? {
+            Found::Missing => Ok(Selection::default()),
+            Found::Small(Stored { value, expires_at }) => {
+                Ok(Selection { value, expires_at, large: None })
+            }
+            Found::Large(root) => Selection::of_large(root, self.gather(root.id, needed)?),
+        }
+    }
+
+    /// As [`select`](Selections::select), for commands that change nothing.
+    pub(in crate::handles) fn read_selection<C: Named>(
+        &mut self,
+        key: &[u8],
+        needed: Needed<'_>,
+    ) -> Result<C, CommandError> {
+        match self.cx.collections().find_decoded::<C>(key)? {
+            Found::Missing => Ok(C::default()),
+            Found::Small(stored) => Ok(stored.value),
+            Found::Large(root) => self.gather(root.id, needed),
+        }
+    }
+
+    /// Calls `take` with the content of the element `name` of the collection at `key`, see
+    /// [`Named::find_packed`]: `None` if it does not exist. `take` may be called twice; the last
+    /// result counts.
+    pub(in crate::handles) fn named_element<C: Named, R>(
+        &mut self,
+        key: &[u8],
+        name: &[u8],
+        mut take: impl FnMut(Option<&[u8]>) -> R,
+    ) -> Result<R, CommandError> {
+        let now = self.cx.now();
+        let found = self.cx.collections().find_collection(key, C::TYPE, |entry| {
+            C::find_packed(entry.value, name, now, &mut take)
+        })?;
+        let root = match found {
+            Found::Small(taken) => return Ok(taken),
+            Found::Large(root) if name.len() <= MAX_NAME => root,
+            Found::Large(_) | Found::Missing => return Ok(take(None)),
+        };
+        let mut elements = Elements::of::<C>(self.cx, root.id);
+        let key = root.id.named_key(C::MAIN, name);
+        if let Some(taken) = elements.read(&key, |content| take(Some(content)))? {
+            return Ok(taken);
+        }
+        let Some(field) = elements.expiring_field(suffix(&key))? else { return Ok(take(None)) };
+        let (deadline, content) = split_deadline(&field.value).ok_or(MALFORMED)?;
+        Ok(take(Some(content).filter(|_| deadline > now)))
+    }
+
+    /// Calls `take` with a packed collection that contains the needed elements of the collection at
+    /// `key`. `None` if the key does not exist. `take` may be called twice; the last result counts.
+    pub(in crate::handles) fn packed_selection<C: Named, R>(
+        &mut self,
+        key: &[u8],
+        needed: Needed<'_>,
+        mut take: impl FnMut(&[u8]) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        match self.cx.collections().find_collection(key, C::TYPE, |entry| take(entry.value))? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(Root { id, .. }) => {
+                let mut bytes = Vec::new();
+                self.gather::<C>(id, needed)?.encode(&mut bytes);
+                Ok(Some(take(&bytes)))
+            }
+        }
+    }
+
+    /// Calls `take` with a packed collection for one call of `HSCAN`, `SSCAN` or `ZSCAN`. For a large
+    /// collection, `take` also gets the length. The packed collection then contains only the elements
+    /// whose hashes are in the range that `hashes` returns for this length.
+    pub(in crate::handles) fn packed_page<C: Named, R>(
+        &mut self,
+        key: &[u8],
+        hashes: impl Fn(usize) -> RangeInclusive<u64>,
+        mut take: impl FnMut(&[u8], Option<usize>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        match self
+            .cx
+            .collections()
+            .find_collection(key, C::TYPE, |entry| take(entry.value, None))?
+        {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(Root { id, .. }) => {
+                let mut elements = Elements::of::<C>(self.cx, id);
+                let length = elements.len()? as usize;
+                let found = elements.with_hashes(&hashes(length))?;
+                let found = C::gather(&mut found.into_iter()).ok_or(MALFORMED)?;
+                let mut bytes = Vec::new();
+                found.encode(&mut bytes);
+                Ok(Some(take(&bytes, Some(length))))
+            }
+        }
+    }
+
+    /// The members of the sorted set at `key` at the places that `places` returns. Also returns their
+    /// places in the selection.
+    pub(in crate::handles) fn select_places(
+        &mut self,
+        key: &[u8],
+        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+    ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
+        let Stored { mut value, expires_at } =
+            match self.cx.collections().find_decoded::<SortedSet>(key)? {
+                Found::Missing => Stored::default(),
+                Found::Small(stored) => stored,
+                Found::Large(root) => {
+                    let mut set = LargeSortedSet::of(self.cx, root);
+                    let places = places(&mut set)?;
+                    let value = set.members_at(places)?;
+                    let places = 0..value.len();
+                    return Ok((Selection::of_large(root, value)?, places));
+                }
+            };
+        let places = places(&mut value)?;
+        Ok((Selection { value, expires_at, large: None }, places))
+    }
+
+    /// Writes the changes of a selection, which `change` describes, and publishes `event`. If the
+    /// collection becomes empty, removes the key, which also publishes `del`.
+    pub(in crate::handles) fn save<C: Named>(
+        &mut self,
+        key: &[u8],
+        selection: &Selection<C>,
+        change: Change,
+        event: Event,
+    ) -> CommandResult {
+        change.write(self.cx, |cx| cx.selections().write_selection(key, selection, event))
+    }
+
+    fn write_selection<C: Named>(
+        &mut self,
+        key: &[u8],
+        selection: &Selection<C>,
+        event: Event,
+    ) -> CommandResult {
+        let Selection { value, expires_at, large } = selection;
+        let Some(before) = large else {
+            return self.cx.collections().store(key, value, *expires_at, event);
+        };
+        let (root, old) = (before.root, &before.elements);
+        let id = root.id;
+        let rewrite = |cx: &mut Context<'_, '_>| {
+            let mut whole: C = Elements::of::<C>(cx, id).gather()?;
+            whole.replace(&before.names::<C>(), value);
+            cx.collections().store(key, &whole, *expires_at, event)
+        };
+        let Some(new) = scatter(value) else {
+            // It must be one record now, for example because a name is too long.
+            return rewrite(self.cx);
+        };
+        let difference = Difference::between(old.iter(), new.iter());
+        if new.is_empty() && old.len() > MANY {
+            let selected = before.names::<C>().len() as u64;
+            if selected == Elements::of::<C>(self.cx, id).stored_len()? {
+                // The elements are removed in the background.
+                self.cx.remove_noting(key, &[event, DEL]);
+                return Ok(());
+            }
+        }
+        if !self.has_room_for_difference(key, &difference)? {
+            // One batch cannot contain so many changes.
+            return rewrite(self.cx);
+        }
+        self.save_difference::<C>(key, root, &difference, event)
+    }
+
+    /// Writes a difference for which the batch has room, and publishes `event`.
+    fn save_difference<C: Named>(
+        &mut self,
+        key: &[u8],
+        root: Root,
+        difference: &Difference<'_>,
+        event: Event,
+    ) -> CommandResult {
+        let write = |cx: &mut Context<'_, '_>| {
+            cx.selections().write_elements::<C>(key, root, difference, event)
+        };
+        // If all fields expire, the last deadline is read after the change, which may fail.
+        if C::MAIN == C::LAST
+            || Elements::of::<C>(self.cx, root.id).main_len()? > difference.removed_from(C::MAIN)
+        {
+            write(self.cx)
+        } else {
+            self.cx.write_together(write)
+        }
+    }
+
+    /// Writes the changed elements, and the root if its [end](Root::end) has changed.
+    fn write_elements<C: Named>(
+        &mut self,
+        key: &[u8],
+        root: Root,
+        difference: &Difference<'_>,
+        event: Event,
+    ) -> CommandResult {
+        self.write_difference::<C>(key, root.id, difference)?;
+        let mut elements = Elements::of::<C>(self.cx, root.id);
+        let end = elements.end()?;
+        if end != root.end && !elements.is_empty()? {
+            self.cx.replace_root(key, C::TYPE, Root { end, ..root }, event);
+            return Ok(());
+        }
+        self.cx.collections().changed::<C>(key, root.id, event)
+    }
+}

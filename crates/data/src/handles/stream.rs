@@ -1,0 +1,212 @@
+//! The stream at a key.
+//!
+//! ```text
+//!  cx.stream(key).add(&entry)?                   entries
+//!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
+//!  GroupReader { … }.read(cx, keys, …)?          a consumer of several streams
+//!  cx.stream(key).view(&[needed], take)?         any other read
+//! ```
+//!
+//! A small stream is one record. A large one has a record for each block of entries, each group,
+//! each consumer and each pending entry. So a write opens the stream, loads what is [`Needed`], changes
+//! that, and saves it.
+
+mod append;
+mod claim;
+mod delivery;
+mod entries;
+mod group;
+mod group_parts;
+mod needed;
+mod open;
+mod pending_range;
+mod read;
+mod removal;
+
+use aryavarth_settings::KeyEvents;
+use aryavarth_values::list::End;
+use aryavarth_values::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, Trim};
+use aryavarth_values::types::ValueType;
+use aryavarth_write_path::planted;
+
+pub use self::append::{Missing, NewEntry};
+pub use self::claim::Claim;
+pub use self::group::{GroupAt, no_group, no_such_group};
+pub use self::needed::{EntryRange, Needed};
+pub(super) use self::open::Loaded;
+use self::open::OpenStream;
+pub use self::pending_range::PendingRange;
+use self::pending_range::is_idle;
+pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
+pub use self::removal::Removal;
+use super::collections::{Found, MALFORMED};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+const BELOW_DELETED: CommandError = CommandError::text(
+    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+);
+const BELOW_LAST: CommandError =
+    CommandError::text("ERR The ID specified in XSETID is smaller than the target stream top item");
+const BELOW_LENGTH: CommandError = CommandError::text(
+    "ERR The entries_added specified in XSETID is smaller than the target stream length",
+);
+
+/// The stream at a key, which may not exist. An empty stream remains.
+///
+/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store
+/// cannot be read. If one that writes fails, nothing was written. `take` may be called twice; the
+/// last result counts. A function publishes the event of the Redis command which does the same.
+pub struct StreamAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+impl<'c, 's> StreamAt<'_, 'c, 's> {
+    /// Number of entries; 0 if the stream does not exist.
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
+    }
+
+    /// Two ids: the highest one that was ever used, or `0-0`; and that of the last entry, if there is one.
+    pub fn last_ids(&mut self) -> Result<(StreamId, Option<StreamId>), CommandError> {
+        let ids = |stream: &Stream<'_>| (stream.last_id, stream.last().map(|entry| entry.id));
+        Ok(self.view(&[Needed::LastEntry], ids)?.unwrap_or_default())
+    }
+
+    /// Calls `take` with the entries of a range. `None` if the stream does not exist.
+    pub fn range(
+        &mut self,
+        range: EntryRange,
+        mut take: impl FnMut(&[Entry<'_>]),
+    ) -> Result<Option<()>, CommandError> {
+        let EntryRange { from, to, count, end } = range;
+        self.view(&[Needed::Range(range)], |stream| match end {
+            End::Left => take(&stream.range(from, to).take(count).collect::<Vec<_>>()),
+            End::Right => take(&stream.range_back(from, to).take(count).collect::<Vec<_>>()),
+        })
+    }
+
+    /// Adds an entry, and trims the stream. Returns the id, or `None` for [`Missing::Leave`]
+    /// without a stream. Fails if the id is too low.
+    pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        let found = cx.collections().find_decoded::<Stream<'static>>(key)?;
+        if let Found::Large(root) = &found
+            && let Some(id) = append::try_append(cx, key, root.id, entry)?
+        {
+            return Ok(Some(id));
+        }
+        let mut found = match OpenStream::of_found(cx, found)? {
+            None if entry.missing == Missing::Leave => return Ok(None),
+            found => found.unwrap_or_default(),
+        };
+        found.load_last(cx)?;
+        let id = found.value.next_id(entry.id, entry.now).map_err(CommandError::because)?;
+        found.value.append(id, entry.fields);
+        let trimmed = found.trim(cx, entry.trim, entry.policy)?;
+        if !(planted::stream_entry_is_lost() && found.is_large()) {
+            found.cache_last(cx)?;
+            found.save(cx, key, Some("xadd"))?;
+        }
+        if trimmed > 0 {
+            cx.note_event(key, (KeyEvents::STREAM, "xtrim"));
+        }
+        Ok(Some(id))
+    }
+
+    /// Removes entries, and returns how many. As in Redis, `ids` are parsed only if the stream
+    /// exists.
+    pub fn remove(
+        &mut self,
+        ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
+    ) -> Result<usize, CommandError> {
+        let Some(mut found) = self.open()? else { return Ok(0) };
+        let ids = ids()?;
+        found.load(self.cx, Needed::Entries(&ids))?;
+        let removed = ids.into_iter().filter(|id| found.value.delete(*id)).count();
+        if removed > 0 {
+            found.save(self.cx, self.key, Some("xdel"))?;
+        }
+        Ok(removed)
+    }
+
+    /// Removes the oldest entries, and returns how many.
+    pub fn trim(
+        &mut self,
+        trim: Option<Trim>,
+        policy: DeletionPolicy,
+    ) -> Result<usize, CommandError> {
+        let Some(mut found) = self.open()? else { return Ok(0) };
+        let trimmed = found.trim(self.cx, trim, policy)?;
+        if trimmed > 0 {
+            found.save(self.cx, self.key, Some("xtrim"))?;
+        }
+        Ok(trimmed)
+    }
+
+    /// Sets the last id and the counters; `None` and `0-0` keep a counter. Fails if there is no
+    /// stream, or if a value is too low for its entries.
+    pub fn set_last_id(
+        &mut self,
+        last_id: StreamId,
+        entries_added: Option<u64>,
+        max_deleted_id: StreamId,
+    ) -> CommandResult {
+        let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
+        found.load_last(self.cx)?;
+        let stream = &mut found.value;
+        if stream.last().is_some_and(|entry| last_id < entry.id) {
+            return Err(BELOW_LAST);
+        }
+        if last_id < stream.max_deleted_id {
+            return Err(BELOW_DELETED);
+        }
+        if entries_added.is_some_and(|added| added < stream.count() as u64) {
+            return Err(BELOW_LENGTH);
+        }
+        stream.last_id = last_id;
+        stream.entries_added = entries_added.unwrap_or(stream.entries_added);
+        if max_deleted_id != StreamId::MIN {
+            stream.max_deleted_id = max_deleted_id;
+        }
+        found.save(self.cx, self.key, Some("xsetid"))
+    }
+
+    /// A consumer group of the stream.
+    pub fn group<'g>(&'g mut self, name: &'g [u8]) -> GroupAt<'g, 'c, 's> {
+        GroupAt { cx: self.cx, key: self.key, name }
+    }
+
+    /// Calls `take` with a stream that has at least the needed parts. `None` if it does not exist.
+    pub fn view<R>(
+        &mut self,
+        needed: &[Needed<'_>],
+        mut take: impl FnMut(&Stream<'_>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let found =
+            self.cx.collections().find_collection(self.key, ValueType::Stream, |entry| {
+                Stream::parse(entry.value).map(|stream| take(&stream))
+            })?;
+        match found {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => taken.map(Some).ok_or(MALFORMED),
+            Found::Large(root) => {
+                let mut stream = OpenStream::of_root(self.cx, root)?;
+                needed.iter().try_for_each(|needed| stream.load(self.cx, *needed))?;
+                Ok(Some(take(&stream.value)))
+            }
+        }
+    }
+
+    /// The stream, to change it; nothing is [loaded](Needed) yet. `None` if it does not exist.
+    fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
+        let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
+        OpenStream::of_found(self.cx, found)
+    }
+}
+
+/// The groups of a stream that a command [views](StreamAt::view).
+pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
+    stream.groups().ok_or(MALFORMED)
+}

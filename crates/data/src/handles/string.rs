@@ -1,0 +1,331 @@
+//! The string at a key.
+
+use std::ops::Range;
+
+use aryavarth::{Effect, EntryRef, UnixMillis, ValueTag};
+use aryavarth_resp::Reply;
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::is_root;
+use aryavarth_values::bits::{self, Bit, Search, Span};
+use aryavarth_values::types::ValueType;
+
+use super::collections::Found;
+use super::context::{LARGE, Value};
+use super::open_string::{LongString, OpenString};
+use super::write::{EXPIRE, Event};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+const SET: Event = (KeyEvents::STRING, "set");
+/// A text that is no number.
+const NO_NUMBER: &[u8] = b"x";
+
+/// The string at a key, which may not exist.
+///
+/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
+/// read. `take` may be called twice; the last result counts.
+pub struct StringAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What [`StringAt::show`] has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shown {
+    String { expires_at: Option<UnixMillis> },
+    OtherType,
+    Missing,
+}
+
+/// What the record of a key has.
+enum Record {
+    Shown(Shown),
+    /// A string in chunks.
+    Chunks,
+    /// A string of this length, which another thread copies if possible.
+    Long(usize),
+}
+
+impl StringAt<'_, '_, '_> {
+    /// Length in bytes; 0 if the string does not exist.
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        let length = |entry: EntryRef<'_>| entry.value.len();
+        match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
+            Found::Missing => Ok(0),
+            Found::Small(length) => Ok(length),
+            Found::Large(root) => Ok(OpenString::of_root(self.cx, root)?.length()),
+        }
+    }
+
+    /// As [`len`](StringAt::len), without counting a hit or a miss. `None` if the value has another type.
+    pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
+        match self.cx.look_up(self.key, |entry| (entry.tag, entry.value.len()))? {
+            None => Ok(Some(0)),
+            Some((ValueTag::PLAIN, length)) => Ok(Some(length)),
+            Some((tag, _)) if tag == ValueType::String.root_tag() => self.len().map(Some),
+            Some(_) => Ok(None),
+        }
+    }
+
+    /// Calls `take` with the whole string and its deadline.
+    #[inline]
+    pub fn read<R>(
+        &mut self,
+        mut take: impl FnMut(&[u8], Option<UnixMillis>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let small = |entry: EntryRef<'_>| take(entry.value, entry.expires_at);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) => {
+                let value = self.cx.collections().packed_by_root(root)?;
+                Ok(Some(take(&value.bytes, value.expires_at)))
+            }
+        }
+    }
+
+    /// A copy of the string.
+    pub fn value(&mut self) -> Result<Option<Value>, CommandError> {
+        self.read(|bytes, expires_at| Value {
+            bytes: bytes.to_vec(),
+            tag: ValueTag::PLAIN,
+            expires_at,
+        })
+    }
+
+    /// Calls `parse` with a string that should be a number. Also returns its deadline.
+    #[inline]
+    pub fn number<R>(
+        &mut self,
+        mut parse: impl FnMut(&[u8]) -> R,
+    ) -> Result<Option<(R, Option<UnixMillis>)>, CommandError> {
+        let take = |entry: EntryRef<'_>| (parse(entry.value), entry.expires_at);
+        Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
+            Found::Missing => None,
+            Found::Small(found) => Some(found),
+            // A string in chunks is too long for a number.
+            Found::Large(_) => Some((parse(NO_NUMBER), None)),
+        })
+    }
+
+    /// Calls `take` with a part of the string. `part` returns the range for the length of the string.
+    #[inline]
+    pub fn part<R>(
+        &mut self,
+        part: impl Fn(usize) -> Range<usize>,
+        mut take: impl FnMut(&[u8]) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) => {
+                let mut string = OpenString::of_root(self.cx, root)?;
+                let part = part(string.length());
+                self.cx.work().expect_bytes(part.len())?;
+                self.cx.charge(part.len())?;
+                string.load(self.cx, &part)?;
+                Ok(Some(take(&string.read(part))))
+            }
+        }
+    }
+
+    /// Calls `take` with each of `parts`, up to the end of the string, and with its number.
+    pub fn parts<R>(
+        &mut self,
+        parts: &[Range<usize>],
+        mut take: impl FnMut(usize, &[u8]) -> R,
+    ) -> Result<Vec<R>, CommandError> {
+        let mut read = |string: &[u8]| {
+            let clipped = |part: &Range<usize>| {
+                &string[part.start.min(string.len())..part.end.min(string.len())]
+            };
+            let taken = parts.iter().enumerate().map(|(number, part)| take(number, clipped(part)));
+            taken.collect::<Vec<R>>()
+        };
+        match self
+            .cx
+            .collections()
+            .find_collection(self.key, ValueType::String, |entry| read(entry.value))?
+        {
+            Found::Missing => Ok(read(&[])),
+            Found::Small(taken) => Ok(taken),
+            Found::Large(root) => {
+                let mut string = OpenString::of_root(self.cx, root)?;
+                let mut taken = Vec::with_capacity(parts.len());
+                for (number, part) in parts.iter().enumerate() {
+                    string.load(self.cx, part)?;
+                    taken.push(take(number, &string.read(part.clone())));
+                }
+                Ok(taken)
+            }
+        }
+    }
+
+    /// Number of set bits in `span`.
+    pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
+        self.cx.work().expect_value(self.key)?;
+        let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
+                Found::Missing => return Ok(0),
+                Found::Small(count) => return Ok(count),
+                Found::Large(root) => LongString::of_root(self.cx, root)?,
+            };
+        let (counted, mut count) = (span.counted_bits(string.length), 0);
+        string.each(self.cx, &bits::bytes_with(&counted), |part, at| {
+            count += bits::count_in(part, at, &counted);
+        })?;
+        Ok(count)
+    }
+
+    /// Position of the first bit in `span` that equals `sought`.
+    pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
+        self.cx.work().expect_value(self.key)?;
+        let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
+                Found::Missing => return Ok(bits::position(None, sought, span)),
+                Found::Small(position) => return Ok(position),
+                Found::Large(root) => LongString::of_root(self.cx, root)?,
+            };
+        let mut search = Search::new(string.length, sought, span);
+        let bytes = search.bytes();
+        let found = string.search(self.cx, &bytes, |part, at| search.find_in(part, at))?;
+        Ok(found.or_else(|| search.behind_parts()))
+    }
+
+    /// Replaces the value of the key, which may have any type, and publishes `event`. A deadline that has
+    /// passed removes the key.
+    ///
+    /// # Errors
+    /// If the key or the value is too long; nothing is written then. A command that writes several keys
+    /// must [check](super::batch_limits::BatchLimits::check_all) all of them first.
+    #[inline]
+    pub fn set(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+        event: &'static str,
+    ) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
+    }
+
+    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`, or only `del` if the
+    /// deadline has passed.
+    pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at: Some(deadline) };
+        self.cx.write(self.key, effect, &[SET, EXPIRE])
+    }
+
+    /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,
+    /// and publishes `set`.
+    pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
+        let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
+        self.cx.collections().put_whole(self.key, &value, SET)
+    }
+
+    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. The closure
+    /// returns `(result, event)`; if the event is `None`, nothing is written. The deadline of the key
+    /// remains. After any error, nothing was written.
+    pub fn change<R>(
+        &mut self,
+        change: impl FnOnce(
+            &mut StringBytes<'_, '_, '_>,
+        ) -> Result<(R, Option<&'static str>), CommandError>,
+    ) -> Result<R, CommandError> {
+        let string = OpenString::find(self.cx, self.key)?;
+        let mut bytes = StringBytes { cx: self.cx, string };
+        let (result, event) = change(&mut bytes)?;
+        if let Some(event) = event {
+            bytes.string.save(bytes.cx, self.key, event)?;
+        }
+        Ok(result)
+    }
+
+    /// Replies with the string. Writes no reply if there is none.
+    ///
+    /// # Errors
+    /// If the store cannot be read. A value of another type is no error.
+    #[inline]
+    pub fn show(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+        let start = reply.buffer().len();
+        let found = self.cx.read(self.key, |entry| {
+            reply.buffer().truncate(start);
+            match entry.tag {
+                ValueTag::PLAIN if entry.value.len() >= LARGE => Record::Long(entry.value.len()),
+                ValueTag::PLAIN => {
+                    reply.bulk(entry.value);
+                    Record::Shown(Shown::String { expires_at: entry.expires_at })
+                }
+                tag if tag == ValueType::String.root_tag() => Record::Chunks,
+                _ => Record::Shown(Shown::OtherType),
+            }
+        })?;
+        match found {
+            None => Ok(Shown::Missing),
+            Some(Record::Shown(shown)) => Ok(shown),
+            Some(Record::Long(length)) => {
+                self.cx.work().expect_bytes(length)?;
+                self.show_long(reply)
+            }
+            Some(Record::Chunks) => self.show_long(reply),
+        }
+    }
+
+    /// As [`show`](StringAt::show), for a long string, which may have changed since it was found.
+    #[cold]
+    fn show_long(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+        let start = reply.buffer().len();
+        let found = self.cx.look_up(self.key, |entry| {
+            reply.buffer().truncate(start);
+            if entry.tag != ValueTag::PLAIN {
+                return Err(Value::of(entry));
+            }
+            reply.bulk(entry.value);
+            Ok(Shown::String { expires_at: entry.expires_at })
+        })?;
+        let value = match found {
+            None => None,
+            Some(Ok(shown)) => return Ok(shown),
+            Some(Err(root)) if is_root(root.tag) => {
+                self.cx.collections().whole_value_of(self.key, root)?
+            }
+            Some(Err(value)) => Some(value),
+        };
+        match value {
+            None => Ok(Shown::Missing),
+            Some(value) if value.tag == ValueTag::PLAIN => {
+                reply.bulk(&value.bytes);
+                Ok(Shown::String { expires_at: value.expires_at })
+            }
+            Some(_) => Ok(Shown::OtherType),
+        }
+    }
+}
+
+/// The bytes of a string that a command [changes](StringAt::change).
+pub struct StringBytes<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    string: OpenString,
+}
+
+impl StringBytes<'_, '_, '_> {
+    pub fn len(&self) -> usize {
+        self.string.length()
+    }
+
+    /// The bytes in this range, up to the end of the string.
+    pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
+        self.string.load(self.cx, &bytes)?;
+        Ok(self.string.read(bytes))
+    }
+
+    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap.
+    pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
+        self.string.load(self.cx, &(at..at + bytes.len()))?;
+        self.string.write(at, bytes);
+        self.cx.charge_write(self.string.changed_bytes())
+    }
+}

@@ -1,0 +1,189 @@
+//! Counts the elements and bytes that a command reads, so that long work runs on another thread.
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_resp::Args;
+
+use super::context::{LARGE, Mode};
+use super::copies::LONG_WRITE;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::access::Source;
+
+/// Maximum number of elements that a command reads on its worker.
+const MAX_ON_WORKER: usize = 10_000;
+/// Maximum number of arguments of a command or a transaction that runs on its worker.
+pub const MAX_ARGUMENTS_ON_WORKER: usize = 5000;
+/// Number of elements after which the reader pauses, so that the store can free memory.
+const REPIN_INTERVAL: usize = 1024;
+
+/// Ends a command on its worker, before it starts again on another thread. Clients never get it.
+const NEEDS_OTHER_THREAD: CommandError =
+    CommandError::text("TRYAGAIN The command runs on another thread");
+
+/// The elements of large collections that a command reads.
+#[derive(Clone, Copy, Debug)]
+pub struct ElementReads {
+    count: usize,
+    /// Number of elements that the command may read on this thread.
+    most: usize,
+    /// Whether the command needs more than `most`.
+    is_exceeded: bool,
+    /// Whether it reads keys that its specification does not declare.
+    pub has_other_keys: bool,
+    /// Number of keys that the command has looked up.
+    pub lookups: usize,
+    /// Number of lookups that an earlier run has counted as hits or misses.
+    pub counted_lookups: usize,
+}
+
+impl ElementReads {
+    pub const UNLIMITED: ElementReads = ElementReads {
+        count: 0,
+        most: usize::MAX,
+        is_exceeded: false,
+        has_other_keys: false,
+        lookups: 0,
+        counted_lookups: 0,
+    };
+    pub(super) const ON_WORKER: ElementReads =
+        ElementReads { most: MAX_ON_WORKER, ..ElementReads::UNLIMITED };
+
+    /// Number of elements that the command has read.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn count(&self) -> usize {
+        self.count
+    }
+}
+
+/// Whether a request outside of a transaction has so many arguments that it runs on another thread. Scripts
+/// have a thread of their own, and other commands that scripts cannot use change the state of the connection.
+#[inline]
+pub fn moves_at_once(spec: &Spec, args: Args<'_>) -> bool {
+    args.len() > MAX_ARGUMENTS_ON_WORKER
+        && !spec.waits_for_keys()
+        && (spec.is_about_server
+            || !spec.key_specs.is_empty()
+                && !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)))
+}
+
+/// Counts the work of a command, and decides whether it stays on its worker.
+pub struct Work<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+}
+
+impl Work<'_, '_, '_> {
+    /// Called before a command reads `count` elements.
+    ///
+    /// # Errors
+    /// If it reads too many for its worker. It then runs again on another thread.
+    #[inline]
+    pub(crate) fn expect_elements(&mut self, count: u64) -> CommandResult {
+        let reads = &self.cx.access.element_reads;
+        if reads.count.saturating_add(count as usize) <= reads.most {
+            return Ok(());
+        }
+        if !self.is_movable() {
+            return Ok(());
+        }
+        self.cx.access.element_reads.is_exceeded = true;
+        Err(NEEDS_OTHER_THREAD)
+    }
+
+    /// Called before the command copies so many bytes, and before it writes.
+    ///
+    /// # Errors
+    /// If they are too many for its worker: it then runs again on another thread. Also if a write
+    /// needs more memory than is left for clients.
+    #[inline]
+    pub fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
+        if bytes < LONG_WRITE { Ok(()) } else { self.expect_many_bytes(bytes) }
+    }
+
+    #[cold]
+    fn expect_many_bytes(&mut self, bytes: usize) -> CommandResult {
+        if bytes >= LARGE {
+            self.expect_much()?;
+        }
+        if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { Ok(()) }
+    }
+
+    /// Called before the command processes the whole record of `key`.
+    ///
+    /// # Errors
+    /// If the record is too long for its worker, or cannot be read.
+    pub fn expect_value(&mut self, key: &[u8]) -> CommandResult {
+        let length = self.cx.find(key, |entry| entry.value.len())?;
+        self.expect_bytes(length.unwrap_or(0))
+    }
+
+    /// Called before work that is too long for a worker.
+    ///
+    /// # Errors
+    /// On a worker, if the command can run again on another thread.
+    #[cold]
+    pub fn expect_much(&mut self) -> CommandResult {
+        self.expect_elements(u64::MAX)
+    }
+
+    /// Whether the command can run on another thread. Some stay on their worker: those in a
+    /// transaction, which holds its queue; those on a follower, which applies no entries while they
+    /// read; and those that may wait for their keys, which is only possible while they hold the
+    /// queue.
+    fn is_movable(&self) -> bool {
+        self.cx.mode == Mode::Single
+            && self.cx.access.source != Source::Follower
+            && !self.cx.spec.waits_for_keys()
+    }
+
+    /// Whether the command has too many arguments for its worker.
+    #[inline]
+    pub fn has_many_arguments(&self, args: Args<'_>) -> bool {
+        moves_at_once(self.cx.spec, args) && self.is_movable()
+    }
+
+    /// Called for each element that a command reads.
+    #[inline]
+    pub fn count_element(&mut self) -> CommandResult {
+        self.expect_elements(1)?;
+        self.cx.access.element_reads.count += 1;
+        if self.cx.access.element_reads.count.is_multiple_of(REPIN_INTERVAL) {
+            self.cx.access.reader.interrupted(|| ());
+        }
+        Ok(())
+    }
+
+    /// Called for each key that a command looks up. Returns whether to count a hit or a miss:
+    /// `false` if an earlier run of the command has counted it.
+    #[inline]
+    pub(crate) fn is_new_lookup(&mut self) -> bool {
+        let reads = &mut self.cx.access.element_reads;
+        reads.lookups += 1;
+        reads.lookups > reads.counted_lookups
+    }
+
+    /// Called before a command writes ahead. A new start on another thread would write all again.
+    pub(crate) fn finish_on_thread(&mut self) {
+        self.cx.access.element_reads.most = usize::MAX;
+    }
+
+    /// Called before a command writes. From then on, it cannot start again on another thread.
+    #[inline]
+    pub(crate) fn stay_on_thread(&mut self) {
+        self.cx.access.element_reads.most = usize::MAX;
+        self.cx.access.has_written = true;
+    }
+
+    /// Called by a command that reads keys besides those of its specification. If it writes on
+    /// another thread, it locks all keys.
+    pub fn read_other_keys(&mut self) {
+        self.cx.access.element_reads.has_other_keys = true;
+    }
+
+    /// Whether the command has failed because it reads too many elements for its worker.
+    #[inline]
+    pub fn needs_other_thread(&self) -> bool {
+        let reads = &self.cx.access.element_reads;
+        reads.is_exceeded && reads.most == MAX_ON_WORKER
+    }
+}

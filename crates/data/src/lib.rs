@@ -1,0 +1,37 @@
+//! The keys of a server, and all that reads or changes them. It knows no sockets, sessions or commands.
+//!
+//! ```text
+//!  command ─▶ Context ─▶ handles ─┬─ reads ──▶ uncommitted effects, then the store
+//!                                 └─ writes ─▶ write queue ─▶ log, with its `changes`
+//!  eviction, sweep ─ in the background ──────▶ write queue
+//! ```
+//!
+//! The server owns the [`Data`], and serves it as its [`Host`]. A command gets only a [`Context`], which
+//! leads to neither.
+
+#![allow(missing_docs, reason = "only the server uses this crate")]
+#![allow(clippy::len_without_is_empty, reason = "a key never has an empty collection")]
+
+mod caller;
+pub mod changes;
+mod data;
+pub mod databases;
+pub mod error;
+pub mod eviction;
+pub mod fieldsets;
+pub mod handles;
+mod host;
+pub mod memory;
+pub mod random;
+pub mod scope;
+mod shutdown;
+pub mod sweep;
+#[cfg(any(test, feature = "simulation"))]
+pub mod testing;
+pub mod write_lock;
+
+pub use self::caller::{Caller, ClientFlags, Lookups, ReadFrom, Sender};
+pub use self::data::{Data, Parts};
+pub use self::handles::context::Context;
+pub use self::host::Host;
+pub use self::shutdown::Shutdown;

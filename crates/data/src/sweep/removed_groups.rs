@@ -1,0 +1,105 @@
+//! Removes the pending entries that removed groups and consumers of large streams have left behind.
+//!
+//! ```text
+//!  XGROUP DESTROY s g ─▶ removes the group, and adds a removed list: two records
+//!  sweep              ─▶ removes the pending entries of the list, and then the list
+//! ```
+//!
+//! Commands ignore these entries, and never add one to a removed list.
+
+use std::ops::Range;
+
+use crate::Data;
+use aryavarth_values::elements::{CollectionId, Part, suffix};
+use aryavarth_values::stream::{ElementKey, REMOVED_LIST_KEYS};
+use aryavarth_write_path::BatchId;
+
+use crate::error::CommandError;
+use crate::sweep::{AT_ONCE, lock};
+
+/// Removes some entries of the removed lists of a stream, if there are any. One batch removes many
+/// short lists: otherwise clients could add lists to a stream faster than batches complete, and the
+/// sweep would never reach the next collection.
+pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchId>, CommandError> {
+    let elements = data.databases.elements();
+    let (from, to) = REMOVED_LIST_KEYS;
+    // Each list, with the keys to remove.
+    let (mut found, mut room) = (Vec::new(), AT_ONCE);
+    for removed in elements.range(keys_between(id, from, to)).keys() {
+        let removed = removed?;
+        let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
+        let (from, to) = list.keys();
+        let entries = elements.range(keys_between(id, &from, &to)).keys();
+        let mut keys = entries.take(room).collect::<aryavarth::Result<Vec<Vec<u8>>>>()?;
+        room -= keys.len();
+        // Without room, some entries may remain, and so does the list.
+        if room > 0 {
+            keys.push(removed.clone());
+            room -= 1;
+        }
+        found.push((removed, keys));
+        if room == 0 {
+            break;
+        }
+    }
+    if found.is_empty() {
+        return Ok(None);
+    }
+    let Some(mut state) = lock(data, id) else { return Ok(None) };
+    // The removal of a group may still fail.
+    found.retain(|(removed, _)| state.find_element(removed).is_none());
+    if found.is_empty() {
+        return Ok(None);
+    }
+    if state.has_much_gathered() {
+        state.propose_gathered();
+    }
+    found.iter().flat_map(|(_, keys)| keys).for_each(|key| state.stage_element(key, None));
+    // The cached number of elements is now wrong.
+    state.drop_summary(id);
+    let batch = state.open_batch();
+    state.flush();
+    Ok(Some(batch))
+}
+
+/// The keys of a stream whose suffixes are in `from..to`.
+fn keys_between(id: CollectionId, from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
+    id.key(Part::Stream, from)..id.key(Part::Stream, to)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use aryavarth_topology::Slot;
+
+    use aryavarth_values::stream::{PendingList, StreamId};
+
+    use super::*;
+    use crate::testing::{RefusingLog, data_with_log};
+
+    /// Number of short lists.
+    const SHORT: u64 = 100;
+
+    #[test]
+    fn a_batch_removes_many_short_lists_or_a_part_of_a_long_one() {
+        let (data, id) = (data_with_log(RefusingLog::new).0, CollectionId::new(Slot::of(b"s"), 1));
+        let elements = data.databases.elements();
+        let add = |key: ElementKey<'_>| {
+            elements.set(id.key(Part::Stream, &key.suffix()), "").unwrap();
+        };
+        for generation in 0..=SHORT {
+            let list = PendingList { group: b"g", generation };
+            let entries = if generation < SHORT { 1 } else { AT_ONCE as u64 };
+            (0..entries).for_each(|n| add(ElementKey::Pending(list, StreamId::new(n, 0))));
+            add(ElementKey::Removed(list));
+        }
+        let current = PendingList { group: b"g", generation: SHORT + 1 };
+        add(ElementKey::Pending(current, StreamId::MIN));
+        // The first batch leaves as many entries of the long list as it removes of the others.
+        for remaining in [2 * SHORT + 2, 1] {
+            assert!(remove_some(&data, id).unwrap().is_some());
+            assert_eq!(elements.len(), remaining);
+        }
+        assert_eq!(remove_some(&data, id).unwrap(), None);
+    }
+}

@@ -1,0 +1,87 @@
+//! Data without a server, for the tests of this crate and of commands.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use aryavarth::disk::sim::SimDisk;
+use aryavarth::{KvStore, Options};
+use aryavarth_settings::{Config, KeyEvents, LiveConfig, Sources};
+use aryavarth_topology::Database;
+use aryavarth_write_path::{
+    Accepted, BatchError, BatchNumber, ClientId, Log, Proposed, QueueId, Routing, WriteQueues,
+};
+
+use crate::databases::Databases;
+use crate::memory::ClientMemory;
+use crate::{Data, Host, Parts};
+
+/// A server without clients.
+struct NoHost;
+
+impl Host for NoHost {
+    fn publish_event(&self, _: KeyEvents, _: &str, _: Database, _: &[u8]) {}
+
+    fn is_congested(&self) -> bool {
+        false
+    }
+
+    fn note_own_write(&self, _: ClientId, _: &[u8]) {}
+
+    fn wake_workers(&self) {}
+
+    fn serve_waiters(&self, _: QueueId) {}
+
+    fn suspends_eviction(&self) -> bool {
+        false
+    }
+}
+
+/// A log that commits batches at once, or refuses them while `refuses` is set.
+pub struct RefusingLog {
+    store: KvStore,
+    pub refuses: AtomicBool,
+}
+
+impl RefusingLog {
+    pub fn new(store: KvStore) -> RefusingLog {
+        RefusingLog { store, refuses: AtomicBool::new(false) }
+    }
+}
+
+impl Log for RefusingLog {
+    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        if self.refuses.load(Ordering::SeqCst) {
+            return Err(BatchError::NotLed);
+        }
+        self.store.write_unsynced(&proposed.batch)?;
+        Ok(Accepted::Committed)
+    }
+
+    fn complete_after(&self, number: BatchNumber) {
+        unreachable!("no batch is in flight before {}", number.0);
+    }
+}
+
+/// Empty data on a simulated disk, and the log that `create` returns for its store.
+pub fn data_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Data, Arc<L>) {
+    let (parts, log) = parts_with_log(create);
+    (Data::new(parts, NoHost), log)
+}
+
+pub fn parts_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Parts, Arc<L>) {
+    let (config, options) = (Config::default(), Options::default().disk(Arc::new(SimDisk::new())));
+    let store = KvStore::open_with("/store", options).expect("an empty disk opens");
+    let log = Arc::new(create(store.clone()));
+    let parts = Parts {
+        databases: Arc::new(
+            Databases::open(&store, config.databases).expect("a new store has room"),
+        ),
+        config: Arc::new(LiveConfig::new(config, &Sources::default())),
+        store,
+        write_queues: WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]),
+        cluster: None,
+        memory: Arc::new(ClientMemory::new(16 << 30)),
+        changes: None,
+    };
+    (parts, log)
+}

@@ -1,0 +1,84 @@
+//! Takes and releases the [write locks](aryavarth_write_path::Locks) of queues, for threads other than workers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::Data;
+use aryavarth_values::elements::CollectionId;
+use aryavarth_write_path::{BatchId, Locked, QueueIds, State};
+
+use crate::error::CommandError;
+
+/// Time for the commands that have waited for a lock to run, before their keys are locked again.
+const PAUSE: Duration = Duration::from_millis(2);
+
+const PENDING_WRITES: CommandError = CommandError::retry(
+    "TRYAGAIN A shard of this node has pending writes and no majority; nothing was done",
+);
+
+/// Keeps others from writing some keys of some queues, until it is dropped.
+pub struct WriteLock<'s> {
+    data: &'s Data,
+    queue_ids: QueueIds,
+    locked: Arc<Locked>,
+}
+
+impl WriteLock<'_> {
+    /// Waits for the lock, and until all earlier writes have completed.
+    ///
+    /// # Errors
+    /// In a cluster, if earlier writes do not complete because a shard has no majority.
+    pub fn take(
+        data: &Data,
+        queue_ids: QueueIds,
+        locked: Locked,
+    ) -> Result<WriteLock<'_>, CommandError> {
+        let lock = WriteLock { data, queue_ids, locked: Arc::new(locked) };
+        let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.of(queue_id));
+        // In ascending order, so there are no deadlocks. No command is delayed yet.
+        for queue in queues() {
+            let mut earlier = queue.lock().locks().request(&lock.locked);
+            earlier.retain(|other| other.overlaps(&lock.locked));
+            drop(queue.lock_when(|state| !earlier.iter().any(|it| state.locks().contain(it))));
+        }
+        let earlier = queues().filter_map(|queue| {
+            let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
+            // The holder has not read anything yet, so it does not depend on refused writes.
+            let _ = state.make_room();
+            state.newest_uncommitted()
+        });
+        data.await_all(&earlier.collect::<Vec<BatchId>>()).map_err(|_| PENDING_WRITES)?;
+        Ok(lock)
+    }
+
+    /// Allows the removal of all large collections but these.
+    pub fn set_collections(&self, state: &mut State, ids: Vec<CollectionId>) {
+        state.locks().set_collections(&self.locked, ids);
+    }
+
+    /// Keeps the elements of a new collection, which has no root yet, from removal.
+    pub fn add_collection(&self, state: &mut State, id: CollectionId) {
+        state.locks().add_collection(&self.locked, id);
+    }
+}
+
+impl Drop for WriteLock<'_> {
+    fn drop(&mut self) {
+        let queues = self.queue_ids.clone().map(|queue_id| self.data.write_queues.of(queue_id));
+        let mut is_awaited = false;
+        for queue in queues.clone() {
+            let mut state = queue.lock();
+            is_awaited |= state.locks().release(&self.locked);
+            state.waiters().touch_postponed();
+            is_awaited |= state.waiters().has_written();
+            self.data.unlock_written(state);
+        }
+        if is_awaited {
+            self.data.released_locks.fetch_add(1, Ordering::Release);
+            self.data.host.wake_workers();
+            std::thread::sleep(PAUSE);
+        }
+        queues.for_each(|queue| queue.remove_lock(&self.locked));
+    }
+}

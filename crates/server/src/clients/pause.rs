@@ -1,0 +1,53 @@
+//! `CLIENT PAUSE`: commands wait until a moment, all of them or only those that write.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth_node::clock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Paused {
+    /// All except those that could end the pause.
+    All,
+    Writes,
+}
+
+/// Until when commands wait, in milliseconds of the monotonic clock; 0 for not at all.
+#[derive(Debug, Default)]
+pub struct Pause {
+    all: AtomicU64,
+    writes: AtomicU64,
+}
+
+impl Pause {
+    /// Begins a pause, or extends the current one.
+    pub fn begin(&self, which: Paused, span: Duration) {
+        let until = (clock::monotonic() + span).as_millis() as u64;
+        match which {
+            Paused::All => self.all.fetch_max(until, Ordering::AcqRel),
+            Paused::Writes => self.writes.fetch_max(until, Ordering::AcqRel),
+        };
+    }
+
+    pub fn end(&self) {
+        self.all.store(0, Ordering::Release);
+        self.writes.store(0, Ordering::Release);
+    }
+
+    /// Whether commands may have to wait.
+    pub fn is_on(&self) -> bool {
+        self.all.load(Ordering::Acquire) != 0 || self.writes.load(Ordering::Acquire) != 0
+    }
+
+    /// Until when a command must wait. `may_write` decides whether it may write.
+    #[inline]
+    pub fn until(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
+        let (all, writes) = (self.all.load(Ordering::Relaxed), self.writes.load(Ordering::Relaxed));
+        if all == 0 && writes == 0 {
+            return None;
+        }
+        let until = if may_write() { all.max(writes) } else { all };
+        let now = clock::monotonic().as_millis() as u64;
+        (until > now).then(|| Duration::from_millis(until))
+    }
+}

@@ -1,0 +1,120 @@
+//! Puts the cluster-wide settings and users of a topology in force on this node.
+//!
+//! # Invariant
+//! - Only entries that have changed are applied. So a local change lasts until its entry changes.
+
+use std::collections::BTreeMap;
+
+use aryavarth_acl::{Saved, Update};
+use aryavarth_settings::Switch;
+use aryavarth_topology::shared::{Entry, Shared};
+use aryavarth_topology::{Epoch, Topology};
+
+use super::{peer_port, redacted};
+use crate::clients::Origin;
+use crate::net::Message;
+use crate::server::Server;
+
+#[derive(Default)]
+pub(super) struct Adopted {
+    /// `None` before the first topology.
+    epoch: Option<Epoch>,
+    shared: Shared,
+    /// The values that cluster-wide settings have replaced.
+    own_values: BTreeMap<String, String>,
+}
+
+/// Called with each topology that the node gets, before clients see it.
+pub(crate) fn adopt(server: &Server, topology: &Topology) {
+    let mut adopted = server.shared.adopted.lock();
+    if adopted.epoch >= Some(topology.epoch()) {
+        return;
+    }
+    let is_first = adopted.epoch.replace(topology.epoch()).is_none();
+    let Ok(new) = super::stored(topology) else {
+        // The error could quote the digest of a password.
+        return tracing::error!("cluster-wide settings unreadable: the old ones stay in use");
+    };
+    if server.config.current().cluster_wide_settings == Switch::Yes {
+        adopt_settings(server, &mut adopted, &new);
+    }
+    let old = &adopted.shared;
+    if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
+        adopt_users(server, old, &new);
+        peer_port::check_adopted_users(server);
+        server.workers.all().iter().for_each(|worker| worker.send(Message::CheckLogins));
+        if is_first {
+            close_early_clients(server);
+            server.warn_of_overridden_users();
+        }
+    }
+    // The first topology is the one from before the restart. The file may have been edited since.
+    if !is_first
+        && new.users_saved > old.users_saved
+        && let Some(path) = &server.config.current().aclfile
+        && let Err(error) = server.acl.save(path, Saved::InForce)
+    {
+        tracing::warn!(%error, "cannot save users");
+    }
+    adopted.shared = new;
+}
+
+fn adopt_settings(server: &Server, adopted: &mut Adopted, new: &Shared) {
+    let before = server.config.current();
+    let removed = adopted.own_values.iter().filter(|(name, _)| !new.settings.contains_key(*name));
+    let changed = new.settings.iter().filter(|it| adopted.shared.settings.get(it.0) != Some(it.1));
+    let values = removed.chain(changed.map(|(name, entry)| (name, &entry.value)));
+    let values: Vec<_> = values.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let pairs: Vec<_> = values.iter().map(|it| (it.0.as_bytes(), it.1.as_bytes())).collect();
+    let set = |pairs: &[_]| server.config.set_shared(pairs, |it| server.reconfigure(it));
+    // In one step if possible: a new `maxmemory` must not evict by the old policy.
+    let are_set = pairs.is_empty() || set(&pairs).is_ok();
+    for ((setting, value), pair) in values.iter().zip(&pairs) {
+        let value = redacted(setting, value);
+        if !are_set && let Err(error) = set(&[*pair]) {
+            tracing::warn!(setting, value, %error, "setting not applied");
+        } else if new.settings.contains_key(setting) {
+            tracing::info!(setting, value, "cluster-wide setting applied");
+            adopted.own_values.entry(setting.clone()).or_insert_with(|| before.shown(setting));
+        } else {
+            tracing::info!(setting, value, "cluster-wide setting removed");
+        }
+    }
+    adopted.own_values.retain(|setting, _| new.settings.contains_key(setting));
+}
+
+fn adopt_users(server: &Server, old: &Shared, new: &Shared) {
+    let update = |name: &str, entry: &Entry<Option<String>>| {
+        let old = old.users.get(name);
+        if old == Some(entry) {
+            return Update::Unchanged;
+        }
+        let Some(line) = &entry.value else { return Update::Deleted };
+        match server.acl.parse_shared(name, line) {
+            Ok(user) if entry.deleted > old.and_then(|old| old.deleted) => Update::Recreated(user),
+            Ok(user) => Update::Changed(user),
+            // A newer release may have stored rules that this one does not know. Older rules could
+            // grant too much.
+            Err(_) => {
+                tracing::error!(
+                    user = name,
+                    "rules of a cluster-wide user unknown: user locked out"
+                );
+                Update::Deleted
+            }
+        }
+    };
+    let entries = new.users.iter().map(|(name, entry)| (name.as_bytes(), update(name, entry)));
+    // The way out of a lockout: the node admits a user that the operator has added to its file.
+    let obeys = server.config.current().cluster_wide_settings == Switch::Yes;
+    server.acl.set_shared(entries.collect(), new.own_users.clone().filter(|_| obeys));
+}
+
+/// Closes connections from before the node joined. Their logins were checked against its own users.
+fn close_early_clients(server: &Server) {
+    for client in server.clients.all() {
+        if matches!(client.origin, Origin::Network { .. } | Origin::File(_)) {
+            server.workers.kill(&client);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Which logins a change of cluster-wide users ends.
+//!
+//! | change | ends the user's connections |
+//! |---|---|
+//! | deleted | on each node |
+//! | `off` | on each node of a replicated server |
+//! | their password removed | those that a follower serves itself; `CLIENT KILL` cannot see them |
+//!
+//! The connection that has made the change stays, unless its user is deleted.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_acl::Login;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::clients::Client;
+use crate::server::Server;
+
+/// The value of [`Client::own_rules`] for a user's line; `None` for a deleted user.
+pub(super) fn hash(line: Option<&[u8]>) -> u64 {
+    xxh3_64(line.unwrap_or_default())
+}
+
+pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
+    client.own_rules.load(Ordering::Acquire) == hash(None)
+}
+
+/// Whether a client that has logged in must lose its connection.
+pub(crate) fn is_revoked(server: &Server, client: &Client, login: &mut Login) -> bool {
+    let Some(user) = login.user(&server.acl).cloned() else { return true };
+    let Some(replicated) = &server.replicated else { return false };
+    // The leader keeps them, as Redis does: applications get a new password one by one.
+    let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
+    let is_author = || client.own_rules.load(Ordering::Acquire) == hash(Some(&user.line()));
+    !(user.is_enabled() && is_accepted || is_author())
+}

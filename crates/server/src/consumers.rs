@@ -1,0 +1,178 @@
+//! The thread that serves the consumers of the [change stream](aryavarth_data::changes). It reads for one after the
+//! other, and keeps those that wait. It also describes the expiry of keys.
+
+use std::ops::DerefMut;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_resp::Reply;
+use aryavarth_topology::ShardId;
+use aryavarth_write_path::{BatchId, QueueId, State};
+
+use super::jobs::Recipient;
+use crate::notify::expired_keys;
+use crate::server::Server;
+
+/// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
+const TICK: Duration = Duration::from_millis(100);
+/// Pause after a round in which a consumer has found nothing. Otherwise each commit would wake the thread.
+const PAUSE: Duration = Duration::from_millis(1);
+
+const NOT_LED: CommandError =
+    CommandError::retry("TRYAGAIN This node does not lead the shard now: send CHANGES again");
+
+/// A client in `CHANGES`.
+pub(crate) struct Consumer {
+    pub recipient: Recipient,
+    pub query: Query,
+    /// When it gets an empty page, by the monotonic clock; `None` for never.
+    pub until: Option<Duration>,
+    pub reply: fn(&Page, &mut Reply<'_>),
+}
+
+/// Starts the thread, if the server records its changes. It ends when connections are closed.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<()>>> {
+    let Some(stream) = server.data.change_stream().cloned() else { return Ok(None) };
+    let server = Arc::clone(server);
+    let builder = std::thread::Builder::new().name("aryavarth-changes".to_owned());
+    builder.spawn(move || run(&server, &stream)).map(Some)
+}
+
+/// Hands a consumer to the thread.
+///
+/// # Errors
+/// If the thread may have ended.
+pub(crate) fn add(server: &Server, stream: &ChangeStream, consumer: Consumer) -> CommandResult {
+    let mut consumers = server.consumers.lock();
+    if server.data.shutdown.is_closing() {
+        return Err(CommandError::retry("TRYAGAIN The server is stopping"));
+    }
+    consumers.push(consumer);
+    stream.news.wake();
+    Ok(())
+}
+
+fn run(server: &Arc<Server>, stream: &ChangeStream) {
+    let mut waiting: Vec<Consumer> = Vec::new();
+    loop {
+        let is_last = server.data.shutdown.is_closing();
+        waiting.append(&mut server.consumers.lock());
+        if !waiting.is_empty() {
+            stream.news.expect_commit();
+        }
+        waiting.retain_mut(|consumer| serve(server, stream, consumer) == Served::Waiting);
+        if is_last {
+            return;
+        }
+        if expired_keys::describe_some(&server.data, &server.notifier) {
+            stream.news.wake();
+        }
+        if !waiting.is_empty() {
+            std::thread::sleep(PAUSE);
+        }
+        let now = clock::monotonic();
+        let left = waiting.iter().filter_map(|it| Some(it.until?.saturating_sub(now)));
+        stream.news.wait(left.fold(TICK, Duration::min));
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Served {
+    Answered,
+    Waiting,
+}
+
+fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -> Served {
+    if server.clients.get(consumer.recipient.client).is_none() {
+        return Served::Answered;
+    }
+    let is_over = consumer.until.is_some_and(|until| clock::monotonic() >= until)
+        || server.data.shutdown.is_closing();
+    let page = match read(server, stream, &consumer.query).transpose() {
+        Some(Ok(page)) if page.changes.is_empty() && !is_over => {
+            consumer.query.start = Start::After(page.position);
+            if page.has_more {
+                stream.news.wake();
+            }
+            return Served::Waiting;
+        }
+        Some(page) => page,
+        None => match begin_stream(server, consumer.query.shard) {
+            Ok(_) if !server.data.shutdown.is_closing() => return Served::Waiting,
+            begun => begun.and(Err(NOT_LED)),
+        },
+    };
+    let write = consumer.reply;
+    let job = |_: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
+        page.map(|page| write(&page, reply))
+    };
+    consumer.recipient.answer(server, job, None);
+    Served::Answered
+}
+
+fn read(
+    server: &Server,
+    stream: &ChangeStream,
+    query: &Query,
+) -> Result<Option<Page>, CommandError> {
+    let term = |shard: ShardId| match &server.cluster {
+        Some(cluster) => cluster.shards.of(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
+        None => Ok(None),
+    };
+    let (before, page) = (term(query.shard)?, stream.read(query));
+    // A follower may lack changes, or replace them by a snapshot.
+    if term(query.shard)? != before {
+        return Err(NOT_LED);
+    }
+    page.map_err(|error| match error {
+        ReadError::Store(error) => error.into(),
+        error => CommandError::new(error.to_string()),
+    })
+}
+
+/// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
+/// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
+pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, CommandError> {
+    let mut state = server.data.write_queues.of(QueueId::of(shard)).lock();
+    if state.locks().cover_all() {
+        return Ok(false);
+    }
+    if !server.data.leads(&mut state) {
+        return Err(NOT_LED);
+    }
+    if state.gathered().0 > 0 {
+        state.propose_gathered();
+    }
+    commit_bookkeeping(server, state, |state| {
+        state.stage_head();
+        let batch = state.open_batch();
+        state.propose_gathered();
+        batch
+    })?;
+    Ok(true)
+}
+
+/// Commits the batch of `propose`, which has no data of clients, and so needs no new dump file.
+pub(crate) fn commit_bookkeeping(
+    server: &Server,
+    mut state: impl DerefMut<Target = State>,
+    propose: impl FnOnce(&mut State) -> BatchId,
+) -> Result<(), CommandError> {
+    let before = state.is_quiet().then(|| server.data.store.last_version());
+    let (batch, next) = (propose(&mut state), state.open_batch());
+    drop(state);
+    server.data.await_commit(batch)?;
+    let state = server.data.write_queues.of(batch.queue_id).lock();
+    let was_alone = state.is_quiet() && state.open_batch() == next && !server.data.is_sharded();
+    if let Some(before) = before.filter(|_| was_alone) {
+        server.checkpoints.note_no_changes(before, server.data.store.last_version());
+    }
+    Ok(())
+}

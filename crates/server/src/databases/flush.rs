@@ -1,0 +1,37 @@
+//! Removes all keys of some databases, and notifies clients and replicas of that.
+
+use std::sync::Arc;
+
+use aryavarth_data::error::CommandResult;
+use aryavarth_data::handles::all_keys::{Led, remove_all};
+use aryavarth_resp::cmd;
+use aryavarth_topology::Database;
+
+use crate::server::Server;
+
+/// Removes all keys of these databases. Not for workers.
+pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
+    let commands = match databases {
+        [only] => vec![cmd("SELECT").number(only.0.into()), cmd("FLUSHDB")],
+        _ => vec![cmd("FLUSHALL")],
+    };
+    server.data.exclusively(|| {
+        let remove = || {
+            server.notifier.flush(|| remove_all(&server.data, &Led::now(&server.data)?, databases))
+        };
+        server.checkpoints.note_unlogged_change();
+        server.primary.feed.described_as(&commands, remove)
+    })
+}
+
+/// As [`remove`], but fails unless this node leads these shards all the time.
+pub(crate) fn remove_of_shards(
+    server: &Arc<Server>,
+    databases: &[Database],
+    shards: &[Vec<u8>],
+) -> CommandResult {
+    server.data.exclusively(|| {
+        let led = Led::with(&server.data, shards)?;
+        server.notifier.flush(|| remove_all(&server.data, &led, databases))
+    })
+}

@@ -1,0 +1,176 @@
+//! Two queues whose batches are completed by hand.
+
+use aryavarth::{Effect, KeyspaceNumber};
+use aryavarth_resp::{Protocol, Reply};
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::Database;
+use aryavarth_write_path::fake::write_queues;
+use aryavarth_write_path::{BatchError, Note};
+use aryavarth_write_path::{BatchId, QueueGuard, QueueId, TouchedQueues, WriteQueues};
+
+use crate::net::Output;
+
+const KEYSPACE: KeyspaceNumber = KeyspaceNumber::DEFAULT;
+/// Keys of the two queues.
+const KEYS: [&[u8]; 2] = [b"0", b"1"];
+
+/// A connection that writes, and what it may send.
+struct Client<'p>(Output, &'p WriteQueues);
+
+impl<'p> Client<'p> {
+    fn new(write_queues: &'p WriteQueues) -> Client<'p> {
+        Client(Output::default(), write_queues)
+    }
+
+    /// Has it write to the queue and get `text` as the reply.
+    fn write(&mut self, queue_id: usize, text: &str) -> BatchId {
+        let mut guard = QueueGuard::new(self.1);
+        let state = guard.lock(self.1.queue_of(KEYS[queue_id]));
+        state.stage(KEYSPACE, KEYS[queue_id], Effect::Remove);
+        let (batch, start) = (state.open_batch(), self.0.end());
+        assert_eq!(batch.queue_id.index(), queue_id);
+        Reply::new(self.0.buffer(), Protocol::Two).simple(text);
+        self.0.replied(start, Some(batch));
+        batch
+    }
+
+    fn sendable(&mut self) -> String {
+        let text = self.0.sendable(self.1, Protocol::Two).escape_ascii().to_string();
+        text.replace("\\r\\n", " ")
+    }
+}
+
+fn complete(write_queues: &WriteQueues, batch: BatchId) {
+    write_queues.of(batch.queue_id).completed(batch.number);
+}
+
+#[test]
+fn a_batch_in_flight_does_not_hold_replies_of_another_queue() {
+    let write_queues = write_queues(2);
+    let (mut one, mut other) = (Client::new(&write_queues), Client::new(&write_queues));
+    let slow = one.write(0, "slow");
+    let quick = other.write(1, "quick");
+    assert_eq!(slow.number, quick.number, "each queue counts by itself");
+    write_queues.flush();
+    complete(&write_queues, quick);
+    assert_eq!(other.sendable(), "+quick ");
+    assert_eq!(one.sendable(), "");
+    complete(&write_queues, slow);
+    assert_eq!(one.sendable(), "+slow ");
+}
+
+#[test]
+fn replies_of_one_connection_keep_their_order_across_queues() {
+    let write_queues = write_queues(2);
+    let mut client = Client::new(&write_queues);
+    let a = client.write(0, "a");
+    let b = client.write(1, "b");
+    write_queues.flush();
+    let c = client.write(0, "c");
+    write_queues.flush();
+    complete(&write_queues, b);
+    assert_eq!(client.sendable(), "", "the first still waits");
+    complete(&write_queues, a);
+    assert_eq!(client.sendable(), "+a +b ");
+    complete(&write_queues, c);
+    assert_eq!(client.sendable(), "+a +b +c ");
+}
+
+#[test]
+fn a_failure_is_that_of_its_queue_alone() {
+    let write_queues = write_queues(2);
+    let mut client = Client::new(&write_queues);
+    client.write(0, "a");
+    let b = client.write(1, "b");
+    write_queues.flush();
+    write_queues.of(QueueId::FIRST).failed(&BatchError::Refused("no".to_owned()));
+    complete(&write_queues, b);
+    assert_eq!(client.sendable(), "-ERR no +b ");
+}
+
+#[test]
+fn locking_another_queue_releases_the_first() {
+    let write_queues = write_queues(2);
+    let mut guard = QueueGuard::new(&write_queues);
+    for queue_id in write_queues.queue_ids().chain(write_queues.queue_ids()) {
+        assert_eq!(guard.lock(queue_id).queue_id(), queue_id);
+        for other in write_queues.queue_ids() {
+            assert_eq!(write_queues.of(other).is_held(), other == queue_id);
+        }
+    }
+    guard.release();
+    assert!(guard.locked().is_none());
+    assert!(write_queues.queue_ids().all(|queue_id| !write_queues.of(queue_id).is_held()));
+}
+
+#[test]
+fn only_touched_queues_are_flushed() {
+    let write_queues = write_queues(130);
+    let keys: [u8; 4] = [0, 1, 64, 65];
+    keys.iter().for_each(|key| {
+        QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).stage(
+            KEYSPACE,
+            &[*key],
+            Effect::Remove,
+        )
+    });
+    let gathered = || {
+        let gathered = |key: &u8| {
+            QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).gathered().0
+        };
+        keys.iter().map(gathered).collect::<Vec<_>>()
+    };
+    let touched = TouchedQueues::default();
+    write_queues.flush_touched(&touched);
+    assert_eq!(gathered(), [1, 1, 1, 1]);
+    touched.add(write_queues.queue_of(&[65]));
+    write_queues.flush_touched(&touched);
+    assert_eq!(gathered(), [1, 1, 1, 0]);
+    QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[65])).stage(
+        KEYSPACE,
+        &[65],
+        Effect::Remove,
+    );
+    write_queues.flush_touched(&touched);
+    assert_eq!(gathered(), [1, 1, 1, 1], "flushing empties the set");
+}
+
+#[test]
+fn a_write_that_is_taken_back_is_not_reported() {
+    let write_queues = write_queues(1);
+    let mut guard = QueueGuard::new(&write_queues);
+    let state = guard.lock(QueueId::FIRST);
+    let note = |event| Note::Event {
+        class: KeyEvents::STRING,
+        event,
+        database: Database::FIRST,
+        key: KEYS[0].into(),
+    };
+    state.stage(KEYSPACE, KEYS[0], Effect::Remove);
+    state.annotate([note("first")]);
+    let savepoint = state.savepoint();
+    state.stage(KEYSPACE, KEYS[1], Effect::Remove);
+    state.annotate([note("second")]);
+    state.roll_back(savepoint);
+    let (batch, notes) = state.take_open();
+    assert_eq!((batch.len(), notes), (1, vec![note("first")]));
+}
+
+#[test]
+fn a_change_of_an_element_replaces_an_earlier_one_unless_that_could_not_be_taken_back() {
+    let write_queues = write_queues(1);
+    let mut guard = QueueGuard::new(&write_queues);
+    let state = guard.lock(QueueId::FIRST);
+    for (number, block) in [("1", "a"), ("2", "a b"), ("3", "a b c")] {
+        state.stage_element(b"state", Some(number.as_bytes()));
+        state.stage_element(b"block", Some(block.as_bytes()));
+    }
+    assert_eq!(state.gathered().0, 2);
+    let savepoint = state.savepoint();
+    state.stage_element(b"block", Some(b"a b c d"));
+    assert_eq!(state.gathered().0, 3);
+    state.roll_back(savepoint);
+    let mut value = |key: &[u8]| state.find_element(key)?.value.map(<[u8]>::to_vec);
+    assert_eq!(value(b"state"), Some(b"3".to_vec()));
+    assert_eq!(value(b"block"), Some(b"a b c".to_vec()));
+}

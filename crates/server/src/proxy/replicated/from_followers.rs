@@ -1,0 +1,45 @@
+//! The links of the leader: it accepts them from followers, and gives new tunnels to its workers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_node::tasks;
+use aryavarth_replication::{Messages, Timing};
+
+use super::{pipe, wake};
+use crate::net::tunnel::Link;
+use crate::net::{Message, WorkerHandle};
+use crate::server::Server;
+
+/// Serves the link of a follower, and returns the messages for it. `None` unless this node leads a
+/// replicated server.
+pub(crate) fn accept_link(server: &Server, incoming: Messages) -> Option<Messages> {
+    let replicated = server.replicated.as_ref()?;
+    replicated.leadership.term()?;
+    let counted = Arc::clone(&replicated.links);
+    let (link, workers) = (Arc::<Link>::default(), server.workers.all().to_vec());
+    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), server.data.timing());
+    tasks::begin(&server.cluster.as_deref()?.runtime, async move {
+        serve(&link, incoming, &workers, timing).await;
+        wake(&workers, link.close());
+        drop(counted);
+    });
+    Some(outgoing)
+}
+
+/// Returns when the link has failed.
+async fn serve(
+    link: &Arc<Link>,
+    mut incoming: Messages,
+    workers: &[Arc<WorkerHandle>],
+    timing: Timing,
+) {
+    while let Some(received) = pipe::receive(link, &mut incoming, timing).await {
+        for (tunnel, session) in received.opened {
+            let Some(worker) = WorkerHandle::least_busy(workers) else { return };
+            worker.connections().fetch_add(1, Ordering::Relaxed);
+            worker.send(Message::Tunnel(tunnel, session));
+        }
+        wake(workers, received.ready);
+    }
+}

@@ -1,0 +1,4 @@
+//! The replication protocol of Redis, in both directions.
+
+pub(crate) mod primary;
+pub(crate) mod replica;

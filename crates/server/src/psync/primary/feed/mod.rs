@@ -1,0 +1,447 @@
+//! The feed: the committed changes of a single or replicated server as commands of Redis, for replicas that follow it.
+//!
+//! ```text
+//!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
+//!                                                  └ a record without a note: its whole value
+//! ```
+//!
+//! The feed is off until the first replica asks for it. The module `replicas` has the threads.
+//!
+//! # Invariants
+//! - Batches are added while their queue is locked, so in the order of their commits.
+//! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
+//!   another id, and each replica needs a snapshot again.
+//! - On a replicated server, an id belongs to one term of one leader: this node does not describe what other
+//!   leaders write.
+
+mod progress;
+mod redis_6;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
+use aryavarth_data::changes::backlog::Backlog;
+use aryavarth_data::changes::{records, translate};
+use aryavarth_data::databases::Databases;
+use aryavarth_node::clock;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::{Config, ReplicaFormat};
+use aryavarth_write_path::{Note, Observed, Observer};
+use parking_lot::{Condvar, Mutex};
+
+pub(crate) use self::progress::{Phase, Progress, Wait};
+use crate::clients::ClientId;
+
+/// Maximum number of replicas. Each has a thread.
+const MAX_REPLICAS: usize = 32;
+/// Maximum number of bytes that a replica may lag, besides those of `repl-backlog-size`.
+const MAX_LAG: u64 = 256 << 20;
+
+pub(crate) struct Feed {
+    store: KvStore,
+    databases: Arc<Databases>,
+    observed: Arc<Observed>,
+    history: Mutex<History>,
+    /// Notified when the backlog grows, and when a replica changes its phase.
+    grown: Condvar,
+    /// Notified when a `WAIT` may be over.
+    acknowledged: Condvar,
+    /// `min-replicas-to-write`.
+    required: AtomicUsize,
+    /// Number of replicas that lag at most `min-replicas-max-lag`.
+    timely: AtomicUsize,
+}
+
+/// The options of Redis for replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Settings {
+    pub backlog_size: u64,
+    /// How long the feed stays on without a replica. Zero for ever.
+    pub backlog_time: Duration,
+    pub ping_period: Duration,
+    pub timeout: Duration,
+    /// Zero switches `min-replicas-to-write` off.
+    pub max_lag: Duration,
+}
+
+struct History {
+    /// 40 hexadecimal digits.
+    id: String,
+    /// The term in which this node leads a replicated server.
+    term: Option<Term>,
+    backlog: Backlog,
+    /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
+    changed_until: u64,
+    /// The offset after the last deadline of a field that only some replicas may get.
+    field_deadlines_until: u64,
+    /// The keyspace of the database that the last `SELECT` has named.
+    selected: Option<KeyspaceNumber>,
+    /// Set while one command stands for all batches, see [`Feed::described_as`].
+    skips_batches: bool,
+    replicas: Vec<Progress>,
+    /// The clients that have begun to wait since [`Feed::await_news`].
+    waits: Vec<Wait>,
+    /// Whether a `WAIT` may be over.
+    has_news: bool,
+    /// When there was a replica last, by the monotonic clock.
+    last_followed: Duration,
+    settings: Settings,
+    format: ReplicaFormat,
+    /// Number of bytes beyond the backlog's size at which a replica is dropped.
+    max_lag: u64,
+}
+
+/// The state of the feed, for `INFO` and `ROLE`.
+pub(crate) struct Status {
+    pub id: String,
+    pub offset: u64,
+    /// Number of bytes before `offset` that are kept.
+    pub kept: u64,
+    pub backlog_size: u64,
+    pub replicas: Vec<Progress>,
+}
+
+impl Feed {
+    /// `id` must be random.
+    pub fn new(
+        store: KvStore,
+        databases: Arc<Databases>,
+        observed: &Arc<Observed>,
+        id: String,
+    ) -> Arc<Feed> {
+        let history = History {
+            id,
+            term: None,
+            backlog: Backlog::default(),
+            changed_until: 0,
+            field_deadlines_until: 0,
+            selected: None,
+            skips_batches: false,
+            replicas: Vec::new(),
+            waits: Vec::new(),
+            has_news: false,
+            last_followed: Duration::ZERO,
+            settings: Settings::default(),
+            format: ReplicaFormat::Auto,
+            max_lag: MAX_LAG,
+        };
+        let feed = Arc::new(Feed {
+            store,
+            databases,
+            observed: Arc::clone(observed),
+            history: Mutex::new(history),
+            grown: Condvar::new(),
+            acknowledged: Condvar::new(),
+            required: AtomicUsize::new(0),
+            timely: AtomicUsize::new(0),
+        });
+        observed.set_feed(Arc::downgrade(&(Arc::clone(&feed) as Arc<dyn Observer>)));
+        feed
+    }
+
+    /// Applies the settings.
+    pub fn configure(&self, config: &Config) {
+        let number = |name| config.redis.named(name).parse::<u64>().unwrap_or(0);
+        let seconds = |name| Duration::from_secs(number(name));
+        let mut history = self.history.lock();
+        let before = std::mem::replace(&mut history.format, config.replica_format);
+        if before != history.format && self.is_on() {
+            history.restart("`replica-format` has changed");
+        }
+        history.settings = Settings {
+            backlog_size: number("repl-backlog-size"),
+            backlog_time: seconds("repl-backlog-ttl"),
+            ping_period: seconds("repl-ping-replica-period"),
+            timeout: seconds("repl-timeout"),
+            max_lag: seconds("min-replicas-max-lag"),
+        };
+        let is_required = !history.settings.max_lag.is_zero();
+        let required = if is_required { number("min-replicas-to-write") } else { 0 };
+        self.required.store(required as usize, Ordering::Relaxed);
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.history.lock().settings
+    }
+
+    /// Whether a replica follows, or may come back.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.observed.is_feed_on()
+    }
+
+    /// Number of replicas that are missing for `min-replicas-to-write`.
+    #[inline]
+    pub fn missing_replicas(&self) -> usize {
+        self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
+    }
+
+    pub fn status(&self) -> Status {
+        let history = self.history.lock();
+        let connected = history.replicas.iter().filter(|it| it.phase.is_connected());
+        Status {
+            id: history.id.clone(),
+            offset: history.backlog.end(),
+            kept: history.backlog.len(),
+            backlog_size: history.settings.backlog_size,
+            replicas: connected.cloned().collect(),
+        }
+    }
+
+    /// Adds an encoded command that changes nothing, such as `PING` or `PUBLISH`.
+    pub fn signal(&self, command: &[u8]) {
+        let mut history = self.history.lock();
+        if self.is_on() {
+            match history.format {
+                ReplicaFormat::Redis6 => history.backlog.append(&redis_6::commands(command).packed),
+                _ => history.backlog.append(command),
+            }
+            history.trim();
+            self.grown.notify_all();
+        }
+    }
+
+    /// Asks the replicas how much they have.
+    pub fn ask_replicas(&self) {
+        self.signal(&cmd("REPLCONF").arg("GETACK").arg("*").packed());
+    }
+
+    /// Adds a committed change that is in no batch.
+    pub fn add_change(&self, command: &Command) {
+        self.signal(&command.packed());
+        let mut history = self.history.lock();
+        history.changed_until = history.backlog.end();
+    }
+
+    /// Sets the term in which this node leads a replicated server; `None`: it does not. A change switches
+    /// the feed off, and drops all replicas.
+    pub fn set_term(&self, term: Option<Term>) {
+        let mut history = self.history.lock();
+        if std::mem::replace(&mut history.term, term) != term && self.is_on() {
+            self.observed.switch_feed(false);
+            history.restart("the leader has changed");
+            self.grown.notify_all();
+        }
+    }
+
+    /// Runs `work`, for whose batches these commands stand. The caller must have locked all keys.
+    ///
+    /// # Errors
+    /// That of `work`. A part of it may be done then, so replicas need a snapshot.
+    pub fn described_as<E>(
+        &self,
+        commands: &[Command],
+        work: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.history.lock().skips_batches = true;
+        let outcome = work();
+        let mut history = self.history.lock();
+        history.skips_batches = false;
+        if self.is_on() {
+            match outcome {
+                Ok(()) => {
+                    commands.iter().for_each(|command| history.backlog.append(&command.packed()));
+                    (history.changed_until, history.selected) = (history.backlog.end(), None);
+                    history.trim();
+                }
+                Err(_) => history.restart("a command on whole databases has failed"),
+            }
+            self.grown.notify_all();
+        }
+        outcome
+    }
+
+    /// Drops all replicas. They need a snapshot.
+    pub fn restart(&self, why: &'static str) {
+        if self.is_on() {
+            self.history.lock().restart(why);
+            self.grown.notify_all();
+        }
+    }
+}
+
+impl Observer for Feed {
+    fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
+        let mut history = self.history.lock();
+        if history.skips_batches || !self.is_on() {
+            return;
+        }
+        let History { backlog, selected, changed_until, format, .. } = &mut *history;
+        let before = backlog.end();
+        let mut needs_announcement = false;
+        let added = translate::changes(&self.store, batch, notes).and_then(|mut changes| {
+            for (_, commands) in &mut changes {
+                match format {
+                    ReplicaFormat::Auto => {
+                        needs_announcement |= records::has_field_deadlines(commands)
+                    }
+                    ReplicaFormat::Redis7_4 => {}
+                    ReplicaFormat::Redis7 => records::remove_field_deadlines(commands),
+                    ReplicaFormat::Redis6 => {
+                        records::remove_field_deadlines(commands);
+                        *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                    }
+                }
+            }
+            translate::append(&changes, &self.databases, selected, backlog)
+        });
+        match added {
+            Some(()) if backlog.end() == before => return,
+            Some(()) => *changed_until = backlog.end(),
+            None => history.restart("a change is too long for the stream, or has no description"),
+        }
+        if needs_announcement {
+            history.drop_replicas_without_field_deadlines();
+        }
+        history.trim();
+        self.grown.notify_all();
+    }
+}
+
+/// The side of a replica's connection and thread.
+impl Feed {
+    /// Admits a replica. Returns `false` if there are too many.
+    pub fn admit(&self, replica: Progress) -> bool {
+        let mut history = self.history.lock();
+        let has_room = history.replicas.len() < MAX_REPLICAS;
+        if has_room {
+            history.replicas.push(replica);
+        }
+        has_room
+    }
+
+    /// Continues after `offset`, if the backlog has all that follows. Returns whether it does.
+    pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> bool {
+        let mut history = self.history.lock();
+        let is_readable = offset >= history.field_deadlines_until
+            || history.replica(client).is_some_and(|replica| replica.format.is_some());
+        let is_kept = self.is_on() && history.id.as_bytes() == id && history.backlog.has(offset);
+        let is_kept = is_kept && is_readable;
+        if is_kept && let Some(replica) = history.replica(client) {
+            (replica.phase, replica.sent) = (Phase::Online, offset);
+        }
+        is_kept
+    }
+
+    /// Switches the feed on, and keeps all that follows for a replica. Returns the id and the offset of
+    /// its snapshot. The caller must have locked all keys.
+    pub fn begin(&self, client: ClientId) -> (String, u64) {
+        let mut history = self.history.lock();
+        self.observed.switch_feed(true);
+        history.selected = None;
+        if history.backlog.end() == 0 {
+            // RedisShake does not acknowledge the offset 0, so it would get no stream.
+            history.backlog.append(&cmd("PING").packed());
+        }
+        let offset = history.backlog.end();
+        if let Some(replica) = history.replica(client) {
+            (replica.phase, replica.sent) = (Phase::Snapshot, offset);
+        }
+        (history.id.clone(), offset)
+    }
+
+    /// Called before the last bytes of a snapshot are sent. `phase` is the next one.
+    pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
+        if let Some(replica) = self.history.lock().replica(client)
+            && replica.phase == Phase::Snapshot
+        {
+            replica.phase = phase;
+        }
+    }
+
+    /// The next bytes for a replica: none if there are none within `patience`.
+    ///
+    /// # Errors
+    /// Why the replica was dropped.
+    pub fn read(&self, client: ClientId, patience: Duration) -> Result<Vec<u8>, &'static str> {
+        let mut history = self.history.lock();
+        let must_wait = |history: &mut History| {
+            let end = history.backlog.end();
+            history.replica(client).is_some_and(|replica| match replica.phase {
+                Phase::Online => replica.sent == end,
+                phase => phase.is_connected(),
+            })
+        };
+        self.grown.wait_while_for(&mut history, must_wait, patience);
+        let History { replicas, backlog, .. } = &mut *history;
+        let replica = replicas.iter_mut().find(|it| it.client.id == client).ok_or("it has left")?;
+        let bytes = match replica.phase {
+            Phase::Dropped(why) => return Err(why),
+            Phase::Online => backlog.piece_at(replica.sent).to_vec(),
+            _ => Vec::new(),
+        };
+        replica.sent += bytes.len() as u64;
+        history.trim();
+        Ok(bytes)
+    }
+
+    /// `REPLCONF ACK offset`. Other clients than replicas are ignored.
+    pub fn acknowledge(&self, client: ClientId, offset: u64) {
+        let mut history = self.history.lock();
+        let Some(replica) = history.replica(client) else { return };
+        if replica.phase == Phase::Loading {
+            replica.phase = Phase::Online;
+            self.grown.notify_all();
+        }
+        if replica.phase == Phase::Online {
+            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
+        }
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        history.has_news = true;
+        self.acknowledged.notify_all();
+    }
+
+    pub fn remove(&self, client: ClientId) {
+        let mut history = self.history.lock();
+        history.replicas.retain(|replica| replica.client.id != client);
+        history.last_followed = clock::monotonic();
+        history.trim();
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+    }
+}
+
+impl History {
+    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
+        self.replicas.iter_mut().find(|replica| replica.client.id == client)
+    }
+
+    /// Drops the replicas that lag too much, and frees what no replica needs.
+    fn trim(&mut self) {
+        let end = self.backlog.end();
+        let mut needed = end.saturating_sub(self.settings.backlog_size);
+        let oldest = needed.saturating_sub(self.max_lag);
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            match replica.sent < oldest {
+                true => replica.phase = Phase::Dropped("it lags too much"),
+                false => needed = needed.min(replica.sent),
+            }
+        }
+        self.backlog.free_before(needed);
+    }
+
+    /// Such a replica would ignore the deadlines. It learns the reason when it asks for a snapshot.
+    fn drop_replicas_without_field_deadlines(&mut self) {
+        self.field_deadlines_until = self.backlog.end();
+        let lacks_them = |it: &&mut Progress| it.format.is_none() && it.phase.needs_backlog();
+        for replica in self.replicas.iter_mut().filter(lacks_them) {
+            replica.phase =
+                Phase::Dropped("it may lose deadlines of hash fields: see `replica-format`");
+        }
+    }
+
+    /// Begins another history, which no replica can continue.
+    fn restart(&mut self, why: &'static str) {
+        let (run, count) = self.id.split_at(self.id.len() - 16);
+        let count = u64::from_str_radix(count, 16).unwrap_or(0).wrapping_add(1);
+        self.id = format!("{run}{count:016x}");
+        self.backlog.clear();
+        self.field_deadlines_until = 0;
+        self.selected = None;
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            replica.phase = Phase::Dropped(why);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The replicas that follow this server by `PSYNC` or `SYNC`, such as a Redis. The module `replica` is the
+//! other direction.
+//!
+//! ```text
+//!  a thread for each replica:  snapshot ─┬─▶ pieces ─▶ the worker of its connection ─▶ replica
+//!                              feed ─────┘                        REPLCONF ACK ◀───────────┘
+//!  one thread for all (upkeep): PING, expired keys, WAIT, timeouts
+//! ```
+//!
+//! # Invariants
+//! - A snapshot and its offset are taken while no write is in flight. So the stream has exactly the changes that
+//!   the snapshot lacks.
+//! - No writer waits for a replica.
+//! - Only the leader of a replicated server has replicas, and each of them gets the changes of one term.
+
+pub(crate) mod feed;
+mod snapshot;
+pub(crate) mod state;
+mod upkeep;
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Term;
+
+use crate::clients::Client;
+use crate::net::Transfer;
+use crate::psync::primary::feed::Progress;
+use crate::rdb_files::{Dump, Pieces, start_transfer};
+use crate::server::Server;
+use crate::session::Announced;
+
+/// Interval at which the threads notice that a replica has left, or that the server stops.
+const TICK: Duration = Duration::from_millis(100);
+
+/// What a replica asks for.
+pub(crate) enum Request {
+    /// `SYNC`
+    Everything,
+    /// `PSYNC`: what follows an offset of the feed with this id, or else everything.
+    After { id: Vec<u8>, offset: Option<u64> },
+}
+
+/// Begins to serve a replica.
+///
+/// # Errors
+/// If there are too many replicas or threads.
+pub(crate) fn serve(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    (announced, host): (Announced, Option<Box<str>>),
+    request: Request,
+) -> io::Result<Transfer> {
+    upkeep::start(server)?;
+    let mut progress = Progress::new(Arc::clone(client), announced.port, announced.format);
+    progress.host = host;
+    if !server.primary.feed.admit(progress) {
+        return Err(io::Error::other("too many replicas follow this server"));
+    }
+    let started = start_transfer(server, client, move |server, client, mut to| {
+        let outcome = send(server, client, (announced, request), &mut to);
+        server.primary.feed.remove(client.id);
+        if let Err(error) = outcome {
+            tracing::warn!(replica = client.origin.peer(), %error, "replica disconnected");
+            server.workers.kill(client);
+        }
+    });
+    started.inspect_err(|_| server.primary.feed.remove(client.id))
+}
+
+/// Sends a snapshot if the replica needs one, and the stream until the server stops.
+fn send(
+    server: &Arc<Server>,
+    client: &Client,
+    (announced, request): (Announced, Request),
+    to: &mut Pieces<'_>,
+) -> io::Result<()> {
+    let (replica, term) = (client.origin.peer(), led_term(server));
+    let check_term =
+        || match server.replicated.is_none() || term.is_some() && led_term(server) == term {
+            true => Ok(()),
+            false => Err(io::Error::other("the leader has changed")),
+        };
+    server.primary.feed.set_term(term);
+    match &request {
+        Request::After { id, offset: Some(offset) }
+            if server.primary.feed.resume(client.id, id, *offset) =>
+        {
+            to.write_all(&[b"+CONTINUE ", &id[..], b"\r\n"].concat())?;
+            tracing::info!(replica, offset, "replica continues");
+        }
+        _ => {
+            let (dump, (id, offset)) = begin(server, client)?;
+            let format = snapshot::format(server, announced, &dump, to)?;
+            check_term()?;
+            if matches!(request, Request::After { .. }) {
+                write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
+                to.flush()?;
+            }
+            let keys = snapshot::send(server, client, announced, (&dump, format), to)?;
+            tracing::info!(replica, keys, offset, "replica has got a snapshot");
+        }
+    }
+    to.flush()?;
+    loop {
+        let is_last = server.data.shutdown.is_closing();
+        let piece = server.primary.feed.read(client.id, TICK).map_err(io::Error::other)?;
+        // After the read: in a later term, the replica would lack the writes of another leader before this piece.
+        check_term()?;
+        if !piece.is_empty() {
+            to.send(piece)?;
+        } else if is_last {
+            return Ok(());
+        } else if server.clients.get(client.id).is_none() {
+            return Err(io::Error::other("it has closed the connection"));
+        }
+    }
+}
+
+/// The term in which this node leads a replicated server.
+fn led_term(server: &Server) -> Option<Term> {
+    server.replicated.as_ref()?.leadership.term()
+}
+
+/// Takes a snapshot, with the id and the offset of the feed at that moment.
+fn begin(server: &Server, client: &Client) -> io::Result<(Dump, (String, u64))> {
+    Dump::begin(server, server.data.write_queues.queue_ids(), || {
+        let position = server.primary.feed.begin(client.id);
+        server.notifier.switch();
+        position
+    })
+}

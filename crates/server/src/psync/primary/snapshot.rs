@@ -1,0 +1,112 @@
+//! Sends a snapshot to a replica, in a format that it can load.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use aryavarth_node::clock;
+use aryavarth_settings::ReplicaFormat;
+use aryavarth_values::rdb::Format;
+
+use crate::clients::Client;
+use crate::psync::primary::feed::Phase;
+use crate::rdb_files::{Dump, Pieces};
+use crate::server::Server;
+use crate::server::build::random_id;
+use crate::session::Announced;
+
+/// Time between two signs of life while a snapshot is measured.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Time for a refusal to reach the replica, before its connection is closed.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+///
+/// # Errors
+/// If the replica may not be able to load it. The replica has got the reason then.
+pub(super) fn format(
+    server: &Server,
+    announced: Announced,
+    dump: &Dump,
+    to: &mut Pieces<'_>,
+) -> io::Result<Format> {
+    let newest = match server.config.current().replica_format {
+        ReplicaFormat::Redis6 => return Ok(Format::Redis6),
+        ReplicaFormat::Redis7 => return Ok(Format::Redis7),
+        ReplicaFormat::Redis7_4 => announced.format.or(Some(Format::Redis7_4)),
+        ReplicaFormat::Auto => announced.format,
+    };
+    let mut heartbeat = Counter::new(to);
+    let count = dump.count_field_deadlines(|| heartbeat.beat())?;
+    if let Some(format) = if count == 0 { Some(Format::Redis7) } else { newest } {
+        return Ok(format);
+    }
+    let text = format!(
+        "the replica may lose deadlines of hash fields (count: {count}), as only Redis 8 and Valkey 9 announce \
+         that they keep them. On the primary, set `replica-format redis-7.4` if the replica is Redis 7.4, or \
+         `replica-format redis-7` to accept the loss"
+    );
+    write!(to, "-ERR {text}\r\n")?;
+    to.flush()?;
+    server.data.shutdown.is_requested_within(REFUSAL_DELAY);
+    Err(io::Error::other(text))
+}
+
+/// Returns the number of keys.
+pub(super) fn send(
+    server: &Server,
+    client: &Client,
+    announced: Announced,
+    (dump, format): (&Dump, Format),
+    to: &mut Pieces<'_>,
+) -> io::Result<u64> {
+    if !announced.finds_end {
+        let mut counter = Counter::new(to);
+        dump.write_rdb(&mut counter, format, &[])?;
+        let length = counter.bytes;
+        write!(to, "${length}\r\n")?;
+        let written = dump.write_rdb(&mut *to, format, &[])?;
+        server.primary.feed.end_snapshot(client.id, Phase::Online);
+        return Ok(written.keys);
+    }
+    let mark = random_id().map_err(io::Error::other)?;
+    write!(to, "$EOF:{mark}\r\n")?;
+    let written = dump.write_rdb(&mut *to, format, &[])?;
+    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
+    server.primary.feed.end_snapshot(client.id, Phase::Loading);
+    to.write_all(mark.as_bytes())?;
+    Ok(written.keys)
+}
+
+/// Counts bytes, and shows a replica by empty lines that the server is alive.
+struct Counter<'r, W> {
+    bytes: u64,
+    replica: &'r mut W,
+    last_beat: Duration,
+}
+
+impl<'r, W: Write> Counter<'r, W> {
+    fn new(replica: &'r mut W) -> Self {
+        Counter { bytes: 0, replica, last_beat: clock::monotonic() }
+    }
+
+    fn beat(&mut self) -> io::Result<()> {
+        let now = clock::monotonic();
+        if now.saturating_sub(self.last_beat) >= HEARTBEAT {
+            self.last_beat = now;
+            self.replica.write_all(b"\n")?;
+            self.replica.flush()?;
+        }
+        Ok(())
+    }
+}
+
+impl<W: Write> Write for Counter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        self.beat().map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

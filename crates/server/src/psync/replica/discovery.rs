@@ -1,0 +1,236 @@
+//! Finds the masters of a source: the Redis itself, the master that a Sentinel names, or those of a cluster.
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, Read, Write};
+use std::time::Duration;
+
+use aryavarth_resp::{Command, ReplyDecoder, Value, cmd};
+use aryavarth_settings::Config;
+use aryavarth_topology::Slot;
+
+use super::follow::Failure;
+use super::transport::{self, Transport};
+use super::{Source, link};
+
+/// Longest wait for an answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum length of an answer, in bytes.
+const MAX_ANSWER: u64 = 16 << 20;
+/// Maximum number of masters. Each has a thread.
+const MAX_MASTERS: usize = 256;
+/// Maximum number of addresses that are kept besides that of the source.
+const MAX_CONTACTS: usize = 8;
+
+/// The addresses of masters, by their slots as `CLUSTER NODES` shows them. A master outside a cluster has none.
+pub(super) type Masters = BTreeMap<String, Source>;
+
+pub(super) struct Discovery {
+    /// The master that the Sentinels are asked for. `None` until one of them has named its only master.
+    name: Option<String>,
+    /// The address that the operator has named.
+    source: Source,
+    /// Other Sentinels or nodes. The one that has answered last is the first.
+    contacts: Vec<Source>,
+    /// Whether the masters can change.
+    pub has_failover: bool,
+}
+
+pub(super) struct Contact {
+    pub stream: BufReader<Box<dyn Transport>>,
+    pub host: String,
+}
+
+impl Discovery {
+    pub fn new(source: &Source) -> Discovery {
+        let (name, host) = source.host.rsplit_once('@').unzip();
+        let source = Source { host: host.unwrap_or(&source.host).to_owned(), ..*source };
+        let contacts = vec![source.clone()];
+        Discovery { name: name.map(str::to_owned), source, contacts, has_failover: false }
+    }
+
+    /// Asks one contact. After a failure, the next call asks another one.
+    ///
+    /// # Errors
+    /// Why the contact names no masters.
+    pub fn masters(&mut self, config: &Config) -> Result<Masters, Failure> {
+        self.masters_by(Contact::open(&self.contacts[0], config), config)
+    }
+
+    /// As [`masters`](Discovery::masters), after the attempt to connect.
+    pub fn masters_by(
+        &mut self,
+        contact: Result<Contact, Failure>,
+        config: &Config,
+    ) -> Result<Masters, Failure> {
+        let asked = self.contacts[0].clone();
+        let found = contact.and_then(|mut contact| {
+            let info = contact.info(config)?;
+            let mode = field(&info, "redis_mode").or_else(|| field(&info, "server_mode"));
+            match mode {
+                Some("sentinel") => self.of_sentinel(&mut contact, &info),
+                Some("cluster") => contact.masters_of_cluster(),
+                _ if self.has_failover || self.name.is_some() => {
+                    Err(Failure::Broken(format!("{asked} is no Sentinel and no node of a cluster")))
+                }
+                _ => Ok((Masters::from([(String::new(), asked.clone())]), Vec::new())),
+            }
+            .inspect(|_| self.has_failover = matches!(mode, Some("sentinel" | "cluster")))
+        });
+        let (masters, others) = found.inspect_err(|_| self.contacts.rotate_left(1))?;
+        self.contacts = vec![asked];
+        for other in [self.source.clone()].into_iter().chain(others.into_iter().take(MAX_CONTACTS))
+        {
+            if !self.contacts.contains(&other) {
+                self.contacts.push(other);
+            }
+        }
+        Ok(masters)
+    }
+
+    /// The master, and the other Sentinels.
+    fn of_sentinel(
+        &mut self,
+        contact: &mut Contact,
+        info: &str,
+    ) -> Result<(Masters, Vec<Source>), Failure> {
+        let names = info.lines().filter_map(|line| line.split_once(":name=")?.1.split(',').next());
+        let name = match (&self.name, &names.collect::<Vec<_>>()[..]) {
+            (Some(name), _) => name.clone(),
+            (None, [only]) => (*only).to_owned(),
+            (None, names) => {
+                let names = names.join(", ");
+                let why = format!("name a master of the Sentinel, as in NAME@HOST: it has {names}");
+                return Err(Failure::Broken(why));
+            }
+        };
+        let ask = |what| cmd("SENTINEL").arg(what).arg(&name);
+        let master = contact.ask(&ask("GET-MASTER-ADDR-BY-NAME"))?;
+        let master = contact.address(master.elements());
+        let master = master.ok_or(Failure::Broken(format!("the Sentinel has no master {name}")))?;
+        let others = contact.ask(&ask("SENTINELS"))?;
+        let others = others.elements().iter().filter_map(|other| {
+            other.field("ip").text()?;
+            contact.address(&[other.field("ip").clone(), other.field("port").clone()])
+        });
+        let others = others.collect();
+        self.name = Some(name);
+        Ok((Masters::from([(String::new(), master)]), others))
+    }
+}
+
+/// Whether the server at this address answers, and is one of ours.
+pub(super) fn is_aryavarth(address: &Source, config: &Config) -> bool {
+    let info = Contact::open(address, config).and_then(|mut contact| contact.info(config));
+    info.is_ok_and(|info| field(&info, "aryavarth_version").is_some())
+}
+
+impl Contact {
+    fn open(address: &Source, config: &Config) -> Result<Contact, Failure> {
+        let stream = transport::connect(address, config, PATIENCE, drop)?;
+        Ok(Contact { stream: BufReader::new(stream), host: address.host.clone() })
+    }
+
+    fn ask(&mut self, command: &Command) -> Result<Value, Failure> {
+        self.stream.get_mut().write_all(&command.packed())?;
+        let answer = ReplyDecoder::default().read(&mut self.stream.by_ref().take(MAX_ANSWER));
+        Ok(answer.map_err(std::io::Error::from)?)
+    }
+
+    /// The reply to `INFO`. Empty if the user may only replicate.
+    fn info(&mut self, config: &Config) -> Result<String, Failure> {
+        // A Sentinel may need no password, although its master does.
+        let login = link::login(config).map(|login| self.ask(&login)).transpose()?;
+        match (self.ask(&cmd("INFO"))?, login) {
+            (Value::Error(error), Some(Value::Error(refusal))) if error.code() == "NOAUTH" => {
+                Err(link::refused(&refusal.to_string()))
+            }
+            (Value::Error(error), _) if error.code() == "NOAUTH" => Err(link::needs_password()),
+            (Value::Error(error), _) if matches!(error.code(), "NOPERM" | "ERR") => {
+                tracing::warn!(%error, "the source refuses INFO: it is followed as a single Redis");
+                Ok(String::new())
+            }
+            (Value::Error(error), _) => Err(link::refused(&error.to_string())),
+            (info, _) => Ok(info.text().unwrap_or_default().to_owned()),
+        }
+    }
+
+    /// The masters, and all nodes.
+    fn masters_of_cluster(&mut self) -> Result<(Masters, Vec<Source>), Failure> {
+        let reply = self.ask(&cmd("CLUSTER").arg("SLOTS"))?;
+        if let Value::Error(error) = &reply {
+            return Err(link::refused(&error.to_string()));
+        }
+        let (mut ranges, mut nodes) = (Vec::new(), Vec::new());
+        for range in reply.elements() {
+            let [Value::Integer(first), Value::Integer(last), serving @ ..] = range.elements()
+            else {
+                continue;
+            };
+            let address = |node: &Value| self.address(node.elements());
+            ranges.extend(serving.first().and_then(address).map(|it| (*first, *last, it)));
+            nodes.extend(serving.iter().filter_map(address));
+        }
+        Ok((by_slots(ranges).map_err(|why| Failure::Broken(why.to_owned()))?, nodes))
+    }
+
+    /// The address in a host and a port. A node that names no host has that of the contact.
+    fn address(&self, values: &[Value]) -> Option<Source> {
+        let port = match values.get(1)? {
+            Value::Integer(port) => u16::try_from(*port).ok()?,
+            port => port.text()?.parse().ok()?,
+        };
+        let host = values[0].text().filter(|host| !host.is_empty()).unwrap_or(&self.host);
+        let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+        is_plain.then(|| Source { host: host.to_owned(), port })
+    }
+}
+
+/// The masters of these ranges of slots.
+fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str> {
+    ranges.sort_by_key(|(first, ..)| *first);
+    let (mut masters, mut next): (Vec<(Source, Vec<String>)>, i64) = (Vec::new(), 0);
+    for same in
+        ranges.chunk_by(|one, other| one.2 == other.2 && one.1.checked_add(1) == Some(other.0))
+    {
+        let ((first, _, address), (_, last, _)) = (&same[0], &same[same.len() - 1]);
+        if *first != next || !(*first..Slot::COUNT.into()).contains(last) {
+            return Err("some slots of its cluster have no master");
+        }
+        next = last + 1;
+        let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
+        match masters.iter().position(|(known, _)| known == address) {
+            Some(place) => masters[place].1.push(range),
+            None if masters.len() == MAX_MASTERS => return Err("its cluster has too many masters"),
+            None => masters.push((address.clone(), vec![range])),
+        }
+    }
+    if next != i64::from(Slot::COUNT) {
+        return Err("some slots of its cluster have no master");
+    }
+    Ok(masters.into_iter().map(|(address, ranges)| (ranges.join(" "), address)).collect())
+}
+
+fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(ranges: &[(i64, i64, u16)]) -> Result<String, &'static str> {
+        let address = |port| Source { host: "h".to_owned(), port };
+        let ranges = ranges.iter().map(|(first, last, port)| (*first, *last, address(*port)));
+        let masters = by_slots(ranges.collect())?;
+        Ok(masters.iter().map(|(slots, address)| format!("{address}: {slots}; ")).collect())
+    }
+
+    #[test]
+    fn each_slot_needs_one_master() {
+        let ranges = [(101, 16383, 1), (0, 49, 1), (100, 100, 2), (50, 99, 1)];
+        assert_eq!(shown(&ranges).unwrap(), "h:1: 0-99 101-16383; h:2: 100; ");
+        for wrong in [&[][..], &[(0, 16382, 1)], &[(0, 5, 1), (5, 16383, 2)], &[(0, i64::MAX, 1)]] {
+            assert!(shown(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

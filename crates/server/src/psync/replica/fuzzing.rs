@@ -1,0 +1,72 @@
+//! A source whose answers a fuzzer chooses.
+
+use std::io::{self, BufReader, Cursor, Read, Write};
+use std::sync::Arc;
+
+use aryavarth_values::append_only::Commands;
+use aryavarth_values::rdb::Snapshot;
+
+use super::discovery::{Contact, Discovery};
+use super::expiry::Pace;
+use super::link::{Answer, Conversation, Link};
+use super::{Master, Source};
+use crate::rdb_files::command_for;
+use crate::server::Server;
+
+/// Answers in short pieces, whatever it is asked.
+struct Recorded(Cursor<Vec<u8>>);
+
+impl Read for Recorded {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        (&mut self.0).take(61).read(into)
+    }
+}
+
+impl Write for Recorded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn source() -> Source {
+    Source { host: "source".to_owned(), port: 6379 }
+}
+
+/// The number of masters that a source with these answers names.
+pub(crate) fn discover(server: &Server, answers: &[u8]) -> usize {
+    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+    let contact = Contact { stream: BufReader::new(stream), host: source().host };
+    let masters = Discovery::new(&source()).masters_by(Ok(contact), &server.config.current());
+    masters.map_or(0, |masters| masters.len())
+}
+
+/// The commands of the snapshot and of the stream of a master, and their number.
+pub(crate) fn follow(server: &Server, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
+    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+    let master = Arc::new(Master::new(source(), String::new()));
+    let pace = Pace::new(server.data.store.clone());
+    let mut input = Link::over(stream, &master, &server.config.current(), pace).ok()?;
+    let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
+    if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
+        let length = input.snapshot_length().ok()?;
+        let mut snapshot = Snapshot::open_base(&mut input, 1 << 16).ok()?;
+        while let Some(item) = snapshot.read().ok()? {
+            command_for(item).ok()?.pack_into(&mut packed);
+            count += 1;
+        }
+        input.snapshot_end(length).ok()?;
+        start = offset;
+    }
+    let mut commands = Commands::new(&mut input, start);
+    while let Ok(read @ 1..) = commands.read(&mut packed) {
+        count += read;
+    }
+    // As after a broken connection.
+    let position = ("id", commands.offset());
+    let _ = input.request_stream(Some(position));
+    Some((packed, count))
+}

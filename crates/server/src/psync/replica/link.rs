@@ -1,0 +1,310 @@
+//! The connection to a master, as a replica of Redis has it.
+//!
+//! ```text
+//!  PING, AUTH, REPLCONF …    ─▶
+//!  PSYNC id offset           ─▶
+//!                            ◀─  +FULLRESYNC id offset, $length, snapshot     or  +CONTINUE [id]
+//!                            ◀─  commands
+//!  REPLCONF ACK offset       ─▶  each second, and when the source asks
+//! ```
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_node::clock;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::Config;
+
+use super::expiry::Pace;
+use super::follow::Failure;
+use super::transport::{self, Transport};
+use super::{LinkState, Master};
+
+/// Interval between signs of life.
+const BEAT: Duration = Duration::from_secs(1);
+/// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// After this time without a byte, the expiry clock stops: the network may hold back commands.
+const LONGEST_SILENCE: Duration = Duration::from_secs(60);
+/// Longest line before a snapshot, in bytes.
+const MAX_LINE: u64 = 4096;
+const BUFFER: usize = 256 << 10;
+
+/// What the link sends each second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Beat {
+    Nothing,
+    /// An empty line, while the snapshot is loaded.
+    Line,
+    /// The number of bytes of the stream that were applied.
+    Offset(u64),
+}
+
+pub(super) type Input = BufReader<Link>;
+
+pub(super) struct Link {
+    stream: Box<dyn Transport>,
+    master: Arc<Master>,
+    /// Time after which a silent source counts as unreachable.
+    patience: Duration,
+    last_read: Duration,
+    last_beat: Duration,
+    beat: Beat,
+    pace: Pace,
+    /// Whether all that was read is applied.
+    is_applied: bool,
+}
+
+/// What the source sends after `PSYNC`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// A snapshot, and then the stream from `offset` on.
+    Snapshot { id: String, offset: u64 },
+    /// The rest of the stream. The source may have a new id.
+    Rest { id: Option<String> },
+}
+
+/// The length of a snapshot.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Length {
+    Bytes(u64),
+    /// These bytes follow it.
+    Until(Vec<u8>),
+}
+
+impl Link {
+    /// Connects and logs in.
+    pub fn open(master: &Arc<Master>, config: &Config, pace: Pace) -> Result<Input, Failure> {
+        master.set_link(LinkState::Connecting);
+        let keep = |socket| master.status.lock().socket = Some(socket);
+        let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
+        if master.end.is_given() {
+            // The signal may have come before there was a socket to shut down.
+            return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
+        }
+        Link::over(stream, master, config, pace)
+    }
+
+    /// Logs in on a new connection.
+    pub fn over(
+        stream: Box<dyn Transport>,
+        master: &Arc<Master>,
+        config: &Config,
+        pace: Pace,
+    ) -> Result<Input, Failure> {
+        let option = |name| config.redis.named(name);
+        let now = clock::monotonic();
+        let link = Link {
+            stream,
+            master: Arc::clone(master),
+            patience: Duration::from_secs(option("repl-timeout").parse().unwrap_or(60)),
+            last_read: now,
+            last_beat: now,
+            beat: Beat::Nothing,
+            pace,
+            is_applied: false,
+        };
+        let mut input = BufReader::with_capacity(BUFFER, link);
+        let port = if config.port == 0 { config.tls_port } else { config.port };
+        let announced = option("replica-announce-port").parse().ok().filter(|port| *port > 0);
+        input.greet(login(config), announced.unwrap_or(port))?;
+        let host = option("replica-announce-ip");
+        if !host.is_empty() {
+            ask(&mut input, &cmd("REPLCONF").arg("ip-address").arg(host))?;
+        }
+        Ok(input)
+    }
+
+    pub fn set_beat(&mut self, beat: Beat) {
+        self.beat = beat;
+    }
+
+    /// Records that all commands that were read are applied.
+    pub fn note_applied(&mut self) {
+        self.is_applied = true;
+    }
+
+    /// Sends a sign of life now.
+    pub fn send_beat(&mut self) -> io::Result<()> {
+        self.last_beat = clock::monotonic();
+        match self.beat {
+            Beat::Nothing => Ok(()),
+            Beat::Line => self.stream.write_all(b"\n"),
+            Beat::Offset(offset) => {
+                self.stream.write_all(&cmd("REPLCONF").arg("ACK").number(offset).packed())
+            }
+        }
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let now = clock::monotonic();
+            if now.saturating_sub(self.last_beat) >= BEAT {
+                self.send_beat()?;
+            }
+            if self.is_applied && now.saturating_sub(self.last_read) < LONGEST_SILENCE {
+                self.pace.note_applied(&self.master);
+            }
+            match self.stream.read(into) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    if self.master.end.is_given() {
+                        return Ok(0);
+                    }
+                    if clock::monotonic().saturating_sub(self.last_read) > self.patience {
+                        return Err(io::Error::new(ErrorKind::TimedOut, "the source is silent"));
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => {
+                    self.is_applied = false;
+                    if read.as_ref().is_ok_and(|count| *count == into.len()) {
+                        self.pace.note_backlog();
+                    }
+                    self.last_read = clock::monotonic();
+                    self.master.status.lock().last_read = self.last_read;
+                    return read;
+                }
+            }
+        }
+    }
+}
+
+/// The conversation before the stream.
+pub(super) trait Conversation {
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure>;
+
+    /// Asks for the stream behind `position`: the source's id and the number of bytes that are here.
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
+
+    /// The header of a snapshot.
+    fn snapshot_length(&mut self) -> Result<Length, Failure>;
+
+    /// Reads what follows a snapshot with this header.
+    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure>;
+}
+
+impl Conversation for Input {
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure> {
+        let pong = ask(self, &cmd("PING"))?;
+        if let Some(login) = login {
+            let reply = ask(self, &login)?;
+            if reply.starts_with('-') {
+                return Err(refused(&reply));
+            }
+        } else if pong.starts_with("-NOAUTH") {
+            return Err(needs_password());
+        } else if pong.starts_with('-') {
+            return Err(refused(&pong));
+        }
+        // Old releases may not know these.
+        ask(self, &cmd("REPLCONF").arg("listening-port").number(port.into()))?;
+        ask(self, &cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
+        // Valkey sends deadlines of hash fields only to a replica that reads its format.
+        ask(self, &cmd("REPLCONF").arg("version").arg("9.0.0"))?;
+        Ok(())
+    }
+
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure> {
+        let psync = match position {
+            Some((id, offset)) => cmd("PSYNC").arg(id).number(offset + 1),
+            None => cmd("PSYNC").arg("?").arg("-1"),
+        };
+        let reply = ask(self, &psync)?;
+        answer(&reply).ok_or_else(|| refused(&reply))
+    }
+
+    fn snapshot_length(&mut self) -> Result<Length, Failure> {
+        let header = line(self)?;
+        length(&header).ok_or_else(|| refused(&header))
+    }
+
+    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure> {
+        let Length::Until(end) = length else { return Ok(()) };
+        let mut found = vec![0; end.len()];
+        self.read_exact(&mut found)?;
+        if found != end {
+            return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn answer(reply: &str) -> Option<Answer> {
+    let mut words = reply.split(' ');
+    match words.next()? {
+        "+FULLRESYNC" => {
+            let id = words.next()?.to_owned();
+            // Signed as in Redis, so that the stream cannot overflow it.
+            let offset: i64 = words.next()?.parse().ok()?;
+            Some(Answer::Snapshot { id, offset: offset.try_into().ok()? })
+        }
+        "+CONTINUE" => Some(Answer::Rest { id: words.next().map(str::to_owned) }),
+        _ => None,
+    }
+}
+
+fn length(header: &str) -> Option<Length> {
+    let header = header.strip_prefix('$')?;
+    match header.strip_prefix("EOF:") {
+        Some(end) => Some(Length::Until(end.as_bytes().to_vec())),
+        None => header.parse().ok().map(Length::Bytes),
+    }
+}
+
+/// The command that logs in at the source, if there is a password.
+pub(super) fn login(config: &Config) -> Option<Command> {
+    let [user, password] = ["masteruser", "masterauth"].map(|name| config.redis.named(name));
+    let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
+    (!password.is_empty()).then(|| login.arg(password))
+}
+
+pub(super) fn needs_password() -> Failure {
+    Failure::Broken("it needs a password: set `masterauth`".to_owned())
+}
+
+pub(super) fn refused(reply: &str) -> Failure {
+    Failure::Broken(format!("it answers: {}", reply.trim_start_matches('-')))
+}
+
+fn ask(input: &mut Input, command: &Command) -> Result<String, Failure> {
+    input.get_mut().stream.write_all(&command.packed())?;
+    Ok(line(input)?)
+}
+
+/// The next line that is not empty. Empty ones are signs of life.
+fn line(input: &mut Input) -> io::Result<String> {
+    loop {
+        let mut line = Vec::new();
+        if input.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let line = line.trim_ascii();
+        if !line.is_empty() {
+            return Ok(String::from_utf8_lossy(line).into_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_all_releases_are_understood() {
+        let snapshot = Answer::Snapshot { id: "ab".to_owned(), offset: 14 };
+        assert_eq!(answer("+FULLRESYNC ab 14"), Some(snapshot));
+        assert_eq!(answer("+CONTINUE"), Some(Answer::Rest { id: None }));
+        assert_eq!(answer("+CONTINUE cd"), Some(Answer::Rest { id: Some("cd".to_owned()) }));
+        for other in ["-NOMASTERLINK Can't SYNC", "-LOADING …", "+FULLRESYNC ab", "+OK"] {
+            assert_eq!(answer(other), None);
+        }
+        assert_eq!(length("$12"), Some(Length::Bytes(12)));
+        assert_eq!(length("$EOF:abc"), Some(Length::Until(b"abc".to_vec())));
+        assert_eq!(length("-ERR"), None);
+    }
+}

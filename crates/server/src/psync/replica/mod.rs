@@ -1,0 +1,130 @@
+//! This server as a replica of a Redis: `REPLICAOF host port`. So an application moves here without downtime.
+//!
+//! ```text
+//!                            ┌─ snapshot ─┐
+//!  each master ─▶ link ─▶ follow          ├─▶ own connection, or the leaders of `shards`     clients can only read
+//!                            └─ commands ─┘
+//!              ◀─ each second: how much of the stream is durable here
+//! ```
+//!
+//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Their
+//! `snapshot`s are one [replacement](crate::replacement) of the data. A single server follows what its setting `replicaof`
+//! says. A cluster has a mark in its topology, on which the `supervisor` of each node acts.
+
+mod cluster_mark;
+mod discovery;
+mod expiry;
+mod follow;
+#[cfg(feature = "simulation")]
+pub(crate) mod fuzzing;
+mod link;
+mod round;
+pub(crate) mod sentinels;
+mod snapshot;
+pub(crate) mod state;
+pub(crate) mod supervisor;
+mod transport;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+
+use aryavarth::Term;
+use aryavarth_data::error::{CommandError, CommandResult, LOADING};
+
+use crate::clients::UnblockReply;
+pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
+use crate::replacement;
+use crate::server::Server;
+
+/// Follows the source of a single server that starts.
+///
+/// # Errors
+/// If no thread can start.
+pub(crate) fn resume(server: &Arc<Server>, source: Source) -> io::Result<()> {
+    start(server, &mut server.replica.thread.lock(), source, None)
+}
+
+fn start(
+    server: &Arc<Server>,
+    thread: &mut Option<JoinHandle<()>>,
+    source: Source,
+    term: Option<Term>,
+) -> io::Result<()> {
+    let following = Arc::new(Following::new(source, term));
+    expiry::hold(&server.data.store);
+    *server.replica.following.lock() = Some(Arc::clone(&following));
+    let server = Arc::clone(server);
+    let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
+    *thread = Some(builder.spawn(move || round::run(&server, &following))?);
+    Ok(())
+}
+
+/// What `REPLICAOF` asks for.
+#[derive(Clone)]
+pub(crate) enum Order {
+    /// The data is replaced when the snapshot of the source arrives.
+    Follow(Source),
+    /// `NO ONE`: clients can write. A snapshot that is still arriving is dropped.
+    End,
+    /// `KEEP DATA`: the same, but refused while a snapshot is incomplete.
+    EndIfWhole,
+}
+
+const INCOMPLETE: CommandError = CommandError::text(
+    "TRYAGAIN A snapshot is being loaded, so the server still follows its source",
+);
+
+/// # Errors
+/// If the data of a Redis is being loaded from files.
+pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
+    match (&server.cluster, order) {
+        (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
+        (None, Order::Follow(source)) => follow(server, source),
+        (None, order) => make_independent(server, &order),
+    }
+}
+
+fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
+    let mut thread = server.replica.thread.lock();
+    match server.replica.following() {
+        Some(before) if before.source == source => return Ok(()),
+        None if server.loading.is_active() => return Err(LOADING),
+        _ => {}
+    }
+    server.replica.stop_locked(&mut thread);
+    server.config.set_replicaof(&format!("{} {}", source.host, source.port));
+    refuse_writes(server, &source);
+    start(server, &mut thread, source, None).map_err(CommandError::because)
+}
+
+fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
+    let mut thread = server.replica.thread.lock();
+    let Some(before) = server.replica.following() else { return Ok(()) };
+    let is_loading = before.least(|master| master.link != LinkState::Loading) == Some(false);
+    if matches!(order, Order::EndIfWhole) && is_loading {
+        return Err(INCOMPLETE);
+    }
+    server.replica.stop_locked(&mut thread);
+    replacement::await_discarded(server);
+    server.config.set_replicaof("");
+    *server.replica.following.lock() = None;
+    accept_writes(server);
+    let offset = before.offset();
+    tracing::info!(source = %before.source, offset, "independent: clients can write");
+    Ok(())
+}
+
+fn refuse_writes(server: &Server, source: &Source) {
+    server.replica.refuses_writes.store(true, Ordering::Relaxed);
+    for client in server.clients.all() {
+        server.workers.unblock(&client, UnblockReply::StateChanged);
+    }
+    tracing::info!(%source, "replica of a Redis: clients can only read");
+}
+
+fn accept_writes(server: &Server) {
+    expiry::release(&server.data.store);
+    server.replica.refuses_writes.store(false, Ordering::Relaxed);
+}

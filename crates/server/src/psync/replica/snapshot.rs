@@ -1,0 +1,61 @@
+//! Loads the snapshot of a master beside the old data, while it arrives.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
+use aryavarth_data::error::CommandError;
+use aryavarth_topology::Database;
+use aryavarth_values::rdb::{Item, Snapshot};
+
+use super::follow::{Failure, check, check_flush};
+use super::link::{Conversation, Input, Length};
+use crate::os::process::memory_for_input;
+use crate::rdb_files::{Refused, command_for};
+use crate::replacement::Loader;
+use crate::server::Server;
+use crate::session::staging::Staging;
+
+/// Stages a snapshot. Returns the database in which the master's stream continues.
+///
+/// # Errors
+/// If it is incomplete, or has something that this server cannot keep.
+pub(super) fn stage(
+    server: &Arc<Server>,
+    staging: &Staging,
+    (input, length): (&mut Input, Length),
+) -> Result<u64, Failure> {
+    if let Length::Bytes(bytes) = length {
+        server.loading.add_total(bytes);
+    }
+    let refused =
+        |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
+    let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
+    let snapshot = Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?;
+    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()), 0);
+    while let Some(item) = snapshot.read()? {
+        let offset = snapshot.offset();
+        match check_key(&item).and_then(|()| command_for(item)) {
+            Ok(command) => loader.add(&command.packed(), offset).map_err(refused)?,
+            Err(error) => check(server, &[Refused { offset, error }])?,
+        }
+        if loader.is_full() {
+            check_flush(server, loader.flush(1))?;
+            let added = offset - std::mem::replace(&mut counted, offset);
+            server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
+        }
+    }
+    let database = snapshot.stream_database();
+    input.snapshot_end(length)?;
+    check_flush(server, loader.flush(0))?;
+    Ok(database)
+}
+
+fn check_key(item: &Item) -> Result<(), String> {
+    match item {
+        Item::Entry(entry) if !(1..=MAX_KEY_LENGTH).contains(&entry.key.len()) => {
+            Err(format!("a key has {} bytes", entry.key.len()))
+        }
+        _ => Ok(()),
+    }
+}

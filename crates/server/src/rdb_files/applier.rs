@@ -1,0 +1,190 @@
+//! Runs the commands of a Redis on this server, many at once.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Database;
+use aryavarth_values::rdb::{self, Entry, Item};
+
+use super::own_connection::OwnConnection;
+use crate::server::Server;
+
+/// Number of bytes of commands that are sent before their replies are read.
+const BATCH: usize = 1 << 20;
+/// Codes of errors that say nothing about the command: a full disk, a change of leadership and the like.
+const PASSING: &str =
+    "BUSY CLUSTERDOWN IOERR LOADING MISCONF MOVED NOREPLICAS OOM READONLY TRYAGAIN UNKNOWN";
+
+/// A command that the server has refused.
+pub(crate) struct Refused {
+    /// Where it is in the file or stream.
+    pub offset: u64,
+    pub error: String,
+}
+
+impl Refused {
+    /// Whether the command would be refused again.
+    pub fn is_lasting(&self) -> bool {
+        !PASSING.split(' ').any(|code| code == cause_of(&self.error))
+    }
+}
+
+/// The code of an error, or of the one for which a transaction was discarded.
+pub(crate) fn cause_of(error: &str) -> &str {
+    let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
+    cause.split(' ').next().unwrap_or(cause)
+}
+
+/// Where commands are applied.
+pub(crate) trait Destination {
+    /// Sends commands. `offsets` says where each is in its file or stream.
+    ///
+    /// # Errors
+    /// If it is unknown which of them were applied.
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
+
+    /// Waits until at most `in_flight` batches are not applied. Returns the commands that were refused.
+    ///
+    /// # Errors
+    /// As [`send`](Destination::send).
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
+}
+
+/// This server, or the replicated server that it leads.
+struct ThisServer {
+    connection: OwnConnection,
+    /// The offsets of the batches whose replies were not read yet.
+    sent: VecDeque<Vec<u64>>,
+}
+
+impl Destination for ThisServer {
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
+        self.sent.push_back(offsets);
+        self.connection.send(batch)
+    }
+
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        let mut refused = Vec::new();
+        while self.sent.len() > in_flight {
+            for offset in self.sent.pop_front().unwrap_or_default() {
+                let error = first_error(&self.connection.reply()?);
+                refused.extend(error.map(|error| Refused { offset, error }));
+            }
+        }
+        Ok(refused)
+    }
+}
+
+pub(crate) struct Applier<'d> {
+    destination: Box<dyn Destination + 'd>,
+    batch: Vec<u8>,
+    /// Where each command of the batch is.
+    offsets: Vec<u64>,
+}
+
+impl<'d> Applier<'d> {
+    /// Applies commands on this server.
+    ///
+    /// # Errors
+    /// If there are too many open files.
+    pub fn open(server: &Arc<Server>) -> io::Result<Applier<'d>> {
+        Applier::open_in(server, Database::FIRST)
+    }
+
+    /// As [`open`](Applier::open), beginning in another database.
+    pub fn open_in(server: &Arc<Server>, database: Database) -> io::Result<Applier<'d>> {
+        let connection = OwnConnection::open(server, database)?;
+        Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
+    }
+
+    pub fn to(destination: impl Destination + 'd) -> Applier<'d> {
+        Applier { destination: Box::new(destination), batch: Vec::new(), offsets: Vec::new() }
+    }
+
+    pub fn add(&mut self, command: &Command, offset: u64) {
+        command.pack_into(&mut self.batch);
+        self.offsets.push(offset);
+    }
+
+    /// Adds the commands that `read` appends. It returns their number.
+    ///
+    /// # Errors
+    /// That of `read`, which then must append nothing.
+    pub fn add_packed<E>(
+        &mut self,
+        offset: u64,
+        read: impl FnOnce(&mut Vec<u8>) -> Result<u64, E>,
+    ) -> Result<u64, E> {
+        let count = read(&mut self.batch)?;
+        self.offsets.extend((0..count).map(|_| offset));
+        Ok(count)
+    }
+
+    /// Drops the commands that were not sent, and waits for the others.
+    pub fn abandon(&mut self) {
+        // Their outcome no longer matters.
+        let _ = self.destination.refusals(0);
+        self.batch.clear();
+        self.offsets.clear();
+    }
+
+    /// Whether the batch is long enough to be sent.
+    pub fn is_full(&self) -> bool {
+        self.batch.len() >= BATCH
+    }
+
+    /// Sends the batch, and reads replies until at most `in_flight` batches have none. Returns the commands that
+    /// were refused.
+    ///
+    /// # Errors
+    /// If it is unknown which commands were applied.
+    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        if !self.batch.is_empty() {
+            let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
+            self.batch.clear();
+            sent?;
+        }
+        self.destination.refusals(in_flight)
+    }
+}
+
+/// The command that adds a part of a snapshot, or why there is none.
+///
+/// # Errors
+/// What is wrong with the value.
+pub(crate) fn command_for(item: Item) -> Result<Command, String> {
+    match item {
+        Item::Database(number) => Ok(cmd("SELECT").number(number)),
+        Item::Library(code) => Ok(cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code)),
+        Item::Entry(entry) => restore(*entry),
+        Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
+    }
+}
+
+fn restore(entry: Entry) -> Result<Command, String> {
+    let Entry { key, value, expires_at } = entry;
+    let payload = match value {
+        rdb::Value::Object(object) => rdb::encode(&object),
+        rdb::Value::Unsupported(name) => {
+            let key = key[..key.len().min(60)].escape_ascii();
+            return Err(format!("the key \"{key}\" has the type {name}, which this server lacks"));
+        }
+        rdb::Value::TooLong => {
+            return Err("a value is too long, or needs more than a third of the memory".to_owned());
+        }
+        rdb::Value::Malformed => return Err("a value is corrupt".to_owned()),
+    };
+    let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);
+    Ok(restore.arg("REPLACE").arg("ABSTTL"))
+}
+
+/// The error in a reply, which may be that of a transaction.
+pub(crate) fn first_error(reply: &Value) -> Option<String> {
+    match reply {
+        Value::Error(error) => Some(error.to_string()),
+        Value::Array(replies) => replies.iter().find_map(first_error),
+        _ => None,
+    }
+}

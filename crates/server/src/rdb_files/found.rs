@@ -1,0 +1,182 @@
+//! Finds the data that a Redis left in the directory of the server.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use aryavarth::disk::OsDisk;
+use aryavarth::{KvStore, SEGMENTS};
+use aryavarth_settings::{Config, Sources};
+use aryavarth_values::append_only::files_of_manifest;
+use rustix::fs::{FlockOperation, flock};
+
+use super::load::LoadError;
+use super::own_files::is_own;
+
+/// Its presence means that a load has begun and not ended.
+pub(super) const MARK: &str = "loading-redis-data";
+/// The content of the mark, for people who find it.
+const EXPLANATION: &str = "A server is loading the data of a Redis from this directory, or was interrupted. The next \
+                           start begins again with an empty store, and removes this file at the end.\n";
+
+/// Files to load, in this order.
+pub(crate) struct Found {
+    pub files: Vec<PathBuf>,
+    pub mark: Mark,
+}
+
+impl Found {
+    /// Removes the incomplete store after a failed load, so that the directory is as it was before.
+    ///
+    /// # Errors
+    /// [`LoadError`]. The next start tries again.
+    pub fn abandon(&self) -> Result<(), LoadError> {
+        let path = self.mark.path();
+        remove_store(path.parent().unwrap_or(path))?;
+        self.mark.clear().map_err(|source| LoadError::Io { path: path.to_owned(), source })
+    }
+
+    /// The length of all files.
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
+    }
+}
+
+/// The mark of a load that has not ended. Locked, so that a second server does not begin again meanwhile.
+pub(crate) struct Mark {
+    path: PathBuf,
+    /// Has the lock.
+    _file: File,
+}
+
+impl Mark {
+    /// Creates the mark on the disk, or takes over that of an interrupted load.
+    fn set(path: &Path) -> Result<Mark, LoadError> {
+        let failed = |source| LoadError::Io { path: path.to_owned(), source };
+        let options =
+            File::options().create(true).truncate(false).read(true).write(true).open(path);
+        let mut file = options.map_err(failed)?;
+        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+            let path = path.parent().unwrap_or(path).to_owned();
+            return Err(LoadError::Locked { path });
+        }
+        // A crash may have left a part of the text, or zeros.
+        let mut start = [0; 16];
+        file.read_at(&mut start, 0).map_err(failed)?;
+        if start.iter().zip(EXPLANATION.bytes()).any(|(found, own)| ![0, own].contains(found)) {
+            return Err(LoadError::ForeignMark { path: path.to_owned() });
+        }
+        let written = file.write_all(EXPLANATION.as_bytes()).and_then(|()| file.sync_all());
+        written.and_then(|()| sync_directory(path)).map_err(failed)?;
+        Ok(Mark { path: path.to_owned(), _file: file })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Removes the mark from the disk. From then on, the store is the data.
+    pub fn clear(&self) -> io::Result<()> {
+        fs::remove_file(&self.path)?;
+        sync_directory(&self.path)
+    }
+}
+
+/// Finds the data to load: at the first start, or if an earlier load was interrupted. Then the store is removed,
+/// and the mark is set.
+///
+/// If there are a snapshot and an append-only file, `appendonly` chooses between them, as in Redis.
+///
+/// # Errors
+/// [`LoadError`].
+pub(crate) fn find(
+    config: &Config,
+    sources: &Sources,
+    directory: &Path,
+) -> Result<Option<Found>, LoadError> {
+    let mark_path = directory.join(MARK);
+    let failed = |path: &Path, source| LoadError::Io { path: path.to_owned(), source };
+    let mut mark = None;
+    if mark_path.exists() {
+        mark = Some(Mark::set(&mark_path)?);
+        tracing::warn!("an earlier load of Redis' data was interrupted: it begins again");
+        remove_store(directory)?;
+    } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
+        // If the directory cannot be read, opening the store says why.
+        return Ok(None);
+    }
+    let snapshot = directory.join(config.redis.named("dbfilename"));
+    let append_only = append_only(config, directory)?;
+    // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
+    let is_on = config.redis.given("appendonly").map_or(sources.redis.is_none(), |it| it == "yes");
+    let files = match (snapshot.is_file(), append_only.is_empty()) {
+        (false, true) => Vec::new(),
+        (true, true) => vec![snapshot],
+        // A Redis without `appendonly` has continued after a shutdown of this server.
+        (true, false) if !is_own(&snapshot) && append_only.iter().all(|file| is_own(file)) => {
+            vec![snapshot]
+        }
+        (true, false) if !is_on => {
+            let ignored = append_only[0].display();
+            tracing::warn!(loaded = %snapshot.display(), %ignored, "append-only file ignored, as `appendonly yes` is not set");
+            vec![snapshot]
+        }
+        (_, false) => append_only,
+    };
+    match (files.is_empty(), mark) {
+        (true, Some(mark)) => {
+            mark.clear().map(|()| None).map_err(|source| failed(&mark_path, source))
+        }
+        (true, None) => Ok(None),
+        (false, Some(mark)) => Ok(Some(Found { files, mark })),
+        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)? })),
+    }
+}
+
+/// Removes the store that an interrupted load has created, but no files of another program.
+fn remove_store(directory: &Path) -> Result<(), LoadError> {
+    let failed = |source| LoadError::Io { path: directory.join(SEGMENTS), source };
+    match KvStore::folder(&OsDisk::new(), directory) {
+        // A load creates its store there. An older store may have another folder.
+        Ok(Some(folder)) if folder.ends_with(SEGMENTS) => {
+            fs::remove_dir_all(folder).map_err(failed)
+        }
+        Ok(_) => Ok(()),
+        Err(error) => Err(failed(io::Error::other(error))),
+    }
+}
+
+/// The files of the append-only log; empty if there is none.
+fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
+    let folder = directory.join(config.redis.named("appenddirname"));
+    let name = config.redis.named("appendfilename");
+    let manifest = folder.join(format!("{name}.manifest"));
+    match fs::read_to_string(&manifest) {
+        Ok(text) => {
+            let names = files_of_manifest(&text);
+            let names = names.ok_or_else(|| LoadError::Manifest { path: manifest.clone() })?;
+            // A server that never wrote anything has empty files.
+            let files: Vec<PathBuf> = names.iter().map(|name| folder.join(name)).collect();
+            let is_empty = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() == 0);
+            Ok(if files.iter().all(is_empty) { Vec::new() } else { files })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // Releases before 7.0.
+            let file = directory.join(name);
+            let has_data = fs::metadata(&file).is_ok_and(|file| file.is_file() && file.len() > 0);
+            Ok(if has_data { vec![file] } else { Vec::new() })
+        }
+        Err(source) => Err(LoadError::Io { path: manifest, source }),
+    }
+}
+
+/// Makes the names in the directory of `file` durable.
+pub(super) fn sync_directory(file: &Path) -> io::Result<()> {
+    File::open(file.parent().unwrap_or(Path::new(".")))?.sync_all()
+}

@@ -1,0 +1,264 @@
+//! Loads the files of a Redis, by commands: `RESTORE` for the keys of a snapshot, and those of an append-only file
+//! as they are.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_node::clock;
+use aryavarth_resp::cmd;
+use aryavarth_settings::Switch;
+use aryavarth_values::append_only::{Commands, CommandsError};
+use aryavarth_values::rdb::{Snapshot, SnapshotError, is_snapshot};
+
+use super::applier::{Applier, command_for};
+use super::found::Found;
+use crate::os::process::memory_for_input;
+use crate::server::Server;
+
+/// Number of batches on their way.
+const BATCHES_IN_FLIGHT: usize = 2;
+/// Seconds between two lines of the log.
+const REPORT_INTERVAL: u64 = 5;
+
+/// Why the data of a Redis cannot be loaded. Each text says what the operator can do.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
+    Snapshot { path: PathBuf, error: SnapshotError },
+    #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
+             file and truncate it at that offset", path.display())]
+    Commands { path: PathBuf, error: CommandsError },
+    #[error("cannot load {}: not a manifest of append-only files; to start without them, move \
+             their directory elsewhere", path.display())]
+    Manifest { path: PathBuf },
+    #[error("cannot load {} at offset {offset}: {detail}; {WAYS_OUT}", path.display())]
+    Refused { path: PathBuf, offset: u64, detail: String },
+    #[error("another server loads the data of Redis in {}: wait for it, or stop it", path.display())]
+    Locked { path: PathBuf },
+    #[error("{} has a reserved name, but other content: move it elsewhere", path.display())]
+    ForeignMark { path: PathBuf },
+    #[error("cannot use {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// Never start empty beside old data: the operator decides.
+const WAYS_OUT: &str = "to load what can be read, start once with the variable ARYAVARTH_SKIP_UNREADABLE=yes; to start \
+                        without this file, move it to another directory";
+/// Maximum number of log lines about what was skipped.
+const MOST_REPORTED: u64 = 100;
+
+/// After most errors, the keys in the rest of the file cannot be counted. So it is never skipped.
+fn ways_out(error: &SnapshotError) -> &'static str {
+    match error {
+        SnapshotError::Checksum { .. } => WAYS_OUT,
+        _ => {
+            "the number of keys in the rest is unknown: to start without this file, move it to \
+             another directory; `aryavarth import FILE` then copies the keys before that place"
+        }
+    }
+}
+
+/// Loads all files, makes the keys durable, and serves clients from then on.
+///
+/// # Errors
+/// [`LoadError`]. The server must stop then.
+pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
+    // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
+    server.data.store.clock().unset();
+    let applier = Applier::open(server).map_err(|source| wrong(found.mark.path(), source))?;
+    let mut loader = Loader {
+        server,
+        applier,
+        path: PathBuf::new(),
+        before: 0,
+        reported: clock::monotonic().as_secs(),
+        skips: server.config.current().skip_unreadable == Switch::Yes,
+        skipped: 0,
+    };
+    for (number, path) in found.files.iter().enumerate() {
+        tracing::info!(file = %path.display(), "loading the data of Redis");
+        path.clone_into(&mut loader.path);
+        loader.file(number + 1 == found.files.len())?;
+    }
+    server.data.store.clock().set(0);
+    server.data.store.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
+    super::divergence::note_files(&server.config.current());
+    // Before clients can write: otherwise the next start would remove their writes.
+    found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
+    let seconds = server.loading.seconds();
+    let skipped = loader.skipped;
+    tracing::info!(
+        keys = server.data.databases.key_count(),
+        skipped,
+        seconds,
+        "data of Redis loaded"
+    );
+    super::own_files::mark_outdated(&server.config.current());
+    server.loading.end();
+    Ok(())
+}
+
+fn wrong(path: &Path, source: io::Error) -> LoadError {
+    LoadError::Io { path: path.to_owned(), source }
+}
+
+/// Adds to the reason for a refusal how much else of the snapshot would be lost.
+fn with_others(reason: String, mut snapshot: Snapshot<impl BufRead>) -> String {
+    let items = std::iter::from_fn(|| snapshot.read().ok().flatten());
+    match items.map(command_for).filter(Result::is_err).count() {
+        0 => reason,
+        others => format!("{reason}; further keys or data that cannot be kept: {others}"),
+    }
+}
+
+struct Loader<'s> {
+    server: &'s Server,
+    applier: Applier<'static>,
+    /// The current file.
+    path: PathBuf,
+    /// Length of the files before it.
+    before: u64,
+    /// When the progress was logged last, in seconds of the monotonic clock.
+    reported: u64,
+    /// Whether to go on after an error. Otherwise the first one ends the load.
+    skips: bool,
+    /// Number of keys, commands and other data that were skipped.
+    skipped: u64,
+}
+
+impl Loader<'_> {
+    fn file(&mut self, is_last: bool) -> Result<(), LoadError> {
+        let path = self.path.clone();
+        let failed = |source| wrong(&path, source);
+        let file = File::open(&path).map_err(failed)?;
+        let length = file.metadata().map_err(failed)?.len();
+        let mut file = BufReader::with_capacity(1 << 20, file);
+        if is_snapshot(file.fill_buf().map_err(failed)?) {
+            let (rest, offset) = self.snapshot(file)?;
+            self.commands(rest, offset, is_last)?;
+        } else {
+            self.commands(file, 0, is_last)?;
+        }
+        self.flush(0)?;
+        self.before += length;
+        Ok(())
+    }
+
+    /// Loads a snapshot. Returns what follows it in the file.
+    fn snapshot<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
+        let path = self.path.clone();
+        let failed = |error| LoadError::Snapshot { path: path.clone(), error };
+        let mut snapshot =
+            Snapshot::open_base(file, MAX_VALUE_LENGTH).map_err(failed)?.within(memory_for_input());
+        loop {
+            let offset = snapshot.offset();
+            match snapshot.read() {
+                Ok(None) => break,
+                Ok(Some(item)) => match command_for(item) {
+                    Ok(command) => self.applier.add(&command, offset),
+                    Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
+                    Err(detail) => return Err(self.refused(offset, with_others(detail, snapshot))),
+                },
+                Err(error @ SnapshotError::Checksum { .. }) => {
+                    self.skip(failed(error))?;
+                    break;
+                }
+                Err(error) => return Err(failed(error)),
+            }
+            self.send_if_full(offset)?;
+        }
+        // The next file begins with database 0.
+        let offset = snapshot.offset();
+        self.select_first(offset)?;
+        Ok((snapshot.into_rest(), offset))
+    }
+
+    fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {
+        self.applier.add(&cmd("SELECT").number(0), offset);
+        self.send_if_full(offset)
+    }
+
+    /// Reports `error` and goes on, if the operator has asked for that.
+    fn skip(&mut self, error: LoadError) -> Result<(), LoadError> {
+        if !self.skips {
+            return Err(error);
+        }
+        self.skipped += 1;
+        if self.skipped <= MOST_REPORTED {
+            let text = error.to_string();
+            let what = text.strip_suffix(WAYS_OUT).unwrap_or(&text).trim_end_matches("; ");
+            tracing::warn!("skipped: {what}");
+        }
+        Ok(())
+    }
+
+    fn refused(&self, offset: u64, detail: String) -> LoadError {
+        LoadError::Refused { path: self.path.clone(), offset, detail }
+    }
+
+    /// Runs the commands of an append-only file. The last one may be truncated, as after a power cut.
+    fn commands(&mut self, file: impl BufRead, from: u64, is_last: bool) -> Result<(), LoadError> {
+        let mut commands = Commands::new(file, from).within(memory_for_input());
+        loop {
+            let offset = commands.offset();
+            match self.applier.add_packed(offset, |batch| commands.read(batch)) {
+                Ok(0) => break,
+                Ok(_) => self.send_if_full(offset)?,
+                Err(CommandsError::Truncated { offset }) if is_last => {
+                    let file = self.path.display();
+                    tracing::warn!(%file, offset, "the last command is truncated: ignored");
+                    break;
+                }
+                Err(error) => {
+                    // An earlier command may have been refused.
+                    self.flush(0)?;
+                    // It is not known where the next command begins.
+                    return Err(LoadError::Commands { path: self.path.clone(), error });
+                }
+            }
+        }
+        if commands.offset() > from {
+            self.select_first(commands.offset())?;
+        }
+        Ok(())
+    }
+
+    fn send_if_full(&mut self, offset: u64) -> Result<(), LoadError> {
+        if !self.applier.is_full() {
+            return Ok(());
+        }
+        self.flush(BATCHES_IN_FLIGHT - 1)?;
+        self.report(offset);
+        Ok(())
+    }
+
+    fn flush(&mut self, in_flight: usize) -> Result<(), LoadError> {
+        let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
+        for command in refused {
+            let is_lasting = command.is_lasting();
+            let error = self.refused(command.offset, command.error);
+            if is_lasting { self.skip(error)? } else { return Err(error) }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, offset: u64) {
+        let loading = &self.server.loading;
+        loading.loaded_bytes.store(self.before + offset, Ordering::Relaxed);
+        let now = clock::monotonic().as_secs();
+        if now >= self.reported + REPORT_INTERVAL {
+            self.reported = now;
+            let percent = (loading.part() * 100.0) as u64;
+            tracing::info!(percent, file = %self.path.display(), "loading the data of Redis");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Files of Redis in the directory of the server: what a Redis left there is loaded at the first start, and
+//! `SAVE` and `BGSAVE` write `dump.rdb`, with which a Redis can continue.
+//!
+//! ```text
+//!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─▶ own connection ─▶ a worker ─▶ write path
+//!            dump.rdb, a client ◀─ save ◀─ dump: a snapshot of the store
+//! ```
+//!
+//! Both handle one key after the other. So the files may be larger than the memory, and no client waits.
+//!
+//! Invariants:
+//! - Files that a Redis wrote are never lost: `own_files` keeps them before they are replaced.
+//! - Clients are served only after everything was loaded. A mark in the directory says that a load has begun;
+//!   a start that finds it begins again with an empty store.
+
+mod applier;
+mod divergence;
+mod dump;
+mod found;
+mod load;
+pub(crate) mod names;
+mod own_connection;
+pub(crate) mod own_files;
+mod save;
+pub(crate) mod schedule;
+pub(crate) mod state;
+mod store_copy;
+mod transfer;
+
+pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
+pub(crate) use dump::{Basis, Dump, has_snapshot_ended};
+pub(crate) use found::{Found, find};
+pub(crate) use load::{LoadError, load};
+pub(crate) use own_connection::OwnConnection;
+pub(crate) use save::{AtShutdown, Content, save};
+pub(crate) use store_copy::remove_store_copy;
+pub(crate) use transfer::{Pieces, send, start_transfer};

@@ -1,0 +1,173 @@
+//! Writes `dump.rdb`, beside running writes.
+//!
+//! All keys are written as they were when the save began. The file replaces the old one when it is complete
+//! and on the disk.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_settings::{Config, RdbFormat};
+use aryavarth_topology::Mode;
+use aryavarth_values::rdb::Format;
+
+use super::dump::Dump;
+use super::found::sync_directory;
+use super::own_files::{self, Header, Lineage};
+use crate::os::files::create_private;
+use crate::server::Server;
+
+/// What a snapshot has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Everything,
+    /// Only the libraries of functions.
+    Functions,
+}
+
+/// What a save does if the server shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtShutdown {
+    Abort,
+    Continue,
+}
+
+/// Why there is no new snapshot. The old file is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {source}", path.display())]
+struct SaveError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Writes a checkpoint and the dump file, after
+/// [`Checkpoints::begin`](crate::rdb_files::state::Checkpoints::begin).
+///
+/// # Errors
+/// Why one of them is missing. The log and `INFO` show that, too.
+pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    let outcome = server.data.store.checkpoint().map_err(CommandError::from);
+    let outcome = outcome.and_then(|()| replace_file(server, at_shutdown));
+    match &outcome {
+        Ok(()) => server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed),
+        Err(error) => tracing::warn!(%error, "save failed"),
+    }
+    server.checkpoints.end((&outcome).into());
+    outcome
+}
+
+/// The path of the dump file.
+pub(super) fn dump_path(config: &Config) -> PathBuf {
+    config.dir.join(config.redis.named("dbfilename"))
+}
+
+fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    let config = server.config.current();
+    // A node gets its data from the other nodes, so it has the file only if the operator wants one.
+    let is_wanted = config.mode() != Mode::Replicated
+        || !config.redis.named("save").is_empty()
+        || own_files::keeps_append_only(&config);
+    if !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) || !is_wanted {
+        return Ok(());
+    }
+    let path = dump_path(&config);
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(".tmp");
+    let replace = || {
+        let unlogged = server.checkpoints.unlogged_changes();
+        let (dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
+        let keys = write_file(server, &dump, unfinished.as_ref(), at_shutdown)?;
+        own_files::keep_original_dump(&config)?;
+        fs::rename(&unfinished, &path)?;
+        sync_directory(&path)?;
+        server.checkpoints.set_saved(dump.sequence, unlogged);
+        tracing::info!(file = %path.display(), keys, "dump file written");
+        Ok(())
+    };
+    replace().map_err(|source| {
+        // It may not exist.
+        let _ = fs::remove_file(&unfinished);
+        CommandError::because(SaveError { path, source })
+    })
+}
+
+fn write_file(
+    server: &Server,
+    dump: &Dump,
+    path: &Path,
+    at_shutdown: AtShutdown,
+) -> io::Result<u64> {
+    let proceed = || match at_shutdown == AtShutdown::Abort && server.data.shutdown.is_requested() {
+        true => Err(io::Error::other("the server is shutting down")),
+        false => Ok(()),
+    };
+    let config = server.config.current();
+    let header = Header { sequence: Some(dump.sequence), lineage: own_files::lineage(&config) };
+    let format = format(&config, dump, proceed)?;
+    let (now, (name, mark)) = (clock::wall().as_secs().to_string(), header.setting());
+    let mut file =
+        Guarded { to: BufWriter::with_capacity(1 << 20, create_private(path)?), proceed };
+    let written = dump.write_rdb(&mut file, format, &[("ctime", &now), (name, &mark)])?;
+    file.flush()?;
+    file.to.get_ref().sync_all()?;
+    if written.lost_field_deadlines > 0 {
+        let fields = written.lost_field_deadlines;
+        tracing::warn!(
+            fields,
+            "the dump file lacks deadlines of hash fields: `rdb-format redis-7`"
+        );
+    }
+    Ok(written.keys)
+}
+
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+pub(super) fn format(
+    config: &Config,
+    dump: &Dump,
+    proceed: impl FnMut() -> io::Result<()>,
+) -> io::Result<Format> {
+    Ok(match config.rdb_format {
+        RdbFormat::Redis7 => Format::Redis7,
+        RdbFormat::Redis7_4 => Format::Redis7_4,
+        RdbFormat::Valkey9 => Format::Valkey9,
+        RdbFormat::Auto => match dump.count_field_deadlines(proceed)? {
+            0 => Format::Redis7,
+            fields => {
+                let (format, reader) = match own_files::lineage(config) {
+                    Lineage::Redis => (Format::Redis7_4, "Redis 7.4"),
+                    Lineage::Valkey => (Format::Valkey9, "Valkey 9"),
+                };
+                tracing::info!(
+                    fields,
+                    "hash fields have deadlines, so the snapshot needs {reader} or later: see `rdb-format`"
+                );
+                format
+            }
+        },
+    })
+}
+
+/// Fails as soon as `proceed` does.
+struct Guarded<W, P> {
+    to: W,
+    proceed: P,
+}
+
+impl<W: Write, P: Fn() -> io::Result<()>> Write for Guarded<W, P> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.proceed)()?;
+        self.to.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}

@@ -1,0 +1,164 @@
+//! When the dump file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
+//! at shutdown.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth::Sequence;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::clock;
+use aryavarth_settings::Config;
+use aryavarth_topology::Mode;
+
+use super::own_files::{self, Header};
+use super::save::{AtShutdown, dump_path, save};
+use crate::rdb_files::state::FinalSave;
+use crate::server::Server;
+
+/// Interval at which the points are checked.
+const TICK: Duration = Duration::from_millis(250);
+/// Delay before retrying after a failed save.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A dump file that exists stays as fresh as Redis would keep it, unless the operator has set `save`.
+pub(crate) fn inherit_save_points(config: &mut Config) {
+    let path = dump_path(config);
+    if !path.is_file() {
+        return;
+    }
+    match config.redis.given("save") {
+        None => config.redis.use_save_points_of_redis(),
+        Some("") => tracing::warn!(
+            file = %path.display(),
+            "the dump file lacks later writes until the next SAVE, as `save` is empty"
+        ),
+        Some(_) => {}
+    }
+}
+
+/// Starts the thread that saves at the points. From now on, the server writes dump files.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+    let config = server.config.current();
+    let path = dump_path(&config);
+    let saved = match Header::of(&path).sequence {
+        Some(sequence) => sequence,
+        None if path.exists() || has_points(server) => Sequence(0),
+        None => server.data.store.last_version(),
+    };
+    server.checkpoints.set_saved(saved, 0);
+    // Otherwise a server that restarts often would never reach a point.
+    let written = path.metadata().and_then(|file| file.modified()).ok();
+    let written = written.filter(|_| own_files::is_own(&path));
+    if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
+        server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
+    }
+    server.checkpoints.writes_dump_file.store(true, Ordering::Relaxed);
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
+        let mut pause = TICK;
+        while !server.data.shutdown.is_requested_within(pause) {
+            let begins = is_due(&server) && server.checkpoints.begin().is_ok();
+            let has_failed = begins && save(&server, AtShutdown::Abort).is_err();
+            pause = if has_failed { RETRY_DELAY } else { TICK };
+        }
+    })
+}
+
+/// About how many changes the dump file lacks. Zero if the server writes none.
+pub(crate) fn unsaved_changes(server: &Server) -> u64 {
+    match server.checkpoints.writes_dump_file.load(Ordering::Relaxed) {
+        true => server.checkpoints.changes_until(server.data.store.last_version()),
+        false => 0,
+    }
+}
+
+fn has_points(server: &Server) -> bool {
+    !server.config.current().redis.named("save").is_empty()
+}
+
+fn is_due(server: &Server) -> bool {
+    let seconds = clock::wall()
+        .as_secs()
+        .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
+    let config = server.config.current();
+    let reached = is_reached(config.redis.named("save"), seconds, unsaved_changes(server));
+    reached && !server.loading.is_active() && !server.is_starting()
+}
+
+/// `points` are pairs of seconds and changes.
+fn is_reached(points: &str, seconds: u64, changes: u64) -> bool {
+    let numbers: Vec<u64> = points.split(' ').filter_map(|word| word.parse().ok()).collect();
+    numbers.chunks_exact(2).any(|point| seconds > point[0] && changes >= point[1])
+}
+
+/// As in Redis, the keys that `FLUSHALL` has removed do not stay in the dump file.
+pub(crate) fn after_flush(server: &Server) {
+    if server.checkpoints.writes_dump_file.load(Ordering::Relaxed)
+        && has_points(server)
+        && !server.loading.is_active()
+    {
+        server.checkpoints.begin_next();
+        // The keys are removed either way. The log and `INFO` show a failure.
+        let _ = save(server, AtShutdown::Abort);
+    }
+}
+
+/// Writes the files with which a Redis continues. No client writes any more.
+///
+/// # Errors
+/// Why they are outdated. The store has all data.
+pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
+    if !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) || server.loading.is_active() {
+        return Ok(());
+    }
+    let config = server.config.current();
+    let keeps_append_only = own_files::keeps_append_only(&config);
+    let is_wanted = match server.checkpoints.final_save() {
+        FinalSave::Always => true,
+        FinalSave::Never => false,
+        FinalSave::IfConfigured => has_points(server) || keeps_append_only,
+    };
+    let is_current = server.checkpoints.count() > 0
+        && unsaved_changes(server) == 0
+        && Header::of(&dump_path(&config)).sequence == Some(server.checkpoints.saved());
+    // After `SAVE`, a Redis can continue here although no save is wanted now.
+    if !is_wanted && (!is_current || keeps_append_only) {
+        return Ok(());
+    }
+    if !is_current {
+        server.checkpoints.begin_next();
+        save(server, AtShutdown::Continue)?;
+    }
+    if keeps_append_only {
+        own_files::renew_append_only(&config).map_err(CommandError::because)?;
+    }
+    match config.mode() {
+        // The other nodes may have continued.
+        Mode::Replicated => Ok(()),
+        _ => own_files::hand_over(&config).map_err(CommandError::because),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_needs_its_time_and_its_changes() {
+        let reached = |seconds, changes| is_reached("60 1 10 100", seconds, changes);
+        assert!(reached(61, 1) && reached(11, 100));
+        assert!(!reached(60, 99) && !reached(10, 100) && !reached(1000, 0));
+        assert!(!is_reached("", 1000, 1000));
+    }
+}

@@ -1,0 +1,142 @@
+//! Checkpoints by `SAVE` and `BGSAVE`: one at a time, with statistics.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aryavarth::Sequence;
+use aryavarth_node::clock;
+use parking_lot::{Condvar, Mutex};
+
+use crate::stats::Outcome;
+
+/// Another checkpoint is being written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy;
+
+/// Whether the dump file is written at shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FinalSave {
+    #[default]
+    IfConfigured,
+    Always,
+    Never,
+}
+
+#[derive(Debug, Default)]
+pub struct Checkpoints {
+    /// Whether `SAVE` writes a dump file: not in a sharded cluster, and not on a simulated disk.
+    pub writes_dump_file: AtomicBool,
+    /// Seconds since 1970 of the last `SAVE` or `BGSAVE`, or of the start.
+    pub last_save: AtomicU64,
+    final_save: Mutex<FinalSave>,
+    /// The last write of the store that the dump file has.
+    saved: AtomicU64,
+    /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
+    unlogged: AtomicU64,
+    /// The writes after the first sequence, up to the second one, have changed no data of clients.
+    unchanged: Mutex<(u64, u64)>,
+    under_way: Mutex<bool>,
+    ended: Condvar,
+    failed: AtomicBool,
+    saves: AtomicU64,
+    /// Start of the current checkpoint or of the last one, in milliseconds of the monotonic clock.
+    began: AtomicU64,
+    /// Duration of the last one in milliseconds.
+    took: AtomicU64,
+}
+
+impl Checkpoints {
+    pub fn new() -> Checkpoints {
+        Checkpoints { last_save: AtomicU64::new(clock::wall().as_secs()), ..Checkpoints::default() }
+    }
+
+    /// Begins a checkpoint. The caller must call [`end`](Checkpoints::end).
+    pub fn begin(&self) -> Result<(), Busy> {
+        if std::mem::replace(&mut *self.under_way.lock(), true) {
+            return Err(Busy);
+        }
+        self.note_start();
+        Ok(())
+    }
+
+    /// The same, after the one that is under way.
+    pub fn begin_next(&self) {
+        let mut under_way = self.under_way.lock();
+        self.ended.wait_while(&mut under_way, |under_way| *under_way);
+        *under_way = true;
+        self.note_start();
+    }
+
+    fn note_start(&self) {
+        self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub fn end(&self, outcome: Outcome) {
+        let now = clock::monotonic().as_millis() as u64;
+        self.took.store(now.saturating_sub(self.began.load(Ordering::Relaxed)), Ordering::Relaxed);
+        self.failed.store(outcome == Outcome::Failed, Ordering::Relaxed);
+        if outcome == Outcome::Succeeded {
+            self.saves.fetch_add(1, Ordering::Relaxed);
+        }
+        *self.under_way.lock() = false;
+        self.ended.notify_one();
+    }
+
+    pub fn final_save(&self) -> FinalSave {
+        *self.final_save.lock()
+    }
+
+    pub fn set_final_save(&self, choice: FinalSave) {
+        *self.final_save.lock() = choice;
+    }
+
+    pub fn note_unlogged_change(&self) {
+        self.unlogged.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn unlogged_changes(&self) -> u64 {
+        self.unlogged.load(Ordering::Relaxed)
+    }
+
+    /// The last write that the dump file has.
+    pub fn saved(&self) -> Sequence {
+        Sequence(self.saved.load(Ordering::Relaxed))
+    }
+
+    /// The dump file has the writes up to `sequence`, and this many of the unlogged changes.
+    pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
+        self.saved.store(sequence.0, Ordering::Relaxed);
+        self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
+    }
+
+    /// The writes after `before`, up to `last`, are the server's own. Backups cause some in each round.
+    pub fn note_no_changes(&self, before: Sequence, last: Sequence) {
+        let mut unchanged = self.unchanged.lock();
+        *unchanged = (if unchanged.1 == before.0 { unchanged.0 } else { before.0 }, last.0);
+    }
+
+    /// Number of changes that the dump file lacks. That of another store may have a higher sequence.
+    pub fn changes_until(&self, last: Sequence) -> u64 {
+        let (saved, (from, to)) = (self.saved.load(Ordering::Relaxed), *self.unchanged.lock());
+        let saved = if (from..to).contains(&saved) { to.min(last.0) } else { saved };
+        last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
+    }
+
+    pub fn is_under_way(&self) -> bool {
+        *self.under_way.lock()
+    }
+
+    /// Whether the last one succeeded. True if there was none.
+    pub fn last_succeeded(&self) -> bool {
+        !self.failed.load(Ordering::Relaxed)
+    }
+
+    /// Number of successful ones.
+    pub fn count(&self) -> u64 {
+        self.saves.load(Ordering::Relaxed)
+    }
+
+    /// Duration of the last one in seconds; `None` if there was none.
+    pub fn last_seconds(&self) -> Option<u64> {
+        (self.count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
+    }
+}

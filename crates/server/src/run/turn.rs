@@ -1,0 +1,95 @@
+//! A turn: the requests of one connection that were read together, and what they share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_data::Sender;
+use aryavarth_data::handles::access::{DataAccess, ReadClock};
+use aryavarth_data::memory::Charge;
+use aryavarth_node::clock;
+use aryavarth_write_path::TouchedQueues;
+
+use crate::clients::Publication;
+use crate::net::{ColdReads, WorkerHandle};
+use crate::scripting::running::Allowance;
+use crate::server::Server;
+use crate::stats::WorkerStats;
+
+pub struct Turn<'s> {
+    pub(crate) server: &'s Arc<Server>,
+    pub(crate) access: DataAccess<'s>,
+    pub(crate) worker: usize,
+    pub(crate) touched: &'s TouchedQueues,
+    pub(crate) stats: &'s WorkerStats,
+    pub(crate) cold_reads: &'s ColdReads,
+    /// When the request began.
+    pub(crate) began: Duration,
+    /// When the requests of the turn were read.
+    pub(crate) read_at: Duration,
+    /// Whether a script runs the current command.
+    pub(crate) runs_script: bool,
+    /// Whether the current transaction holds no lock, so that `REPLICAOF` can wait for writes.
+    pub(crate) may_change_role: bool,
+    /// For the scripts of the current transaction.
+    pub(crate) allowance: Allowance,
+    /// Messages that the current command publishes.
+    pub(crate) published: Vec<Publication>,
+    /// Memory that outlives a command: writes and messages of transactions and scripts, new subscriptions.
+    pub(crate) held_back: Charge<'s>,
+}
+
+impl<'s> Turn<'s> {
+    /// Begins a turn on worker number `worker`, for requests of `sender`. Adds the queues on whose
+    /// batches replies depend to `touched`. The caller must flush these.
+    pub fn new(
+        server: &'s Arc<Server>,
+        worker: usize,
+        sender: Sender,
+        cold_reads: &'s ColdReads,
+        touched: &'s TouchedQueues,
+    ) -> Turn<'s> {
+        let (began, stats) = (clock::monotonic(), server.stats.worker(worker));
+        let clock = match server.replica.refuses_writes() && !sender.is_trusted() {
+            true => ReadClock::Running,
+            false => ReadClock::Expiry,
+        };
+        Turn {
+            server,
+            access: DataAccess::new(&server.data, sender, clock, &stats.lookups),
+            worker,
+            touched,
+            stats,
+            cold_reads,
+            began,
+            read_at: began,
+            runs_script: false,
+            may_change_role: false,
+            allowance: Allowance::default(),
+            published: Vec::new(),
+            held_back: server.data.charge(sender),
+        }
+    }
+
+    pub(crate) fn worker(&self) -> &'s Arc<WorkerHandle> {
+        &self.server.workers.all()[self.worker]
+    }
+
+    pub fn server(&self) -> &'s Arc<Server> {
+        self.server
+    }
+
+    /// Whether recent reads have waited for the disk. Prefetching might then wait, too.
+    #[inline]
+    pub fn is_cold(&self) -> bool {
+        self.cold_reads.is_active(self.began)
+    }
+
+    /// Prefetches what reading these keys will need, all at once.
+    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        if !self.is_cold() {
+            // The requests of a pipeline often have the same key.
+            let mut last = None;
+            self.access.reader.prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
+        }
+    }
+}

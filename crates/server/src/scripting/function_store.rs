@@ -1,0 +1,180 @@
+//! The libraries of functions, and where they are stored.
+//!
+//! ```text
+//!  single server   in its store, at a reserved key; if it is a restored node of a cluster,
+//!                  in that cluster's topology until they are changed
+//!  cluster         in the topology, as a shared setting: each node gets it with its heartbeats
+//! ```
+//!
+//! Both have the bytes of `FUNCTION DUMP`.
+
+use std::sync::Arc;
+
+use aryavarth::{KvStore, WriteBatch};
+use aryavarth_data::changes::records;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_node::{Clustered, reserved};
+use aryavarth_topology::Topology;
+use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
+use aryavarth_write_path::QueueId;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use parking_lot::{Mutex, RwLock};
+
+use crate::scripting::functions::Libraries;
+use crate::server::Server;
+use crate::topology_settings;
+
+#[derive(Default)]
+pub struct FunctionStore {
+    known: RwLock<Option<Known>>,
+    /// Held while the libraries are changed.
+    changing: Mutex<()>,
+    /// On a replicated server: the setting that the feed has got last.
+    described: Mutex<Option<String>>,
+}
+
+struct Known {
+    /// The epoch of the topology; 0 for a single server.
+    epoch: u64,
+    payload: Option<Vec<u8>>,
+    libraries: Arc<Libraries>,
+}
+
+impl FunctionStore {
+    /// The current libraries.
+    ///
+    /// # Errors
+    /// If the stored ones cannot be read.
+    pub(crate) fn libraries(&self, server: &Server) -> Result<Arc<Libraries>, CommandError> {
+        let epoch = server.cluster.as_deref().map_or(0, epoch_of);
+        if let Some(known) = &*self.known.read()
+            && known.epoch == epoch
+        {
+            return Ok(Arc::clone(&known.libraries));
+        }
+        let payload = match &server.cluster {
+            None => stored(&server.data.store)?,
+            Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
+        };
+        let mut known = self.known.write();
+        if let Some(known) = &mut *known
+            && known.payload == payload
+        {
+            known.epoch = epoch;
+            return Ok(Arc::clone(&known.libraries));
+        }
+        let libraries = match &payload {
+            Some(payload) => Libraries::restore(&server.config, payload).map_err(invalid)?,
+            None => Libraries::default(),
+        };
+        let libraries = Arc::new(libraries);
+        *known = Some(Known { epoch, payload, libraries: Arc::clone(&libraries) });
+        Ok(libraries)
+    }
+
+    /// Changes the libraries, and returns once the change is durable. Blocks. If another node changes
+    /// them at the same time, `change` is called again.
+    ///
+    /// # Errors
+    /// That of `change`, or if the change cannot be stored.
+    pub(crate) fn change(
+        &self,
+        server: &Arc<Server>,
+        change: impl Fn(&mut Libraries) -> CommandResult,
+    ) -> CommandResult {
+        let _changing = self.changing.lock();
+        let Some(cluster) = &server.cluster else {
+            let libraries = self.changed(server, &change)?;
+            let payload = libraries.dump();
+            store_alone(server, &payload)?;
+            let (payload, libraries) = (Some(payload), Arc::new(libraries));
+            *self.known.write() = Some(Known { epoch: 0, payload, libraries });
+            return Ok(());
+        };
+        let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
+            let libraries = self.changed(server, &change)?;
+            let has_any = libraries.iter().len() > 0;
+            Ok(has_any.then(|| BASE64.encode(libraries.dump())))
+        });
+        self.describe(server);
+        outcome
+    }
+
+    /// What `change` makes of the current libraries.
+    fn changed(
+        &self,
+        server: &Server,
+        change: impl Fn(&mut Libraries) -> CommandResult,
+    ) -> Result<Libraries, CommandError> {
+        let mut libraries = match self.libraries(server) {
+            // Invalid ones are replaced.
+            Err(CommandError::Text(_)) => Libraries::default(),
+            libraries => Libraries::clone(&*libraries?),
+        };
+        change(&mut libraries)?;
+        Ok(libraries)
+    }
+
+    /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.
+    /// They are in no batch, and this node may learn of a change late.
+    pub(crate) fn describe(&self, server: &Server) {
+        let Some(cluster) = server.cluster.as_deref().filter(|_| server.primary.feed.is_on())
+        else {
+            return;
+        };
+        let mut described = self.described.lock();
+        let view = cluster.views.newest();
+        let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
+        if described.as_ref() != setting {
+            *described = setting.cloned();
+            let dump = setting.and_then(|text| BASE64.decode(text).ok());
+            server.primary.feed.add_change(&records::functions(dump.as_deref()));
+        }
+    }
+
+    /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
+    pub(crate) fn for_snapshot(&self, server: &Server) -> Result<Option<Vec<u8>>, CommandError> {
+        let Some(cluster) = &server.cluster else { return stored(&server.data.store) };
+        if !server.primary.feed.is_on() {
+            return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));
+        }
+        self.describe(server);
+        Ok(self.described.lock().as_ref().and_then(|text| BASE64.decode(text).ok()))
+    }
+}
+
+fn invalid(error: CommandError) -> CommandError {
+    let error = error.to_string();
+    let why = error.strip_prefix("ERR ").unwrap_or(&error);
+    CommandError::new(format!(
+        "ERR the stored functions are invalid ({why}): remove them with FUNCTION FLUSH, then load them again"
+    ))
+}
+
+/// The libraries in the store of a single server.
+fn stored(store: &KvStore) -> Result<Option<Vec<u8>>, CommandError> {
+    if let Some(payload) = store.get(FUNCTIONS)? {
+        return Ok(Some(payload));
+    }
+    let topology = store.get(reserved::TOPOLOGY)?.and_then(|it| Topology::decode(&it).ok());
+    let setting = topology.and_then(|it| it.settings().get(FUNCTIONS_SETTING).cloned());
+    Ok(setting.and_then(|text| BASE64.decode(text).ok()))
+}
+
+fn epoch_of(cluster: &Clustered) -> u64 {
+    cluster.views.newest().topology.as_ref().map_or(0, |topology| topology.epoch().0)
+}
+
+fn setting(cluster: &Clustered) -> Option<String> {
+    topology_settings::get(cluster, FUNCTIONS_SETTING)
+}
+
+/// Writes the libraries to the store of a single server.
+fn store_alone(server: &Server, payload: &[u8]) -> CommandResult {
+    let mut batch = WriteBatch::new();
+    batch.set(FUNCTIONS, payload);
+    let queue = server.data.write_queues.of(QueueId::FIRST);
+    let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
+    Ok(server.data.await_commit(proposed)?)
+}

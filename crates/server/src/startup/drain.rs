@@ -1,0 +1,72 @@
+//! Waits at shutdown until clients have moved to other nodes.
+//!
+//! ```text
+//!  leaderships transferred ─▶ clients get MOVED ─▶ no request for a while ─▶ connections closed
+//!                                                        ─▶ other nodes have the last replies
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_node::{clock, tasks};
+
+use crate::proxy::leader_client::recall_waiting;
+use crate::server::Server;
+
+/// Time without a request after which all clients have moved, and the maximum time to wait for
+/// that.
+const SILENCE: Duration = Duration::from_millis(50);
+const DEPARTURE: Duration = Duration::from_millis(500);
+/// Maximum time to wait for followers to close their links.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Answers clients until they use the new leaders of this node's shards. A client that is
+/// disconnected during a request cannot know whether the request was executed.
+pub(crate) fn await_client_migration(server: &Server) {
+    if !has_handed_over(server) {
+        return;
+    }
+    let begun = clock::monotonic();
+    let (mut seen, mut since) = (server.stats.counts().received, begun);
+    while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
+        std::thread::sleep(SILENCE / 10);
+        let now_received = server.stats.counts().received;
+        if now_received != seen {
+            (seen, since) = (now_received, clock::monotonic());
+        }
+    }
+}
+
+/// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
+/// stopped, as a command may still be on its way.
+pub(crate) fn recall_forwarded(server: &Server) {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
+        return;
+    };
+    let Some(member) = cluster.member() else { return };
+    let Some(topology) = member.topology() else { return };
+    for node in topology.nodes().map(|node| node.id).filter(|node| *node != member.id()) {
+        let member = Arc::clone(member);
+        tasks::begin(&cluster.runtime, async move {
+            loop {
+                recall_waiting(&member, node).await;
+                tokio::time::sleep(SILENCE).await;
+            }
+        });
+    }
+}
+
+/// Called after the workers have ended: their last replies to other nodes may still be queued.
+pub(crate) fn await_last_replies(server: &Server) {
+    let until = clock::monotonic() + LINKS_TIMEOUT;
+    while has_handed_over(server) && clock::monotonic() < until {
+        std::thread::sleep(SILENCE);
+        if server.replicated.as_ref().is_none_or(|it| !it.has_followers()) {
+            return;
+        }
+    }
+}
+
+fn has_handed_over(server: &Server) -> bool {
+    server.cluster.as_deref().is_some_and(|it| it.shards.led().next().is_none())
+}

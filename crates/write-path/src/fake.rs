@@ -1,0 +1,24 @@
+//! Logs for tests. The test completes their batches.
+
+use std::sync::Arc;
+
+use super::{Accepted, BatchError, BatchNumber, Log, Proposed, Routing, WriteQueues};
+
+/// A log that accepts every batch and completes none.
+struct Patient;
+
+impl Log for Patient {
+    fn propose(&self, _: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, number: BatchNumber) {
+        unreachable!("batch {} was not refused", number.0);
+    }
+}
+
+/// Write queues whose logs complete nothing by themselves.
+pub fn write_queues(count: u16) -> WriteQueues {
+    let routing = if count == 1 { Routing::One } else { Routing::FirstByte { count } };
+    WriteQueues::new(routing, (0..count).map(|_| Arc::new(Patient) as Arc<dyn Log>))
+}

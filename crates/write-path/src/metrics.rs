@@ -1,0 +1,96 @@
+//! Histograms of atomics, and the statistics of the log.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth::WriteBatch;
+
+/// Buckets of a [`Histogram`]: powers of two, from 1.
+pub const BUCKETS: usize = 40;
+
+/// A histogram. Bucket `n` counts values below 2^n and not below 2^(n-1).
+#[derive(Debug)]
+pub struct Histogram {
+    buckets: [AtomicU64; BUCKETS],
+    sum: AtomicU64,
+}
+
+impl Default for Histogram {
+    fn default() -> Histogram {
+        Histogram { buckets: [const { AtomicU64::new(0) }; BUCKETS], sum: AtomicU64::new(0) }
+    }
+}
+
+impl Histogram {
+    #[inline]
+    pub fn record(&self, value: u64) {
+        let bucket = (u64::BITS - value.leading_zeros()) as usize;
+        self.buckets[bucket.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
+        self.sum.fetch_add(value, Ordering::Relaxed);
+    }
+
+    /// Records a value. Only one thread may use this function on a histogram.
+    #[inline]
+    pub fn record_unshared(&self, value: u64) {
+        self.record_many_unshared(value, 1);
+    }
+
+    /// Records a value `times` times. Only one thread may use this function on a histogram.
+    #[inline]
+    pub fn record_many_unshared(&self, value: u64, times: u64) {
+        let bucket = (u64::BITS - value.leading_zeros()) as usize;
+        let bucket = &self.buckets[bucket.min(BUCKETS - 1)];
+        bucket.store(bucket.load(Ordering::Relaxed) + times, Ordering::Relaxed);
+        self.sum.store(self.sum.load(Ordering::Relaxed) + value * times, Ordering::Relaxed);
+    }
+
+    pub fn add(&self, other: &Histogram) {
+        for (sum, more) in self.buckets.iter().zip(other.counts()) {
+            sum.fetch_add(more, Ordering::Relaxed);
+        }
+        self.sum.fetch_add(other.sum(), Ordering::Relaxed);
+    }
+
+    pub fn counts(&self) -> [u64; BUCKETS] {
+        std::array::from_fn(|bucket| self.buckets[bucket].load(Ordering::Relaxed))
+    }
+
+    pub fn count(&self) -> u64 {
+        self.counts().iter().sum()
+    }
+
+    pub fn sum(&self) -> u64 {
+        self.sum.load(Ordering::Relaxed)
+    }
+
+    pub fn reset(&self) {
+        self.buckets.iter().chain([&self.sum]).for_each(|n| n.store(0, Ordering::Relaxed));
+    }
+}
+
+/// Statistics of the log.
+#[derive(Debug, Default)]
+pub struct LogMetrics {
+    /// Durations of syncs in microseconds.
+    pub sync_micros: Histogram,
+    /// Syncs that failed.
+    pub failed_syncs: AtomicU64,
+    /// Operations of each batch.
+    pub batch_operations: Histogram,
+    /// Bytes of each batch.
+    pub batch_bytes: Histogram,
+}
+
+impl LogMetrics {
+    pub fn batch(&self, batch: &WriteBatch) {
+        self.batch_operations.record(batch.len() as u64);
+        self.batch_bytes.record(batch.bytes());
+    }
+
+    pub fn sync<T, E>(&self, took: Duration, result: &Result<T, E>) {
+        self.sync_micros.record(took.as_micros() as u64);
+        if result.is_err() {
+            self.failed_syncs.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

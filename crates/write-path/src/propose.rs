@@ -1,0 +1,236 @@
+//! Proposes the open batch to the log, or waits for more writes.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{Effect, Operation, WriteBatch, gathering_time};
+use aryavarth_node::clock;
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, ShardId};
+
+use super::{
+    Accepted, BatchError, BatchId, ChainState, Change, CompletedBatches, Gathering, InFlight, Note,
+    Proposed, State, Trouble,
+};
+
+/// Maximum number of effects in a batch while more commands are waiting.
+const MAX_GATHERED: usize = 8192;
+/// Maximum bytes of effects in such a batch.
+const MAX_GATHERED_BYTES: u64 = 2 << 20;
+/// A description is in its note, in a record of the change stream, and in the batch.
+const DESCRIPTION_COPIES: u64 = 3;
+/// Bytes in flight above which a queue accepts no writes for the moment: effects stay in memory
+/// until their batch completes.
+const MAX_IN_FLIGHT: u64 = 256 << 20;
+/// How long each command gets its own batch after one was refused: only one command may have caused
+/// that.
+const SINGLE_COMMAND_PERIOD: Duration = Duration::from_secs(1);
+
+impl State {
+    /// Whether the open batch must be proposed before more is added.
+    pub fn has_much_gathered(&self) -> bool {
+        let (operations, bytes) = self.gathered();
+        let bytes = bytes + DESCRIPTION_COPIES * self.open.described as u64;
+        let is_large = operations >= MAX_GATHERED || bytes >= MAX_GATHERED_BYTES;
+        operations > 0 && (is_large || self.batches_single_commands())
+    }
+
+    fn batches_single_commands(&self) -> bool {
+        self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
+    }
+
+    /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
+    #[inline]
+    pub fn is_full(&self, share: impl FnOnce() -> usize) -> bool {
+        self.bytes_in_flight >= MAX_GATHERED_BYTES
+            && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64)
+    }
+
+    /// Proposes the open batch, unless it is worth waiting for more writes. Then the next completed
+    /// batch triggers it, or the deadline that
+    /// [`WriteQueue::completed`](super::WriteQueue::completed) has returned.
+    pub fn flush(&mut self) {
+        if !self.open.batch.is_empty() && self.is_due() {
+            self.propose_open();
+        }
+    }
+
+    /// Whether to propose the open batch now.
+    fn is_due(&self) -> bool {
+        let Some(window) = self.log.window() else { return true };
+        let gathered = self.open.batch.len();
+        match self.in_flight.back() {
+            // A small batch waits for the one before it, and grows meanwhile.
+            Some(last) => self.in_flight.len() < window && gathered >= last.operations,
+            None => {
+                let Gathering { expected, until } = self.gathering;
+                gathered >= expected || clock::monotonic() >= until
+            }
+        }
+    }
+
+    /// Called after batches have completed. Proposes the open batch, or returns the deadline until
+    /// which it waits for more writes.
+    pub(super) fn gather(&mut self, completed: &CompletedBatches) -> Option<Duration> {
+        self.log.window()?;
+        if self.in_flight.is_empty() && completed.operations > 1 {
+            let now = clock::monotonic();
+            let patience = gathering_time(now.saturating_sub(completed.proposed_at));
+            let expected = self.open.batch.len() + completed.operations;
+            self.gathering = Gathering { expected, until: now + patience };
+            return Some(self.gathering.until);
+        }
+        // An earlier deadline is void, and is not checked any more.
+        self.gathering = Gathering::default();
+        self.flush();
+        None
+    }
+
+    /// Proposes the open batch. Call it between commands, without a reader of the store: on a full
+    /// disk this frees space first, which waits for readers.
+    pub fn propose_gathered(&mut self) {
+        self.propose_open();
+    }
+
+    /// Proposes the open batch at once, to make room for a large command. Call it without a reader
+    /// of the store, as [`propose_gathered`](State::propose_gathered).
+    ///
+    /// # Errors
+    /// The reason if the log refuses the batch. Its effects are then discarded.
+    pub fn make_room(&mut self) -> Result<(), BatchError> {
+        if self.open.batch.is_empty() {
+            return Ok(());
+        }
+        let number = self.open.number;
+        self.propose_open();
+        // A batch in flight cannot fail while the queue is locked.
+        self.outcomes.failure(number).map_or(Ok(()), Err)
+    }
+
+    /// Proposes a batch that was created outside of this queue and is not empty, after the open batch.
+    pub fn propose(&mut self, batch: WriteBatch) -> BatchId {
+        self.propose_noted(batch, Vec::new())
+    }
+
+    /// As [`propose`](State::propose), with the notifications to send once the batch is committed.
+    pub fn propose_noted(&mut self, batch: WriteBatch, notes: Vec<Note>) -> BatchId {
+        if !self.open.batch.is_empty() {
+            self.propose_open();
+        }
+        self.touch(&batch);
+        for note in &notes {
+            if let Note::Changed { keyspace, key } = note {
+                self.touched(*keyspace, key, Change::Any);
+            }
+        }
+        self.spare.push(std::mem::replace(&mut self.open.batch, batch));
+        self.open.notes.extend(notes);
+        self.elements.take_over(&self.open);
+        let proposed = self.open_batch();
+        self.propose_open();
+        proposed
+    }
+
+    /// As [`propose`](State::propose), for a batch that the next one needs.
+    ///
+    /// # Errors
+    /// The reason if the log refuses the batch. The next one must not be proposed then.
+    pub fn propose_ahead(&mut self, batch: WriteBatch) -> Result<(), BatchError> {
+        let number = self.propose(batch).number;
+        self.outcomes.failure(number).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn propose_open(&mut self) {
+        let number = self.open.number;
+        let spare = self.spare.pop().unwrap_or_default();
+        let mut batch = std::mem::replace(&mut self.open.batch, spare);
+        let mut overlay = std::mem::take(&mut self.open.overlay);
+        let notes = std::mem::take(&mut self.open.notes);
+        self.open.number = number.next();
+        (self.open.fixed, self.open.described) = (0, 0);
+        if self.chain_state == ChainState::Broken {
+            self.take_back(&batch);
+            return self.refused(number, BatchError::NotLed);
+        }
+        let (operations, shard) = (batch.len(), self.queue_id.shard());
+        if let Some(recorder) = self.observed.recorder.get() {
+            let in_flight = head_in_flight(&self.in_flight, shard);
+            recorder.record(shard, in_flight, &mut batch, &notes);
+            if batch.len() > operations
+                && batch.operation(batch.len() - 1).keyspace != CHANGES.number
+            {
+                // The last effect has moved.
+                overlay.truncate(operations - 1);
+            }
+        }
+        let chain = self.chain;
+        let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain });
+        let mut proposed = wrap(batch);
+        let mut accepted = self.log.propose(&proposed);
+        if accepted == Err(BatchError::DiskFull)
+            && let Some(removals) = without_records(&proposed.batch, operations, shard)
+        {
+            tracing::warn!(%shard, "change stream interrupted: disk full");
+            proposed = wrap(removals);
+            accepted = self.log.propose(&proposed);
+        }
+        match accepted {
+            Ok(Accepted::Committed) => {
+                self.trouble = Trouble::None;
+                self.observed.feed(&proposed.batch, &notes);
+                self.outcomes.complete(number);
+                if self.observed.wants(&notes) {
+                    self.observed.committed(&proposed.batch, &notes);
+                }
+                self.elements.retire(&proposed.batch, number);
+                self.recycle(proposed, overlay);
+            }
+            Ok(Accepted::InFlight) => {
+                self.trouble = Trouble::None;
+                let proposed_at = clock::monotonic();
+                self.bytes_in_flight += proposed.batch.bytes();
+                let flying = InFlight { proposed, overlay, notes, operations, proposed_at };
+                self.in_flight.push_back(flying);
+            }
+            Err(error) => {
+                if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
+                    self.single_until = clock::monotonic() + SINGLE_COMMAND_PERIOD;
+                }
+                self.take_back(&proposed.batch);
+                self.refused(number, error);
+            }
+        }
+    }
+
+    /// Triggers the watches on all keys of a batch.
+    pub(super) fn touch(&mut self, batch: &WriteBatch) {
+        let touched = |it: Operation<'_>| self.touched(it.keyspace, it.key, Change::Any);
+        batch.operations().for_each(touched);
+    }
+}
+
+/// The newest effect in flight on the head of the change stream. At most one value follows a head in its batch.
+fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effect<'_>> {
+    in_flight.iter().rev().find_map(|flying| {
+        let batch = &flying.proposed.batch;
+        let mut last = (0..batch.len()).rev().take(2).map(|number| batch.operation(number));
+        // The keyspace also has other keys, such as the history of backups.
+        last.find(|it| it.keyspace == CHANGES.number && it.key == changes_head(shard))
+            .map(|it| it.effect)
+    })
+}
+
+/// The first `operations` of a batch and the removal of the stream's head, if these only remove keys. A full
+/// disk still accepts them.
+fn without_records(batch: &WriteBatch, operations: usize, shard: ShardId) -> Option<WriteBatch> {
+    let own = || batch.operations().take(operations);
+    let only_removes = own().all(|it| it.effect == Effect::Remove);
+    let has_keys = own().any(|it| it.keyspace != CHANGES.number);
+    (batch.len() > operations && only_removes && has_keys).then(|| {
+        let mut removals = batch.clone();
+        removals.truncate(operations);
+        removals.in_keyspace(CHANGES.number).remove(changes_head(shard));
+        removals
+    })
+}
