@@ -5,7 +5,7 @@ use crate::integer::{Text, write_i64};
 /// A request: the name of a command and its arguments.
 ///
 /// ```
-/// use crate::cmd;
+/// use aryavarth_resp::cmd;
 ///
 /// let set = cmd("SET").arg("name").arg("john").arg("PX").number(1000);
 /// assert!(set.packed().starts_with(b"*5\r\n$3\r\nSET\r\n$4\r\nname\r\n"));

@@ -189,8 +189,8 @@ mod tests {
     #[test]
     fn our_events_follow_the_level_and_others_do_not() {
         let filter = filter(LogLevel::Debug);
-        assert!(filter.would_enable("crate::server", &tracing::Level::DEBUG));
-        assert!(!filter.would_enable("crate::server", &tracing::Level::TRACE));
+        assert!(filter.would_enable("aryavarth_server::server", &tracing::Level::DEBUG));
+        assert!(!filter.would_enable("aryavarth_server::server", &tracing::Level::TRACE));
         assert!(filter.would_enable("hyper", &tracing::Level::WARN));
         assert!(!filter.would_enable("hyper", &tracing::Level::DEBUG));
     }

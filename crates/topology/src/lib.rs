@@ -35,7 +35,7 @@
 //!
 //! let Route::Shard(shard, _) = topology.shards().route([&b"user:1"[..]]) else { unreachable!() };
 //! assert!(topology.replicas(shard).unwrap().voters.contains(&NodeId(1)));
-//! # Ok::<(), crate::Error>(())
+//! # Ok::<(), aryavarth_topology::Error>(())
 //! ```
 //!
 //! Begin with `topology/mod.rs` (the data) and `reconcile/mod.rs` (the next step).

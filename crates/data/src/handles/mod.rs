@@ -17,14 +17,13 @@
 //! | `write` | writes keys, and notifies clients |
 //! | `changes` | describes each change as commands of Redis, for replicas |
 //! | `opening` | the second check of keys |
-//! | `turn`, `prefetch` | what requests share that were read together; loads their elements ahead |
+//! | `access`, `prefetch` | what consecutive commands share; loads their elements ahead |
 //! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
 //! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
 //! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
 //! | `copies` | counts what a command copies as memory of clients |
 //! | `distinct_keys` | the keys of a request without repetitions |
-//! | `swap` | `SWAPDB` |
-//! | `awaited_keys` | what a command waits for |
+//! | `waiting`, `awaited_keys` | what a command waits for |
 //!
 //! Behind the handles:
 //!
