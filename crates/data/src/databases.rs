@@ -6,7 +6,7 @@
 //!  …
 //! ```
 //!
-//! Each database has a [staged](Database::staged) twin, for `aryavarth_server::replacement`. A single server creates its keyspace
+//! Each database has a [staged](Database::staged) twin, for a replacement of all data. A single server creates its keyspace
 //! when it is needed.
 //!
 //! # Invariants

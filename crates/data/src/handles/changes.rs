@@ -1,4 +1,4 @@
-//! Describes each change as commands of Redis 7.0, for the [feed](aryavarth_server::psync::primary::feed) and the
+//! Describes each change as commands of Redis 7.0, for replicas and the
 //! [change stream](crate::changes).
 //!
 //! ```text
