@@ -18,7 +18,6 @@
 
 mod arguments;
 mod commands;
-mod console;
 mod examples;
 mod files;
 mod formats;
@@ -26,6 +25,7 @@ mod output;
 mod progress;
 mod redis_cli;
 mod remote;
+mod repl;
 mod spelling;
 mod spool;
 mod store;

@@ -2,9 +2,9 @@
 
 mod changes;
 mod cluster;
-mod console;
 mod keyspaces;
 mod migrate;
+mod repl;
 mod server;
 
 use std::ffi::{OsStr, OsString};
@@ -31,9 +31,9 @@ pub use cluster::{
     Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Init, Recover, Remove, Start, Status,
     Transfer,
 };
-pub use console::{Cli, Repeat};
 pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};
 pub use migrate::{Finish, Migrate, MigrateCommand};
+pub use repl::{Cli, Repeat};
 pub use server::Server;
 
 /// The help heading of the options of all commands.

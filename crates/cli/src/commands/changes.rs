@@ -16,11 +16,11 @@ use serde::Serialize;
 
 use super::{Context, Location, cluster};
 use crate::arguments::Changes;
-use crate::console::words;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Output, Style};
-use crate::remote::{Effect, Endpoint, Info, Link, unexpected};
+use crate::remote::{Effect, Endpoint, Link, unexpected};
+use crate::repl::words;
 use crate::spelling::{spell, to_base64};
 
 /// Pause after a round over all shards, and before a new connection.
@@ -68,7 +68,7 @@ pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Resul
     let Location::Server(endpoint) = context.location() else { return Ok(()) };
     let mut link = endpoint.connect()?;
     // If the user may not send `INFO`, the server counts as unsharded. A sharded one then refuses `CHANGES`.
-    let info = Info::ask(&mut link, "cluster").ok();
+    let info = link.info("cluster").ok();
     let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
     let (positions, links, left) =
         (BTreeMap::new(), BTreeMap::new(), arguments.limit.unwrap_or(u64::MAX));

@@ -1,17 +1,59 @@
 //! `cli`: a prompt for a server, or commands from arguments or standard input.
 
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+
 use super::{Context, Location};
 use crate::arguments::Cli;
-use crate::console;
 use crate::failure::Result;
-use crate::output::Output;
+use crate::files::{Place, Source};
+use crate::output::{Output, Style};
+use crate::remote::{Dialect, Endpoint, Protocol};
+use crate::repl::{Batch, Form, OnError, OnMoved, Printer, Session, prompt};
 
 /// Runs the command. Without a prompt, it fails with
 /// [`Exit::NotFound`](crate::exit::Exit::NotFound) if a reply was an error.
 pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()> {
     match context.location() {
-        Location::Server(endpoint) => console::run(arguments, endpoint, output),
+        Location::Server(endpoint) => at_server(arguments, endpoint, output),
         // The default address is that of a local server.
         Location::Directory(_) => context.directory().map(drop),
+    }
+}
+
+/// Runs the prompt, one command, or the commands of standard input. Without a prompt, the exit code
+/// is 1 if a reply was an error.
+fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
+    let form = form(arguments, output.style());
+    let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    let (timeout, endpoint) = (endpoint.patience, Endpoint { protocol, ..endpoint.clone() });
+    let mut words: Vec<Vec<u8>> =
+        arguments.command.iter().cloned().map(OsString::into_encoded_bytes).collect();
+    if words.is_empty() && io::stdin().is_terminal() {
+        return prompt::run(&endpoint, form, output);
+    }
+    let mut batch = Batch {
+        session: Session::new(endpoint, OnMoved::Follow, Some(timeout)),
+        printer: Printer::new(output, form, Dialect::Aryavarth, OnError::Print),
+        interval: arguments.interval.unwrap_or_default(),
+    };
+    if words.is_empty() {
+        batch.lines()?;
+    } else {
+        batch.session.connect()?;
+        if arguments.stdin_argument {
+            words.push(Source::open(&Place::Standard)?.read_value()?);
+        }
+        batch.repeat(&words, arguments.repeat)?;
+    }
+    batch.printer.verdict()
+}
+
+fn form(arguments: &Cli, style: Style) -> Form {
+    match style {
+        Style::Json => Form::Json,
+        Style::Text if arguments.formatted => Form::Formatted,
+        Style::Text if arguments.raw || !io::stdout().is_terminal() => Form::raw(),
+        Style::Text => Form::Formatted,
     }
 }

@@ -33,15 +33,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
+use aryavarth_client::{Address, NodeAddress};
 
 use crate::arguments::{Arguments, Command, Server};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
 use crate::output::{Output, Style};
-use crate::remote::{
-    Address, ClusterIngest, Endpoint, NodeAddress, RemoteIngest, RemoteStore, warn_of_password,
-};
+use crate::remote::{ClusterIngest, Endpoint, RemoteIngest, RemoteStore, warn_of_password};
 use crate::store::{
     Directory, Ingest, Store, interrupt_changes, is_of_cluster, refuse_half_replaced,
 };

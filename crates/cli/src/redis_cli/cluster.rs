@@ -5,16 +5,16 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::rc::Rc;
 
+use aryavarth_client::{Address, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::connection::Connection;
 use super::create::{create, no_node};
 use super::failure;
-use super::forms::Form;
-use super::options::{Options, Protocol};
+use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Address, Endpoint, NodeAddress};
+use crate::remote::{Dialect, Effect, Endpoint};
+use crate::repl::Form;
 
 const SLOTS: usize = 16_384;
 
@@ -132,8 +132,8 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
 }
 
 fn nodes(endpoint: &Endpoint) -> Result<Vec<Node>> {
-    let mut connection = Connection::open_at(endpoint, Protocol::Resp2)?;
-    let reply = connection.ask(cmd("CLUSTER").arg("NODES"))?;
+    let mut link = endpoint.connect()?;
+    let reply = link.try_ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
     let nodes: Vec<Node> = match &reply {
         Value::Bulk(text) => String::from_utf8_lossy(text)
             .lines()
@@ -159,9 +159,11 @@ fn call<'a>(
     let shown: Vec<_> = command.iter().map(|word| String::from_utf8_lossy(word)).collect();
     output.line(&format!(">>> Calling {}", shown.join(" ")))?;
     for node in nodes {
-        let reply = Connection::open_at(&endpoint.at(&node.place), Protocol::Resp2)?
-            .ask(command.iter().collect::<Command>())?;
-        let reply = Form::Standard.show(&reply, command);
+        let reply = endpoint
+            .at(&node.place)
+            .connect()?
+            .try_ask(&command.iter().collect::<Command>(), Effect::Reads)?;
+        let reply = Form::Formatted.show(&reply, command, Dialect::RedisCli);
         output.bytes(format!("{}: ", node.name()).as_bytes())?;
         output.bytes(&reply)?;
     }
@@ -172,8 +174,8 @@ fn call<'a>(
 fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
     let (mut keys, mut leaders) = (0, 0);
     for node in nodes.iter().filter(|node| !node.is_replica) {
-        let mut connection = Connection::open_at(&endpoint.at(&node.place), Protocol::Resp2)?;
-        let count = match connection.ask(cmd("DBSIZE"))? {
+        let mut link = endpoint.at(&node.place).connect()?;
+        let count = match link.try_ask(&cmd("DBSIZE"), Effect::Reads)? {
             Value::Integer(count) => count,
             _ => 0,
         };

@@ -5,12 +5,10 @@ use std::time::Duration;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::status::ClusterStatus;
 
-use super::connection::Connection;
 use super::failure;
-use super::options::Protocol;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::Endpoint;
+use crate::remote::{Effect, Endpoint};
 
 /// Delay between two checks whether the nodes have their replicas.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -70,7 +68,7 @@ fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
 }
 
 fn ask(node: &Endpoint, command: Command) -> Result<Value> {
-    match Connection::open_at(node, Protocol::Resp2)?.ask(command)? {
+    match node.connect()?.try_ask(&command, Effect::Reads)? {
         Value::Error(error) if error.to_string().contains("cluster support disabled") => {
             Err(no_node(node))
         }

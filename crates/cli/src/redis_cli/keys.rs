@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::connection::Connection;
 use super::failure;
-use super::forms::{Form, quoted};
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
+use crate::remote::{Effect, Link};
+use crate::repl::Form;
+use crate::repl::words::quoted;
 
 /// Number of `SCAN` commands between two pauses of `-i`.
 const STEPS_BETWEEN_PAUSES: u64 = 100;
@@ -37,11 +38,11 @@ const TYPES: [(&str, &str, &str); 6] = [
 
 /// Prints all keys that match the pattern.
 pub fn list(options: &Options, output: &mut Output) -> Result<()> {
-    let mut connection = Connection::open(options)?;
-    each_page(&mut connection, options, |_, keys| {
+    let mut link = options.endpoint.connect()?;
+    each_page(&mut link, options, |_, keys| {
         for key in keys {
             let text = match options.form {
-                Form::Standard => quoted(key).into_bytes(),
+                Form::Formatted => quoted(key).into_bytes(),
                 _ => key.clone(),
             };
             output.bytes(&text)?;
@@ -53,9 +54,9 @@ pub fn list(options: &Options, output: &mut Output) -> Result<()> {
 
 /// Calls `visit` with the keys of each `SCAN`.
 fn each_page(
-    connection: &mut Connection,
+    link: &mut Link,
     options: &Options,
-    mut visit: impl FnMut(&mut Connection, &[Vec<u8>]) -> Result<()>,
+    mut visit: impl FnMut(&mut Link, &[Vec<u8>]) -> Result<()>,
 ) -> Result<()> {
     let (mut cursor, mut steps) = (b"0".to_vec(), 0_u64);
     loop {
@@ -66,14 +67,14 @@ fn each_page(
         if options.count != 10 {
             scan = scan.arg("COUNT").number(options.count);
         }
-        let Value::Array(reply) = checked(connection.ask(scan)?)? else {
+        let Value::Array(reply) = checked(link.try_ask(&scan, Effect::Reads)?)? else {
             return Err(failure("Error: unexpected reply to SCAN"));
         };
         let [Value::Bulk(next), Value::Array(found)] = &reply[..] else {
             return Err(failure("Error: unexpected reply to SCAN"));
         };
         let keys: Vec<Vec<u8>> = found.iter().filter_map(bulk).collect();
-        visit(connection, &keys)?;
+        visit(link, &keys)?;
         cursor.clone_from(next);
         if cursor == b"0" {
             return Ok(());
@@ -100,11 +101,11 @@ fn checked(value: Value) -> Result<Value> {
 }
 
 /// Sends commands in one pipeline and returns their replies.
-fn pipeline(connection: &mut Connection, commands: &[Command]) -> Result<Vec<Value>> {
+fn pipeline(link: &mut Link, commands: &[Command]) -> Result<Vec<Value>> {
     let mut packed = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut packed));
-    connection.send(&packed)?;
-    commands.iter().map(|_| connection.reply()).collect()
+    link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    commands.iter().map(|_| link.reply(Effect::Reads)).collect()
 }
 
 /// The keys of one type.
@@ -117,8 +118,8 @@ struct Sample {
 
 /// Prints the largest key of each type, and a summary; or the keys that are used most.
 pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Result<()> {
-    let mut connection = Connection::open(options)?;
-    let Value::Integer(all) = checked(connection.ask(cmd("DBSIZE"))?)? else {
+    let mut link = options.endpoint.connect()?;
+    let Value::Integer(all) = checked(link.try_ask(&cmd("DBSIZE"), Effect::Reads)?)? else {
         return Err(failure("Error: unexpected reply to DBSIZE"));
     };
     let sought = if measure == Measure::Uses { "hot keys" } else { "biggest keys" };
@@ -128,13 +129,13 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
          # per 100 SCAN commands (not usually needed).\n"
     ))?;
     if measure == Measure::Uses {
-        return most_used(&mut connection, options, output);
+        return most_used(&mut link, options, output);
     }
     let mut samples: BTreeMap<&str, Sample> = BTreeMap::new();
     let (mut sampled, mut length) = (0_u64, 0_usize);
-    each_page(&mut connection, options, |connection, keys| {
+    each_page(&mut link, options, |link, keys| {
         let types = keys.iter().map(|key| cmd("TYPE").arg(key)).collect::<Vec<_>>();
-        let types = pipeline(connection, &types)?;
+        let types = pipeline(link, &types)?;
         let known = types.iter().map(|reply| match reply {
             Value::Simple(name) => TYPES.iter().find(|(known, ..)| known == name),
             _ => None,
@@ -149,7 +150,7 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
                 None => cmd("MEMORY").arg("USAGE").arg(key),
             },
         });
-        let sizes = pipeline(connection, &sizes.collect::<Vec<_>>())?;
+        let sizes = pipeline(link, &sizes.collect::<Vec<_>>())?;
         let percent = 100.0 * sampled as f64 / all.max(1) as f64;
         for ((key, (name, _, unit)), size) in known.iter().zip(&sizes) {
             let Value::Integer(size) = size else { continue };
@@ -207,12 +208,12 @@ fn summary(
     Ok(())
 }
 
-fn most_used(connection: &mut Connection, options: &Options, output: &mut Output) -> Result<()> {
+fn most_used(link: &mut Link, options: &Options, output: &mut Output) -> Result<()> {
     let mut hottest: Vec<(i64, String)> = Vec::new();
     let mut sampled = 0;
-    each_page(connection, options, |connection, keys| {
+    each_page(link, options, |link, keys| {
         let asked: Vec<_> = keys.iter().map(|key| cmd("OBJECT").arg("FREQ").arg(key)).collect();
-        for (key, uses) in keys.iter().zip(pipeline(connection, &asked)?) {
+        for (key, uses) in keys.iter().zip(pipeline(link, &asked)?) {
             sampled += 1;
             if let Value::Integer(uses) = checked(uses)? {
                 hottest.push((uses, quoted(key)));

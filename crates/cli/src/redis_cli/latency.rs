@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use aryavarth_resp::cmd;
 
-use super::connection::Connection;
-use super::forms::Form;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
+use crate::remote::Effect;
+use crate::repl::Form;
 
 /// Time between two samples.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -40,7 +40,7 @@ impl Samples {
         let Samples { least, most, total, count } = self;
         let average = total as f64 / count as f64;
         match form {
-            Form::Standard => {
+            Form::Formatted => {
                 format!("min: {least}, max: {most}, avg: {average:.2} ({count} samples)")
             }
             Form::Csv => format!("{least},{most},{average:.2},{count}"),
@@ -52,14 +52,14 @@ impl Samples {
 /// Measures until it is interrupted, or once for `-i` seconds if the output is no terminal.
 #[expect(clippy::disallowed_methods, reason = "measures a server, which is no part of the store")]
 pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<()> {
-    let mut connection = Connection::open(options)?;
-    let is_live = io::stdout().is_terminal() && options.form == Form::Standard;
+    let mut link = options.endpoint.connect()?;
+    let is_live = io::stdout().is_terminal() && options.form == Form::Formatted;
     let usual = if has_history { HISTORY } else { ONCE };
     let range = if options.interval.is_zero() { usual } else { options.interval };
     let (mut samples, mut began) = (Samples::NONE, Instant::now());
     loop {
         let sent = Instant::now();
-        connection.ask(cmd("PING"))?;
+        link.try_ask(&cmd("PING"), Effect::Reads)?;
         samples.add(sent.elapsed().as_millis());
         let elapsed = began.elapsed();
         if is_live {

@@ -3,7 +3,7 @@
 //! ```text
 //! options ─▶ a mode: command, lines of standard input, prompt, scan, pipe, stat, latency, rdb, cluster
 //!              │
-//!         connection ─▶ remote::Wire          forms ─▶ standard output, byte for byte as redis-cli
+//!         repl or remote::Link, in the dialect of redis-cli ─▶ standard output, byte for byte as redis-cli
 //! ```
 //!
 //! Invariants:
@@ -12,30 +12,28 @@
 
 mod cluster;
 mod commands;
-mod connection;
 mod create;
 mod files;
-mod forms;
 mod help;
 mod keys;
 mod latency;
 mod options;
+mod password;
 mod pipe;
-mod snapshot;
+mod rdb;
 mod stat;
 mod tls;
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::arguments::{Cli, Repeat};
-use crate::console;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, Style};
-use forms::Form;
+use crate::remote::dialect::{complain, reason};
+use crate::repl::{self, Form};
 use options::{Mode, Options};
 
 /// Whether the program was started as `redis-cli` or `valkey-cli`.
@@ -67,48 +65,30 @@ fn run_mode(options: &Options, output: &mut Output) -> Result<()> {
         Mode::Version => output.line(help::VERSION),
         Mode::Command(words) if !words.is_empty() => commands::one(options, words, output),
         Mode::Command(_) if io::stdin().is_terminal() => prompt(options, output),
-        Mode::Command(_) => commands::lines(options, output),
+        Mode::Command(_) => commands::batch(options, output).lines(),
         Mode::Eval { file, words } => commands::eval(options, file, words, output),
         Mode::Scan => keys::list(options, output),
         Mode::Largest(measure) => keys::largest(options, *measure, output),
         Mode::Pipe => pipe::run(options, output),
         Mode::Stat => stat::run(options, output),
         Mode::Latency { has_history } => latency::run(options, *has_history, output),
-        Mode::Snapshot { path, is_functions_only } => {
-            snapshot::save(options, path, *is_functions_only)
-        }
-        Mode::Replica => snapshot::follow(options, output),
+        Mode::Rdb { path, is_functions_only } => rdb::save(options, path, *is_functions_only),
+        Mode::Replica => rdb::follow(options, output),
         Mode::Cluster(words) => cluster::run(options, words, output),
     }
 }
 
 /// The prompt of `aryavarth cli`.
 fn prompt(options: &Options, output: &mut Output) -> Result<()> {
-    let arguments = Cli {
-        raw: matches!(options.form, Form::Raw { .. }),
-        formatted: matches!(options.form, Form::Standard),
-        resp3: options.protocol.wants_resp3(),
-        repeat: Repeat::Times(1),
-        interval: None,
-        stdin_argument: false,
-        command: Vec::new(),
+    let form = match options.form {
+        Form::Formatted => Form::Formatted,
+        Form::Csv | Form::Json | Form::QuotedJson if io::stdout().is_terminal() => Form::Formatted,
+        _ => Form::raw(),
     };
-    console::run(&arguments, &options.endpoint, output)
-}
-
-/// Prints a line to standard error. A closed standard error is no reason to fail.
-fn complain(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
+    repl::prompt::run(&options.endpoint, form, output)
 }
 
 /// An error with the exit code of `redis-cli`.
 fn failure(text: impl Into<String>) -> Failure {
     Failure::new(Exit::NotFound, text)
-}
-
-/// The text of an error of the operating system, without its number.
-fn reason(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    text.rsplit("failed to lookup address information: ").next().unwrap_or_default().to_owned()
 }

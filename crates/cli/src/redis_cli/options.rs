@@ -6,11 +6,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::forms::Form;
+use aryavarth_client::{Address, Login};
+
 use super::keys::Measure;
-use super::{complain, failure, tls};
+use super::{complain, failure, password, reason, tls};
+use crate::arguments::Repeat;
 use crate::failure::Result;
-use crate::remote::{Address, Endpoint, Login};
+use crate::remote::{Dialect, Endpoint, Protocol};
+use crate::repl::{Form, OnError, OnMoved};
 
 /// The environment variables with the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
@@ -44,7 +47,7 @@ pub enum Mode {
     Latency {
         has_history: bool,
     },
-    Snapshot {
+    Rdb {
         path: PathBuf,
         is_functions_only: bool,
     },
@@ -60,35 +63,16 @@ pub enum FromInput {
     Tagged(Vec<u8>),
 }
 
-/// The protocol that the connection begins with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    Resp2,
-    Resp3,
-    /// RESP3 if the server supports it, as JSON needs maps.
-    Resp3IfPossible,
-}
-
-impl Protocol {
-    pub fn wants_resp3(self) -> bool {
-        self != Protocol::Resp2
-    }
-}
-
 /// The parsed command line.
 pub struct Options {
     pub mode: Mode,
     pub endpoint: Endpoint,
     pub form: Form,
-    pub protocol: Protocol,
-    /// How often a command is sent. Negative: forever.
-    pub repeat: i64,
+    pub repeat: Repeat,
     pub interval: Duration,
     pub from_input: Option<FromInput>,
-    /// Follows redirections of a cluster.
-    pub follows_cluster: bool,
-    /// Fails at the first error reply.
-    pub fails_at_errors: bool,
+    pub on_moved: OnMoved,
+    pub on_error: OnError,
     pub pattern: Option<Vec<u8>>,
     pub count: u64,
     /// Time without a reply after which `--pipe` fails; zero for none.
@@ -122,18 +106,18 @@ struct Reader {
 
 impl Reader {
     fn new(arguments: Vec<OsString>) -> Reader {
-        let form = if io::stdout().is_terminal() { Form::Standard } else { Form::raw() };
-        let endpoint = Endpoint::plain(Address::local(), PATIENCE);
+        let form = if io::stdout().is_terminal() { Form::Formatted } else { Form::raw() };
+        let endpoint =
+            Endpoint { dialect: Dialect::RedisCli, ..Endpoint::plain(Address::local(), PATIENCE) };
         let options = Options {
             mode: Mode::Command(Vec::new()),
             endpoint,
             form,
-            protocol: Protocol::Resp2,
-            repeat: 1,
+            repeat: Repeat::Times(1),
             interval: Duration::ZERO,
             from_input: None,
-            follows_cluster: false,
-            fails_at_errors: false,
+            on_moved: OnMoved::Print,
+            on_error: OnError::Print,
             pattern: None,
             count: 10,
             pipe_timeout: Duration::from_secs(30),
@@ -184,12 +168,12 @@ impl Reader {
         match option.to_str().unwrap_or_default() {
             "-v" | "--version" => options.mode = Mode::Version,
             "-x" => options.from_input = Some(FromInput::Last),
-            "-c" => options.follows_cluster = true,
-            "-e" => options.fails_at_errors = true,
+            "-c" => options.on_moved = OnMoved::Follow,
+            "-e" => options.on_error = OnError::Fail,
             "-2" => self.json_protocol = Some(Protocol::Resp2),
             "-3" => self.json_protocol = Some(Protocol::Resp3),
             "--raw" => options.form = Form::raw(),
-            "--no-raw" => options.form = Form::Standard,
+            "--no-raw" => options.form = Form::Formatted,
             "--csv" => options.form = Form::Csv,
             "--json" => options.form = Form::Json,
             "--quoted-json" => options.form = Form::QuotedJson,
@@ -234,7 +218,10 @@ impl Reader {
             "-u" => self.url(&text(option, &value)?)?,
             "-a" | "--pass" => self.password = Some(bytes()),
             "--user" => self.user = Some(text(option, &value)?),
-            "-r" => options.repeat = number(option, &value)?,
+            "-r" => {
+                let times: i64 = number(option, &value)?;
+                options.repeat = times.try_into().map_or(Repeat::Forever, Repeat::Times);
+            }
             "-i" => options.interval = seconds(option, &value)?,
             "-d" => self.bulk_delimiter = bytes(),
             "-D" => self.command_delimiter = bytes(),
@@ -250,7 +237,7 @@ impl Reader {
             }
             "--rdb" | "--functions-rdb" => {
                 let is_functions_only = option == "--functions-rdb";
-                options.mode = Mode::Snapshot { path: value.into(), is_functions_only };
+                options.mode = Mode::Rdb { path: value.into(), is_functions_only };
             }
             "--cluster" => {
                 let rest = std::mem::take(&mut self.words);
@@ -297,7 +284,8 @@ impl Reader {
             );
         }
         if self.asks_for_password {
-            self.password = Some(super::connection::ask_for_password()?);
+            let failed = |error| failure(format!("Error: {}", reason(&error)));
+            self.password = Some(password::ask().map_err(failed)?);
         } else if self.password.is_none() {
             self.password =
                 PASSWORD_VARIABLES.iter().find_map(std::env::var_os).map(OsString::into_vec);
@@ -309,7 +297,9 @@ impl Reader {
         }
         let is_json = matches!(options.form, Form::Json | Form::QuotedJson);
         let usual = if is_json { Protocol::Resp3IfPossible } else { Protocol::Resp2 };
-        options.protocol = self.json_protocol.unwrap_or(usual);
+        if !matches!(options.mode, Mode::Cluster(_)) {
+            options.endpoint.protocol = self.json_protocol.unwrap_or(usual);
+        }
         options.endpoint.address = self.address;
         let user = self.user;
         options.endpoint.login = self.password.map(|password| Login { user, password });
@@ -408,8 +398,8 @@ mod tests {
 
     #[test]
     fn json_uses_resp3_by_default() {
-        assert_eq!(read("--json ping").protocol, Protocol::Resp3IfPossible);
-        assert_eq!(read("--json -2 ping").protocol, Protocol::Resp2);
-        assert_eq!(read("-3 ping").protocol, Protocol::Resp3);
+        assert_eq!(read("--json ping").endpoint.protocol, Protocol::Resp3IfPossible);
+        assert_eq!(read("--json -2 ping").endpoint.protocol, Protocol::Resp2);
+        assert_eq!(read("-3 ping").endpoint.protocol, Protocol::Resp3);
     }
 }

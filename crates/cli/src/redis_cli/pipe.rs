@@ -2,20 +2,21 @@
 //!
 //! Replies are read while data is sent, so neither side has to wait for the other.
 
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use aryavarth_client::ConnectionError;
 use aryavarth_resp::{Value, cmd};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use super::connection::{Connection, Sent};
 use super::failure;
 use super::options::Options;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
+use crate::remote::{Effect, Link};
 
 /// Number of bytes that are read at once.
 const CHUNK: usize = 64 << 10;
@@ -32,8 +33,15 @@ enum Ready {
     Nothing,
 }
 
+/// How much the connection has taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sent {
+    All,
+    Part,
+}
+
 struct Transfer {
-    connection: Connection,
+    link: Link,
     /// Bytes of the input that the connection has not taken yet.
     unsent: Vec<u8>,
     sent: Sent,
@@ -44,10 +52,11 @@ struct Transfer {
 
 /// Transfers everything. Fails if there was an error reply.
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
-    let connection = Connection::open(options)?;
-    connection.never_wait()?;
+    let mut link = options.endpoint.connect()?;
+    let prepared = link.connection().get_ref().set_nonblocking();
+    prepared.map_err(|error| link.lost(&error.into(), Effect::Reads))?;
     let mut transfer = Transfer {
-        connection,
+        link,
         unsent: Vec::new(),
         sent: Sent::All,
         has_read_all: false,
@@ -83,24 +92,40 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
 impl Transfer {
     /// Counts the replies that have arrived. Returns whether `mark` is among them.
     fn receive(&mut self, mark: &[u8]) -> Result<bool> {
-        while let Some(value) = self.connection.receive_in_time()? {
-            match value {
-                Value::Bulk(bytes) if bytes == mark => return Ok(true),
-                Value::Error(error) => {
+        loop {
+            match self.link.receive() {
+                Ok(Value::Bulk(bytes)) if bytes == mark => return Ok(true),
+                Ok(Value::Error(error)) => {
                     self.errors += 1;
                     super::complain(&error.to_string());
                 }
-                _ => {}
+                Ok(_) => {}
+                Err(ConnectionError::Timeout) => return Ok(false),
+                Err(broken) => return Err(self.link.lost(&broken, Effect::Writes)),
             }
             self.replies += 1;
         }
-        Ok(false)
     }
 
+    /// Sends as much as the connection takes now.
     fn send(&mut self) -> Result<()> {
-        if !self.unsent.is_empty() || self.sent == Sent::Part {
-            self.sent = self.connection.send_some(&mut self.unsent)?;
-        }
+        let stream = self.link.connection().get_mut();
+        let sent = loop {
+            if self.unsent.is_empty() {
+                // With TLS, a part may be encrypted and not sent.
+                break stream.flush();
+            }
+            match stream.write(&self.unsent) {
+                Ok(taken) => drop(self.unsent.drain(..taken)),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => break Err(error),
+            }
+        };
+        self.sent = match sent {
+            Ok(()) => Sent::All,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Sent::Part,
+            Err(error) => return Err(self.link.lost(&error.into(), Effect::Writes)),
+        };
         Ok(())
     }
 
@@ -115,7 +140,7 @@ impl Transfer {
         let wants_input = self.sent == Sent::All && !self.has_read_all;
         let mut flags = PollFlags::IN;
         flags.set(PollFlags::OUT, self.sent == Sent::Part);
-        let socket = self.connection.wire().get_ref().as_fd();
+        let socket = self.link.connection().get_ref().as_fd();
         let mut events = vec![PollFd::from_borrowed_fd(socket, flags)];
         if wants_input {
             events.push(PollFd::new(&input, PollFlags::IN));

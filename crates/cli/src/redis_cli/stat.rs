@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use aryavarth_client::Info;
 use aryavarth_resp::{Value, cmd};
 
-use super::connection::Connection;
 use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
+use crate::remote::Effect;
 
 const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -
@@ -18,16 +19,15 @@ const LINES: u64 = 20;
 
 /// Prints a line each second, or at the interval of `-i`.
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
-    let mut connection = Connection::open(options)?;
+    let mut link = options.endpoint.connect()?;
     let interval =
         if options.interval.is_zero() { Duration::from_secs(1) } else { options.interval };
     let (mut number, mut before) = (0_u64, None);
     loop {
-        let info = match connection.ask(cmd("INFO"))? {
-            Value::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Value::Verbatim { text, .. } => text,
+        let info = match link.try_ask(&cmd("INFO"), Effect::Reads)? {
             Value::Error(error) => return Err(failure(format!("ERROR: {error}"))),
-            _ => return Err(failure("ERROR: unexpected reply to INFO")),
+            reply => Info::from_reply(&reply)
+                .ok_or_else(|| failure("ERROR: unexpected reply to INFO"))?,
         };
         if number.is_multiple_of(LINES) {
             output.line(HEADER)?;
@@ -39,15 +39,9 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     }
 }
 
-fn line(info: &str, before: &mut Option<u64>) -> String {
-    let field = |name: &str| {
-        let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        value.and_then(|value| value.trim().parse::<u64>().ok()).unwrap_or(0)
-    };
-    let databases = info.lines().filter(|line| line.starts_with("db"));
-    let keys: u64 = databases
-        .filter_map(|line| line.split_once(":keys=")?.1.split(',').next()?.parse::<u64>().ok())
-        .sum();
+fn line(info: &Info, before: &mut Option<u64>) -> String {
+    let field = |name: &str| info.number(name).unwrap_or(0);
+    let keys: u64 = info.databases().map(|(_, keys)| keys).sum();
     let all = field("total_commands_processed");
     let since = before.replace(all).map_or(0, |before| all.saturating_sub(before));
     let requests = format!("{all} (+{since})");
@@ -86,6 +80,6 @@ mod tests {
                     total_commands_processed:47\r\ntotal_connections_received:46\r\n\
                     db0:keys=5,expires=0\r\ndb3:keys=2,expires=1\r\n";
         let expected = "7          1.02M    1       0       47 (+7)             46          ";
-        assert_eq!(line(info, &mut Some(40)), expected);
+        assert_eq!(line(&Info::new(info), &mut Some(40)), expected);
     }
 }

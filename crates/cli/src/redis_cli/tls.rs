@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use aryavarth_client::Tls;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -11,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Signa
 
 use super::{failure, files};
 use crate::failure::Result;
-use crate::remote::{Tls, certificates};
+use crate::remote::certificates;
 
 /// The options that begin a connection with TLS.
 #[derive(Default)]

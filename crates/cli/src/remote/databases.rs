@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::cluster::at_each;
-use super::info::Info;
 use super::link::Link;
 use crate::failure::Result;
 use crate::store::Flow;
@@ -12,7 +11,7 @@ use crate::store::Flow;
 pub fn databases(link: &mut Link) -> Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     at_each(link, |link| {
-        found.extend(Info::ask(link, "keyspace")?.databases().map(|(number, _)| number));
+        found.extend(link.info("keyspace")?.databases().map(|(number, _)| number));
         Ok(Flow::Continue)
     })?;
     Ok(found)

@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_client::{Address, Login, NodeAddress, Tls};
 use rustls::ClientConfig;
 
-use super::address::Address;
 use super::certificates;
-use super::cluster::NodeAddress;
+use super::dialect::Dialect;
 use super::link::Link;
 use super::race::{Winner, first_to_answer};
-use super::wire::Tls;
 use crate::arguments::Server;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
@@ -41,11 +40,13 @@ pub enum OnClose {
     Repeat,
 }
 
-#[derive(Clone, PartialEq, Eq)]
-pub struct Login {
-    /// `None` for the default user.
-    pub user: Option<String>,
-    pub password: Vec<u8>,
+/// The protocol that the connection begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Resp2,
+    Resp3,
+    /// RESP3 if the server supports it, as JSON needs maps.
+    Resp3IfPossible,
 }
 
 /// A server, with login and TLS settings.
@@ -60,6 +61,8 @@ pub struct Endpoint {
     pub patience: Duration,
     /// How to report nodes that do not answer.
     pub style: Style,
+    pub protocol: Protocol,
+    pub dialect: Dialect,
     pub named_by: NamedBy,
     pub on_close: OnClose,
     /// The options for the login and for TLS, for command lines in hints.
@@ -76,6 +79,8 @@ impl Endpoint {
             tls: None,
             patience,
             style: Style::Text,
+            protocol: Protocol::Resp2,
+            dialect: Dialect::Aryavarth,
             named_by: NamedBy::Options,
             on_close: OnClose::Fail,
             options: Vec::new(),

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use aryavarth::ValueTag;
+use aryavarth_client::ConnectionError;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::sealed;
 use aryavarth_values::{rdb, types};
 
-use super::info::Info;
 use super::kind::ServerKind;
-use super::link::{Aborted, Broken, Effect, Link};
+use super::link::{Aborted, Effect, Link};
 use super::replies::{refusal, refused};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -55,7 +55,7 @@ impl RemoteIngest {
     /// Sends a batch without waiting for earlier ones.
     pub fn submit(&mut self, batch: Batch) {
         let failure = if self.broken {
-            Some(self.link.lost(&Broken::Closed, Effect::Reads))
+            Some(self.link.lost(&ConnectionError::Closed, Effect::Reads))
         } else {
             self.send(batch.operations()).err()
         };
@@ -95,7 +95,7 @@ impl RemoteIngest {
     /// Reads the replies to a batch. Returns the records that the server refused.
     fn answer(&mut self, operations: &[Operation]) -> Result<Vec<Refused>> {
         if self.silent {
-            return Err(self.link.lost(&Broken::Closed, Effect::Writes));
+            return Err(self.link.lost(&ConnectionError::Closed, Effect::Writes));
         }
         let replies = match operations {
             [_] => self.link.reply(Effect::Writes).map(|reply| vec![reply]),
@@ -143,7 +143,7 @@ pub(super) enum Payloads {
 impl Payloads {
     pub(super) fn of(link: &mut Link) -> Payloads {
         // A server that hides its name also understands those of Redis.
-        let Ok(info) = Info::ask(link, "server") else { return Payloads::Dumped };
+        let Ok(info) = link.info("server") else { return Payloads::Dumped };
         match ServerKind::from_info(&info) {
             ServerKind::Cluster | ServerKind::Standalone => Payloads::Stored,
             ServerKind::Redis if info.get("valkey_version").is_some() => Payloads::DumpedByValkey,

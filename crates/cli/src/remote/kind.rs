@@ -1,6 +1,7 @@
 //! What a server is, so that commands use what it supports.
 
-use super::info::Info;
+use aryavarth_client::Info;
+
 use super::link::Link;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub enum ServerKind {
 impl ServerKind {
     /// Asks the server. `None` if it does not answer, or refuses the login.
     pub fn ask(link: &mut Link) -> Option<ServerKind> {
-        Some(ServerKind::from_info(&Info::ask(link, "server").ok()?))
+        Some(ServerKind::from_info(&link.info("server").ok()?))
     }
 
     pub fn from_info(info: &Info) -> ServerKind {
@@ -35,7 +36,7 @@ mod tests {
 
     #[test]
     fn the_version_and_the_mode_reveal_the_kind() {
-        let kind = |text: &str| ServerKind::from_info(&Info(text.to_owned()));
+        let kind = |text: &str| ServerKind::from_info(&Info::new(text));
         let own = "# Server\r\nredis_version:7.4.0\r\naryavarth_version:0.1.0\r\nredis_mode:";
         assert_eq!(kind(&format!("{own}cluster\r\n")), ServerKind::Cluster);
         assert_eq!(kind(&format!("{own}standalone\r\n")), ServerKind::Standalone);

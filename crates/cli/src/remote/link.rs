@@ -1,19 +1,18 @@
-//! A connection to a server.
+//! A connection to a server, whose errors are failures of the command line.
 
-use std::io::{self, BufReader, Write};
 use std::time::Duration;
 
-use aryavarth_resp::{Command, ErrorReply, ReadError, ReplyDecoder, ReplyError, Value, cmd};
+use aryavarth_client::{
+    Connection, ConnectionError, Info, Login, Moves, NodeAddress, Stream, moved_to,
+};
+use aryavarth_resp::{Command, ErrorReply, Value, cmd};
 
-use super::cluster::{Moves, NodeAddress, moved_to};
-use super::endpoint::{Endpoint, Login, OnClose};
+use super::dialect::{Dialect, complain};
+use super::endpoint::{Endpoint, OnClose, Protocol};
 use super::replies::{refusal, unexpected};
-use super::wire::{ConnectError, Wire};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// Size of the buffer for replies, in bytes.
-const READ_BUFFER: usize = 64 << 10;
 /// How often a command is repeated on a new connection.
 const REPETITIONS: usize = 5;
 
@@ -22,19 +21,6 @@ const REPETITIONS: usize = 5;
 pub enum Effect {
     Reads,
     Writes,
-}
-
-/// Why a connection failed.
-#[derive(Debug)]
-pub enum Broken {
-    /// The server or the network closed it.
-    Closed,
-    /// A timeout. The reply may still arrive.
-    Silent,
-    /// The server sent an invalid reply.
-    Garbled(ReplyError),
-    /// An error of the operating system.
-    Io(io::Error),
 }
 
 /// A transaction that the server did not run.
@@ -47,10 +33,8 @@ pub(super) struct Aborted {
 
 /// An open connection. Replies arrive in the order of the commands.
 pub struct Link {
-    wire: BufReader<Wire>,
-    decoder: ReplyDecoder,
+    connection: Connection,
     name: String,
-    patience: Duration,
     endpoint: Endpoint,
     /// Whether the server has sent a valid reply.
     has_answered: bool,
@@ -62,16 +46,20 @@ impl Link {
     /// Connects and logs in.
     pub fn open(endpoint: &Endpoint) -> Result<Link> {
         let address = &endpoint.address;
-        let (tls, patience) = (endpoint.tls.as_ref(), endpoint.patience);
-        let wire = Wire::connect(&address.host, address.port, tls, patience)
-            .map_err(|error| unreachable(endpoint, &error))?;
-        let name = address.to_string();
-        let endpoint = endpoint.clone();
-        let wire = BufReader::with_capacity(READ_BUFFER, wire);
-        let decoder = ReplyDecoder::default();
-        let mut link =
-            Link { wire, decoder, name, patience, endpoint, has_answered: false, is_pinned: false };
-        link.greet()?;
+        let stream =
+            Stream::connect(&address.host, address.port, endpoint.tls.as_ref(), endpoint.patience)
+                .map_err(|error| endpoint.dialect.unreachable(endpoint, &error))?;
+        let mut link = Link {
+            connection: Connection::new(stream),
+            name: address.to_string(),
+            endpoint: endpoint.clone(),
+            has_answered: false,
+            is_pinned: false,
+        };
+        match endpoint.dialect {
+            Dialect::Aryavarth => link.greet()?,
+            Dialect::RedisCli => link.greet_as_redis_cli()?,
+        }
         Ok(link)
     }
 
@@ -129,14 +117,45 @@ impl Link {
         &self.name
     }
 
+    /// The connection itself, for data that is no reply.
+    pub fn connection(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
+
+    pub(super) fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
+    /// The commands that log in and select the database, with their names in messages.
+    fn login_steps(&self) -> Vec<(Command, String)> {
+        let login = self.endpoint.login.as_ref().map(Login::command);
+        let database = self.endpoint.address.database.filter(|database| *database != 0);
+        let select =
+            database.map(|number| (cmd("SELECT").number(number), format!("SELECT {number}")));
+        login.map(|login| (login, "AUTH".to_owned())).into_iter().chain(select).collect()
+    }
+
+    /// Prints the first refusal, and keeps the connection.
+    fn greet_as_redis_cli(&mut self) -> Result<()> {
+        self.set_patience(None);
+        for (step, name) in self.login_steps() {
+            if let Value::Error(error) = self.ask_once(&step, Effect::Reads)? {
+                complain(&format!("{name} failed: {error}"));
+                return Ok(());
+            }
+        }
+        if self.endpoint.protocol != Protocol::Resp2
+            && let Value::Error(error) = self.ask_once(&cmd("HELLO").number(3), Effect::Reads)?
+            && self.endpoint.protocol == Protocol::Resp3
+        {
+            complain(&format!("HELLO 3 failed: {error}"));
+        }
+        Ok(())
+    }
+
     fn greet(&mut self) -> Result<()> {
-        let mut greeting = Vec::new();
-        let endpoint = &self.endpoint;
-        let login = endpoint.login.as_ref().map(auth);
-        let database = endpoint.address.database.filter(|database| *database != 0);
-        let select = database.map(|database| cmd("SELECT").number(database));
-        let steps: Vec<Command> = login.into_iter().chain(select).collect();
-        for step in &steps {
+        let (mut greeting, steps) = (Vec::new(), self.login_steps());
+        for (step, _) in &steps {
             step.pack_into(&mut greeting);
         }
         // Names this client in `CLIENT LIST`. Servers that do not know the command return an error,
@@ -163,24 +182,32 @@ impl Link {
                 }
             }
         }
+        if self.endpoint.protocol != Protocol::Resp2 {
+            self.ask(&cmd("HELLO").number(3), Effect::Reads)?;
+        }
         Ok(())
+    }
+
+    /// Asks for a section of `INFO`, or for `default`.
+    pub fn info(&mut self, section: &str) -> Result<Info> {
+        let reply = self.ask(&cmd("INFO").arg(section), Effect::Reads)?;
+        Info::from_reply(&reply).ok_or_else(|| unexpected("INFO", &reply, &self.name))
     }
 
     /// Whether the server has closed the connection, without waiting.
     pub fn is_closed(&self) -> bool {
-        self.wire.get_ref().is_closed()
+        self.connection.get_ref().is_closed()
     }
 
     /// Sends encoded commands.
-    pub fn send(&mut self, commands: &[u8]) -> std::result::Result<(), Broken> {
-        let wire = self.wire.get_mut();
-        wire.write_all(commands).and_then(|()| wire.flush()).map_err(Broken::of)
+    pub fn send(&mut self, commands: &[u8]) -> std::result::Result<(), ConnectionError> {
+        self.connection.send(commands)
     }
 
-    /// The next reply or push message, which may be an error reply. After [`Broken::Silent`] the
-    /// call can be repeated.
-    pub fn receive(&mut self) -> std::result::Result<Value, Broken> {
-        let value = self.decoder.read(&mut self.wire)?;
+    /// The next reply or push message, which may be an error reply. After a timeout the call
+    /// can be repeated.
+    pub fn receive(&mut self) -> std::result::Result<Value, ConnectionError> {
+        let value = self.connection.receive()?;
         self.has_answered = true;
         Ok(value)
     }
@@ -188,7 +215,7 @@ impl Link {
     /// Sets the timeout for replies. `None` waits forever.
     pub fn set_patience(&mut self, patience: Option<Duration>) {
         // If this fails, the old timeout stays, which is harmless.
-        let _ = self.wire.get_ref().set_read_patience(patience);
+        let _ = self.connection.get_ref().set_read_timeout(patience);
     }
 
     /// Sends a command and returns its reply. Follows redirections to other nodes. An error reply
@@ -262,13 +289,9 @@ impl Link {
 
     /// The next reply, which may be an error reply.
     pub fn reply(&mut self, effect: Effect) -> Result<Value> {
-        loop {
-            match self.receive() {
-                Ok(Value::Push { .. }) => {}
-                Ok(value) => return Ok(value),
-                Err(broken) => return Err(self.lost(&broken, effect)),
-            }
-        }
+        let reply = self.connection.reply().map_err(|broken| self.lost(&broken, effect))?;
+        self.has_answered = true;
+        Ok(reply)
     }
 
     /// Runs commands as one transaction and returns their replies. If the server refuses one, it
@@ -332,100 +355,7 @@ impl Link {
     }
 
     /// The failure of a command whose connection broke before its reply.
-    pub fn lost(&self, broken: &Broken, effect: Effect) -> Failure {
-        let name = &self.name;
-        let message = match broken {
-            Broken::Closed => format!("{name} closed the connection"),
-            Broken::Silent => format!("no answer from {name} within {:?}", self.patience),
-            Broken::Garbled(detail) => {
-                format!("{name} sent an invalid reply: {detail}")
-            }
-            Broken::Io(error) => format!("the connection to {name} broke: {error}"),
-        };
-        // A server with TLS sends an alert, or closes the connection without a reply.
-        let may_need_tls = self.endpoint.tls.is_none()
-            && match broken {
-                Broken::Garbled(_) => true,
-                Broken::Closed => !self.has_answered,
-                Broken::Silent | Broken::Io(_) => false,
-            };
-        match effect {
-            Effect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
-                .hinted(Exit::Unreachable, self.endpoint.advice_to_add_tls()),
-            Effect::Reads => Failure::new(Exit::Unreachable, message),
-            Effect::Writes => Failure::new(
-                Exit::OutcomeUnknown,
-                format!("{message}; the write may or may not be applied"),
-            ),
-        }
+    pub fn lost(&self, broken: &ConnectionError, effect: Effect) -> Failure {
+        self.endpoint.dialect.lost(self, broken, effect)
     }
-}
-
-impl Broken {
-    fn of(error: io::Error) -> Broken {
-        match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Broken::Silent,
-            io::ErrorKind::BrokenPipe
-            | io::ErrorKind::ConnectionReset
-            | io::ErrorKind::ConnectionAborted
-            | io::ErrorKind::UnexpectedEof => Broken::Closed,
-            _ => Broken::Io(error),
-        }
-    }
-}
-
-impl From<ReadError> for Broken {
-    fn from(error: ReadError) -> Broken {
-        match error {
-            ReadError::Closed => Broken::Closed,
-            ReadError::Io(error) => Broken::of(error),
-            ReadError::Reply(error) => Broken::Garbled(error),
-        }
-    }
-}
-
-fn auth(login: &Login) -> Command {
-    let auth = match &login.user {
-        Some(user) => cmd("AUTH").arg(user),
-        None => cmd("AUTH"),
-    };
-    auth.arg(&login.password)
-}
-
-fn unreachable(endpoint: &Endpoint, error: &ConnectError) -> Failure {
-    let (address, patience) = (&endpoint.address, endpoint.patience);
-    let error = match error {
-        ConnectError::Tcp(error) => error,
-        ConnectError::Handshake(error) => return without_handshake(endpoint, error),
-    };
-    let message = match error.kind() {
-        io::ErrorKind::ConnectionRefused => format!("no server at {address}: connection refused"),
-        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-            format!("no server at {address}: no answer within {patience:?}")
-        }
-        _ => format!("cannot reach {address}: {error}"),
-    };
-    Failure::new(Exit::Unreachable, message)
-}
-
-/// The failure of a TLS handshake.
-fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
-    let detail = match error.kind() {
-        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-            format!("no answer within {:?}", endpoint.patience)
-        }
-        _ => error.to_string(),
-    };
-    let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
-    let advice = match cause {
-        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.advice_to_omit_tls(),
-        // `rustls` has no variant for this reason.
-        Some(rustls::Error::InvalidCertificate(_)) if detail.contains("CaUsedAsEndEntity") => {
-            "the server's certificate is that of an authority, as `openssl req -x509` makes it by \
-             default: make it with `-addext basicConstraints=critical,CA:FALSE`"
-        }
-        Some(_) => "name the authority that signed the server's certificate with --cacert",
-    };
-    let message = format!("TLS handshake with {} failed: {detail}", endpoint.address);
-    Failure::new(Exit::Unreachable, message).hinted(Exit::Unreachable, advice)
 }

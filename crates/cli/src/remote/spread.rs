@@ -12,9 +12,10 @@
 
 use std::collections::BTreeSet;
 
+use aryavarth_client::{RETRY_DELAY, moved_to};
 use aryavarth_resp::{ErrorReply, Value};
 
-use super::cluster::{Leaders, RETRY_DELAY, moved_to};
+use super::cluster::Leaders;
 use super::ingest::{Payloads, command, functions};
 use super::link::{Effect, Link};
 use super::replies::refused;

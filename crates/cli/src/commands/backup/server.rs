@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_archive::{Copied, OneOff, Pieces, Slots};
+use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::Position;
 use aryavarth_topology::status::ClusterStatus;
@@ -26,7 +27,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Style;
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Endpoint, Link, NodeAddress, ServerKind, refusal, unexpected};
+use crate::remote::{Effect, Endpoint, Link, ServerKind, refusal, unexpected};
 
 /// Maximum number of attempts for a shard.
 const ATTEMPTS: usize = 20;
@@ -80,13 +81,11 @@ fn of_redis(endpoint: &Endpoint) -> Failure {
 
 /// The alternatives if the first node fails.
 fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
-    status.nodes.iter().filter(|node| !node.myself).filter_map(|node| {
-        let (host, port) = node.client.rsplit_once(':')?;
-        Some(NodeAddress {
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: port.parse().ok()?,
-        })
-    })
+    status
+        .nodes
+        .iter()
+        .filter(|node| !node.myself)
+        .filter_map(|node| NodeAddress::parse(&node.client))
 }
 
 /// The first slots of all shards: a list for each node, or for several nodes if there are many.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::status::{ClusterStatus, NodeStatus};
 use serde_json::json;
@@ -14,7 +15,7 @@ use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
 use crate::output::{Output, counted};
-use crate::remote::{Effect, Endpoint, Link, NodeAddress};
+use crate::remote::{Effect, Endpoint, Link};
 
 /// Delay between two checks whether an order is finished.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -139,10 +140,7 @@ pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output)
 fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
     let stays = |node: &&NodeStatus| node.id != leaving && node.state == "active";
     for node in status.nodes.iter().filter(stays) {
-        let Some((host, port)) = node.client.rsplit_once(':') else { continue };
-        let Ok(port) = port.parse() else { continue };
-        let host = host.trim_matches(['[', ']']).to_owned();
-        if link.go_to(&NodeAddress { host, port }).is_ok() {
+        if NodeAddress::parse(&node.client).is_some_and(|place| link.go_to(&place).is_ok()) {
             return;
         }
     }

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
+use aryavarth_client::Address;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -35,7 +36,7 @@ use crate::command_line::{CommandLine, quoted};
 use crate::commands::serve;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
-use crate::remote::{Address, Endpoint, Link};
+use crate::remote::{Endpoint, Link};
 
 /// Difference between a node's port for other nodes and its client port.
 const PEERS_ABOVE: u16 = 10_000;

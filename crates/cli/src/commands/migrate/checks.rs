@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Info, Link, Pages, Selection, unexpected};
+use crate::remote::{Effect, Link, Pages, Selection, unexpected};
 
 /// Number of bytes of a key that an error shows.
 const SHOWN: usize = 60;
@@ -78,7 +78,7 @@ pub(super) fn run(
 
 /// Fails if data of the target would be lost.
 fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
-    let nodes = target.at_each_node(|link| Info::ask(link, "default"))?;
+    let nodes = target.at_each_node(|link| link.info("default"))?;
     let name = target.link.name();
     if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
         let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));

@@ -8,7 +8,6 @@ use super::servers::Target;
 use crate::arguments::Migrate;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::remote::Info;
 
 /// Fails if a node has more data than its limit, unless the user accepts that.
 pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
@@ -16,10 +15,10 @@ pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
         return Ok(());
     }
     for mut link in target.reachable_nodes()? {
-        let mut info = Info::ask(&mut link, "memory")?;
+        let mut info = link.info("memory")?;
         while info.number("aryavarth_counting_data") == Some(1) {
             std::thread::sleep(POLL_INTERVAL);
-            info = Info::ask(&mut link, "memory")?;
+            info = link.info("memory")?;
         }
         let [used, limit] = ["used_memory", "maxmemory"].map(|it| info.number(it).unwrap_or(0));
         if limit == 0 || used <= limit {

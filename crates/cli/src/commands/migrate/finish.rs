@@ -21,7 +21,7 @@ use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
-use crate::remote::{Effect, Info, Link};
+use crate::remote::{Effect, Link};
 
 /// Longest time for which neither server accepts writes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -155,7 +155,7 @@ fn check_writable(target: &mut Target) -> Result<()> {
 /// Fails if a client writes to the source. Keys that expire do not count.
 fn check_quiet(source: &mut Source) -> Result<()> {
     let of_master = |master: &mut Master| {
-        Ok(Info::ask(&mut master.link, "persistence")?.number("rdb_changes_since_last_save"))
+        Ok(master.link.info("persistence")?.number("rdb_changes_since_last_save"))
     };
     let mut changes = || source.masters.iter_mut().map(of_master).collect::<Result<Vec<_>>>();
     let before = changes()?;

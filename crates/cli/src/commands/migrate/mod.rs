@@ -16,6 +16,7 @@ mod servers;
 use std::time::Duration;
 
 use aryavarth::disk::{Disk, OsDisk};
+use aryavarth_client::Info;
 use aryavarth_resp::{Command, cmd};
 use serde_json::json;
 
@@ -26,7 +27,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, counted};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Info};
+use crate::remote::Effect;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which the new server must report an error. It tries again each second.

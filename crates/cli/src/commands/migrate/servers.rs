@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aryavarth_client::{Address, Info, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Mode;
 
@@ -9,9 +10,7 @@ use crate::commands::{Context, address, cluster};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{
-    Address, Effect, Endpoint, Info, Leaders, Link, NodeAddress, OnClose, ServerKind,
-};
+use crate::remote::{Effect, Endpoint, Leaders, Link, OnClose, ServerKind};
 
 /// How often and how long to wait for a node of the target to begin to follow.
 const ATTEMPTS: usize = 100;
@@ -68,8 +67,8 @@ impl Source {
         let mut named = NodeAddress { host: address.host.clone(), port: address.port };
         let endpoint = Endpoint::of_url(context.server(), address)?;
         let mut link = endpoint.connect()?;
-        let info = Info::ask(&mut link, "default")?;
-        let places = match mode(&info) {
+        let info = link.info("default")?;
+        let places = match info.mode() {
             Some("sentinel") => {
                 let (name, place) = master_of_sentinel(&info, master_name)?;
                 named.host = format!("{name}@{}", named.host);
@@ -105,7 +104,7 @@ impl Source {
     }
 
     pub fn is_cluster(&self) -> bool {
-        mode(&self.masters[0].info) == Some("cluster")
+        self.masters[0].info.mode() == Some("cluster")
     }
 
     /// The ends of the streams of all masters.
@@ -116,7 +115,7 @@ impl Source {
 
 impl Master {
     fn connect(mut link: Link) -> Result<Master> {
-        let info = Info::ask(&mut link, "default")?;
+        let info = link.info("default")?;
         if info.get("role") != Some("master") {
             // It may lack writes, and those to its master could not be stopped.
             let failure = Failure::new(Exit::Refused, format!("{} is a replica", link.name()));
@@ -126,14 +125,14 @@ impl Master {
     }
 
     fn position(&mut self) -> Result<Position> {
-        let info = Info::ask(&mut self.link, "replication")?;
+        let info = self.link.info("replication")?;
         let position = info.get("master_replid").zip(info.number("master_repl_offset"));
         let position = position.filter(|_| info.get("role") == Some("master"));
         let (history, offset) = position.ok_or_else(|| {
             let text = format!("{} is no master any more", self.link.name());
             Failure::new(Exit::Refused, text).hinted(Exit::Refused, "repeat this command")
         })?;
-        let slots = (mode(&self.info) == Some("cluster")).then(|| self.slots()).transpose()?;
+        let slots = (self.info.mode() == Some("cluster")).then(|| self.slots()).transpose()?;
         Ok(Position { history: history.to_owned(), offset, slots })
     }
 
@@ -148,17 +147,8 @@ impl Master {
     }
 }
 
-/// Valkey has its own name for the field.
-fn mode(info: &Info) -> Option<&str> {
-    info.get("redis_mode").or_else(|| info.get("server_mode"))
-}
-
 fn master_of_sentinel<'i>(info: &'i Info, wanted: Option<&str>) -> Result<(&'i str, NodeAddress)> {
-    let masters = info.fields().filter_map(|(_, value)| {
-        let (host, port) = Info::part(value, "address")?.rsplit_once(':')?;
-        let address = NodeAddress { host: host.to_owned(), port: port.parse().ok()? };
-        Some((Info::part(value, "name")?, address))
-    });
+    let masters = info.sentinel_masters().filter_map(|(name, address)| Some((name, address?)));
     let mut masters: Vec<(&str, NodeAddress)> = masters.collect();
     let names = masters.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
     masters.retain(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
@@ -175,7 +165,7 @@ impl Target {
     pub fn connect(endpoint: &Endpoint) -> Result<Target> {
         // A replicated server closes the connections of its clients when it elects a leader.
         let mut link = Endpoint { on_close: OnClose::Repeat, ..endpoint.clone() }.connect()?;
-        let info = Info::ask(&mut link, "default")?;
+        let info = link.info("default")?;
         let status = match ServerKind::from_info(&info) {
             ServerKind::Standalone => None,
             ServerKind::Cluster => Some(cluster::look(&mut link.again()?)?),
@@ -200,7 +190,7 @@ impl Target {
     /// `INFO replication` of the node that follows a Redis. `None` if the target follows none.
     pub fn replication(&mut self) -> Result<Option<Info>> {
         for attempt in 0..ATTEMPTS {
-            let info = Info::ask(&mut self.link, "replication")?;
+            let info = self.link.info("replication")?;
             let Some(node) = info.get("aryavarth_following_node") else {
                 // The other nodes of a replicated server are replicas too, but pass writes on.
                 return Ok((info.number("slave_read_only") == Some(1)).then_some(info));
@@ -257,7 +247,7 @@ impl Target {
     pub fn await_independence(&mut self) -> Result<()> {
         for mut link in self.nodes.iter().filter_map(|node| self.link.beside(node).ok()) {
             for _ in 0..ATTEMPTS {
-                if Info::ask(&mut link, "replication")?.get("aryavarth_following_node").is_none() {
+                if link.info("replication")?.get("aryavarth_following_node").is_none() {
                     break;
                 }
                 std::thread::sleep(RETRY_DELAY / 10);

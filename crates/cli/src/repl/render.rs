@@ -1,28 +1,8 @@
-//! Formats replies: as `redis-cli` prints them, unformatted, or as JSON.
-//!
-//! ```text
-//! people: 1) "a"                raw: a        json: ["a",1,null]
-//!         2) (integer) 1             1
-//!         3) (nil)
-//! ```
+//! Formats replies for a terminal: numbered, nested, and without control characters.
 
 use aryavarth_resp::Value;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value as Json, json};
 
 use super::words::quote;
-
-/// The format of replies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// As `redis-cli` prints them to a terminal.
-    Formatted,
-    /// Unformatted.
-    Raw,
-    /// One JSON value per line.
-    Json,
-}
 
 /// Commands whose reply is text with lines of its own.
 const PLAIN: [&[&str]; 10] = [
@@ -38,29 +18,11 @@ const PLAIN: [&[&str]; 10] = [
     &["debug", "htstats"],
 ];
 
-/// Formats the reply to the command `words`, with a newline at the end.
-pub fn reply(value: &Value, words: &[Vec<u8>], form: Form) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    match form {
-        Form::Json => bytes.extend_from_slice(to_json(value).to_string().as_bytes()),
-        Form::Raw => raw(value, &mut bytes),
-        Form::Formatted if is_plain(words) && !matches!(value, Value::Error(_)) => {
-            raw(value, &mut bytes);
-            // These texts end with a newline already.
-            while bytes.ends_with(b"\n") || bytes.ends_with(b"\r") {
-                bytes.pop();
-            }
-            bytes = printable(&bytes);
-        }
-        Form::Formatted => {
-            let mut text = String::new();
-            formatted(value, "", &mut text);
-            text.pop();
-            bytes = text.into_bytes();
-        }
-    }
-    bytes.push(b'\n');
-    bytes
+/// A reply with a newline at the end.
+pub fn for_people(value: &Value) -> String {
+    let mut text = String::new();
+    formatted(value, "", &mut text);
+    text
 }
 
 /// Escapes control characters, with which a reply could change what a terminal shows, or type into
@@ -96,8 +58,6 @@ pub fn is_plain(words: &[Vec<u8>]) -> bool {
                 .all(|(name, word)| word.eq_ignore_ascii_case(name.as_bytes()))
     })
 }
-
-// --- for people ---
 
 /// Appends a value. Each line after the first begins with `prefix`.
 fn formatted(value: &Value, prefix: &str, text: &mut String) {
@@ -203,94 +163,18 @@ fn number(index: usize, width: usize, look: Look, prefix: &str, text: &mut Strin
     text.push_str(&format!("{prefix}{:width$}{} ", index + 1, look.separator));
 }
 
-// --- as they are ---
-
-fn raw(value: &Value, bytes: &mut Vec<u8>) {
-    match value {
-        Value::Null => {}
-        Value::Simple(text) | Value::Verbatim { text, .. } | Value::BigNumber(text) => {
-            bytes.extend_from_slice(text.as_bytes());
-        }
-        Value::Bulk(string) => bytes.extend_from_slice(string),
-        Value::Integer(number) => bytes.extend_from_slice(number.to_string().as_bytes()),
-        Value::Double(number) => bytes.extend_from_slice(number.to_string().as_bytes()),
-        Value::Boolean(truth) => bytes.extend_from_slice(format!("({truth})").as_bytes()),
-        Value::Error(error) => bytes.extend_from_slice(error.to_string().as_bytes()),
-        Value::Array(values) | Value::Set(values) => raw_list(values, bytes),
-        Value::Map(pairs) => {
-            for (index, (key, value)) in pairs.iter().enumerate() {
-                if index > 0 {
-                    bytes.push(b'\n');
-                }
-                raw(key, bytes);
-                bytes.push(b' ');
-                raw(value, bytes);
-            }
-        }
-        Value::Attribute { data, .. } => raw(data, bytes),
-        Value::Push { kind, data } => {
-            bytes.extend_from_slice(kind.as_bytes());
-            bytes.push(b'\n');
-            raw_list(data, bytes);
-        }
-    }
-}
-
-fn raw_list(values: &[Value], bytes: &mut Vec<u8>) {
-    for (index, value) in values.iter().enumerate() {
-        if index > 0 {
-            bytes.push(b'\n');
-        }
-        raw(value, bytes);
-    }
-}
-
-// --- as JSON ---
-
-fn to_json(value: &Value) -> Json {
-    match value {
-        Value::Null => Json::Null,
-        Value::Simple(text) | Value::Verbatim { text, .. } | Value::BigNumber(text) => json!(text),
-        Value::Bulk(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => json!(text),
-            Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
-        },
-        Value::Integer(number) => json!(number),
-        // JSON has no infinities.
-        Value::Double(number) if !number.is_finite() => json!(number.to_string()),
-        Value::Double(number) => json!(number),
-        Value::Boolean(truth) => json!(truth),
-        Value::Error(error) => json!({ "error": error.to_string() }),
-        Value::Array(values) | Value::Set(values) => values.iter().map(to_json).collect(),
-        Value::Map(pairs) => object(pairs),
-        Value::Attribute { data, .. } => to_json(data),
-        Value::Push { kind, data } => {
-            std::iter::once(json!(kind)).chain(data.iter().map(to_json)).collect()
-        }
-    }
-}
-
-fn object(pairs: &[(Value, Value)]) -> Json {
-    let fields = pairs.iter().map(|(key, value)| {
-        let name = match to_json(key) {
-            Json::String(name) => name,
-            other => other.to_string(),
-        };
-        (name, to_json(value))
-    });
-    Json::Object(fields.collect::<Map<_, _>>())
-}
-
 #[cfg(test)]
 mod tests {
     use aryavarth_resp::ReplyDecoder;
 
     use super::*;
+    use crate::remote::Dialect;
+    use crate::repl::Form;
 
     fn shown(protocol: &str, form: Form) -> String {
         let decoded = ReplyDecoder::default().decode(&mut protocol.as_bytes());
         let value = decoded.unwrap().unwrap();
-        String::from_utf8(reply(&value, &[b"x".to_vec()], form)).unwrap()
+        String::from_utf8(form.show(&value, &[b"x".to_vec()], Dialect::Aryavarth)).unwrap()
     }
 
     #[test]
@@ -334,9 +218,9 @@ mod tests {
 
     #[test]
     fn raw_is_what_came() {
-        assert_eq!(shown("*2\r\n$1\r\na\r\n:1\r\n", Form::Raw), "a\n1\n");
-        assert_eq!(shown("$-1\r\n", Form::Raw), "\n");
-        assert_eq!(shown("%1\r\n$1\r\na\r\n:1\r\n", Form::Raw), "a 1\n");
+        assert_eq!(shown("*2\r\n$1\r\na\r\n:1\r\n", Form::raw()), "a\n1\n");
+        assert_eq!(shown("$-1\r\n", Form::raw()), "\n");
+        assert_eq!(shown("%1\r\n$1\r\na\r\n:1\r\n", Form::raw()), "a 1\n");
     }
 
     #[test]
@@ -344,7 +228,7 @@ mod tests {
         let all = "*5\r\n:1\r\n$1\r\na\r\n%1\r\n$1\r\nk\r\n#t\r\n_\r\n-ERR x\r\n";
         assert_eq!(shown(all, Form::Json), "[1,\"a\",{\"k\":true},null,{\"error\":\"ERR x\"}]\n");
         let value = Value::Bulk(vec![0xff]);
-        assert_eq!(reply(&value, &[], Form::Json), b"{\"base64\":\"/w==\"}\n");
+        assert_eq!(Form::Json.show(&value, &[], Dialect::Aryavarth), b"{\"base64\":\"/w==\"}\n");
     }
 
     #[test]
@@ -354,13 +238,19 @@ mod tests {
         assert_eq!(printable(b"a\r\nb\tc\rd\x07\xff\n"), b"a\r\nb\tc\\x0dd\\x07\\xff\n");
         let value = Value::Bulk(b"id=1 name=\x1b]0;x\x07".to_vec());
         let words = [b"CLIENT".to_vec(), b"LIST".to_vec()];
-        assert_eq!(reply(&value, &words, Form::Formatted), b"id=1 name=\\x1b]0;x\\x07\n");
+        assert_eq!(
+            Form::Formatted.show(&value, &words, Dialect::Aryavarth),
+            b"id=1 name=\\x1b]0;x\\x07\n"
+        );
     }
 
     #[test]
     fn texts_made_to_be_read_are_not_quoted() {
         let value = Value::Bulk(b"# Server\r\nversion:1\r\n".to_vec());
         let words = [b"INFO".to_vec(), b"server".to_vec()];
-        assert_eq!(reply(&value, &words, Form::Formatted), b"# Server\r\nversion:1\n");
+        assert_eq!(
+            Form::Formatted.show(&value, &words, Dialect::Aryavarth),
+            b"# Server\r\nversion:1\n"
+        );
     }
 }

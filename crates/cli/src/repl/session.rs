@@ -1,41 +1,34 @@
-//! A connection of the prompt to a server, with its login, database and protocol.
+//! A connection to a server, with its login, database and protocol.
 //!
 //! Invariants:
 //! - A command is never sent twice. If the connection breaks before the reply, the outcome is
 //!   unknown, and the error says so. If a node of a cluster answers `MOVED`, it has not run the
 //!   command, so the command is sent to the other node, to which the session then belongs.
 //! - After a reconnect, the login, the database and the protocol are the same, but a transaction is
-//!   lost.
+//!   lost. `redis-cli` remembers only the database, not `AUTH` and `HELLO`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_client::{ConnectionError, Login, Moves, NodeAddress, moved_to};
+use aryavarth_resp::{Command, ErrorReply, Value};
 
 use super::complete::Commands;
-use crate::exit::Exit;
-use crate::failure::{Failure, Result};
-use crate::remote::{Broken, Effect, Endpoint, Link, Login, Moves, NodeAddress};
+use super::printer::Printer;
+use crate::failure::Result;
+use crate::remote::{Dialect, Effect, Endpoint, Link, Protocol};
 
 /// Delay between two checks for Ctrl-C during a wait for a reply.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the documentation of the commands.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What happens if a node answers `MOVED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    Resp2,
-    Resp3,
-}
-
-/// Whether more replies follow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// The command has one reply.
-    Answer,
-    /// More replies may arrive at any time.
-    Stream,
+pub enum OnMoved {
+    Follow,
+    Print,
 }
 
 /// The result of a command.
@@ -57,24 +50,29 @@ enum Asked {
 pub struct Session {
     endpoint: Endpoint,
     link: Option<Link>,
-    protocol: Protocol,
+    on_moved: OnMoved,
     /// Whether a transaction is open.
     in_transaction: bool,
     /// Set by Ctrl-C. The code that reads it resets it.
     interrupted: Arc<AtomicBool>,
     /// Timeout for replies. `None` waits until Ctrl-C.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl Session {
-    pub fn new(endpoint: Endpoint, protocol: Protocol, interrupted: Arc<AtomicBool>) -> Session {
-        let (link, in_transaction, patience) = (None, false, None);
-        Session { endpoint, link, protocol, in_transaction, interrupted, patience }
+    /// A session that is not connected yet. `timeout` applies to commands that do not block.
+    pub fn new(endpoint: Endpoint, on_moved: OnMoved, timeout: Option<Duration>) -> Session {
+        let (link, in_transaction, interrupted) = (None, false, Arc::default());
+        Session { endpoint, link, on_moved, in_transaction, interrupted, timeout }
     }
 
-    /// Sets a timeout for replies, for use without a terminal.
-    pub fn be_impatient(&mut self) {
-        self.patience = Some(self.endpoint.patience);
+    pub fn dialect(&self) -> Dialect {
+        self.endpoint.dialect
+    }
+
+    /// The flag that ends the wait for a reply.
+    pub fn interrupt_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.interrupted)
     }
 
     /// The text of the prompt.
@@ -124,21 +122,28 @@ impl Session {
     /// Connects, logs in and chooses the protocol.
     pub fn connect(&mut self) -> Result<()> {
         self.hang_up();
-        let mut link = self.endpoint.connect()?;
-        if self.protocol == Protocol::Resp3 {
-            link.ask(&cmd("HELLO").number(3), Effect::Reads)?;
-        }
-        link.set_patience(Some(POLL_INTERVAL));
-        self.link = Some(link);
-        Ok(())
+        self.link().map(drop)
+    }
+
+    /// Connects if there is no connection.
+    fn link(&mut self) -> Result<&mut Link> {
+        let link = match self.link.take() {
+            Some(link) => link,
+            None => {
+                let mut link = self.endpoint.connect()?;
+                link.set_patience(Some(POLL_INTERVAL));
+                link
+            }
+        };
+        Ok(self.link.insert(link))
     }
 
     /// Connects without a login, after the server has refused it.
     pub fn connect_as_nobody(&mut self) -> Result<()> {
         self.endpoint.login = None;
-        let protocol = std::mem::replace(&mut self.protocol, Protocol::Resp2);
+        let protocol = std::mem::replace(&mut self.endpoint.protocol, Protocol::Resp2);
         let connected = self.connect();
-        self.protocol = protocol;
+        self.endpoint.protocol = protocol;
         connected
     }
 
@@ -147,16 +152,15 @@ impl Session {
         self.in_transaction = false;
     }
 
-    /// Sends a command and calls `show` with each reply. After [`Exit::Unreachable`] and
-    /// [`Exit::OutcomeUnknown`] the connection is closed.
-    pub fn ask(
-        &mut self,
-        words: &[Vec<u8>],
-        show: &mut dyn FnMut(&Value, Stage) -> Result<()>,
-    ) -> Result<End> {
+    /// Sends a command and prints its replies. A connection that fails is closed.
+    pub fn ask(&mut self, words: &[Vec<u8>], printer: &mut Printer<'_>) -> Result<End> {
+        self.link()?;
+        if is_named(words, &SUBSCRIBING) {
+            printer.subscribing()?;
+        }
         let mut moves = Moves::default();
         loop {
-            match self.ask_here(words, &mut moves, show)? {
+            match self.ask_here(words, &mut moves, printer)? {
                 Asked::Ended(end) => return Ok(end),
                 Asked::Elsewhere(place) => self.go_to(&place)?,
             }
@@ -169,86 +173,84 @@ impl Session {
     }
 
     /// Continues with another node of the cluster. If it cannot be reached, the next connection
-    /// goes to the old one.
+    /// of `aryavarth cli` goes to the old one.
     fn go_to(&mut self, place: &NodeAddress) -> Result<()> {
         let there = self.endpoint.at(place);
         let here = std::mem::replace(&mut self.endpoint, there);
-        self.connect().inspect_err(|_| self.endpoint = here)
+        let connected = self.connect();
+        if connected.is_err() && self.dialect() == Dialect::Aryavarth {
+            self.endpoint = here;
+        }
+        connected
     }
 
-    #[expect(clippy::disallowed_methods, reason = "patience with a server is no part of the store")]
+    /// The node to which the command is sent after this error.
+    fn redirection(&self, error: &ErrorReply, moves: &mut Moves) -> Option<NodeAddress> {
+        match self.dialect() {
+            _ if self.on_moved == OnMoved::Print || self.in_transaction => None,
+            Dialect::Aryavarth => moves.next(error),
+            Dialect::RedisCli => moved_to(error),
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
     fn ask_here(
         &mut self,
         words: &[Vec<u8>],
         moves: &mut Moves,
-        show: &mut dyn FnMut(&Value, Stage) -> Result<()>,
+        printer: &mut Printer<'_>,
     ) -> Result<Asked> {
-        let mut link = self.link.take().ok_or_else(|| {
-            Failure::new(Exit::Unreachable, format!("not connected to {}", self.name()))
-        })?;
-        if let Err(broken) = link.send(&words.iter().collect::<Command>().packed()) {
-            self.hang_up();
-            return Err(link.lost(&broken, Effect::Reads));
+        if let Err(broken) = self.link()?.send(&words.iter().collect::<Command>().packed()) {
+            return self.fail(&broken, Effect::Reads);
         }
-        let mut stage = Stage::Answer;
+        // At zero, the command has become a stream of messages.
         let mut left = expected_replies(words);
-        let since = Instant::now();
-        let patience = self.patience.filter(|_| !may_block(words));
+        let (since, timeout) = (Instant::now(), self.timeout.filter(|_| !may_block(words)));
+        let is_late = || timeout.is_some_and(|timeout| since.elapsed() >= timeout);
         loop {
-            match link.receive() {
-                Ok(value) => {
-                    let is_message = is_message(&value);
-                    if let Value::Error(error) = &value
-                        && !self.in_transaction
-                        && let Some(place) = moves.next(error)
+            match self.link()?.receive() {
+                Ok(value) if left == 0 || is_message(&value) => {
+                    if self.dialect() == Dialect::Aryavarth
+                        || is_endless(words, &value)
+                        || left == 0
                     {
+                        printer.reply(&value, words)?;
+                    }
+                }
+                Ok(value) => {
+                    if let Value::Error(error) = &value
+                        && let Some(place) = self.redirection(error, moves)
+                    {
+                        printer.redirected(error, &place)?;
                         return Ok(Asked::Elsewhere(place));
                     }
-                    if stage == Stage::Answer && !is_message {
-                        left = left.saturating_sub(1);
-                        self.learn(words, &value);
-                    }
-                    if is_endless(words, &value) && left == 0 {
-                        stage = Stage::Stream;
-                    }
-                    show(&value, stage)?;
-                    if stage == Stage::Answer && left == 0 && !is_message {
-                        self.link = Some(link);
+                    self.learn(words, &value);
+                    printer.reply(&value, words)?;
+                    if !is_endless(words, &value) {
                         return Ok(Asked::Ended(End::Answered));
                     }
-                    // Checked between replies, as an endless stream has no pause.
-                    if stage == Stage::Stream && self.was_interrupted() {
-                        drop(link);
-                        self.connect()?;
-                        return Ok(Asked::Ended(End::Interrupted));
-                    }
+                    left -= 1;
                 }
-                Err(Broken::Silent)
-                    if stage == Stage::Answer
-                        && patience.is_some_and(|patience| since.elapsed() >= patience) =>
-                {
-                    self.hang_up();
-                    return Err(link.lost(&Broken::Silent, effect(words)));
-                }
-                Err(Broken::Silent) if !self.was_interrupted() => {}
-                Err(Broken::Silent) => {
-                    // The reply may still arrive, so the connection cannot be used for other
-                    // commands.
-                    drop(link);
-                    self.connect()?;
-                    return Ok(Asked::Ended(End::Interrupted));
-                }
+                Err(ConnectionError::Timeout) if left == 0 || !is_late() => {}
                 // A server that shuts down closes the connection without a reply.
-                Err(Broken::Closed) if is_named(words, &["shutdown"]) => {
+                Err(ConnectionError::Closed) if is_named(words, &["shutdown"]) => {
                     self.hang_up();
                     return Ok(Asked::Ended(End::Answered));
                 }
-                Err(broken) => {
-                    self.hang_up();
-                    return Err(link.lost(&broken, effect(words)));
-                }
+                Err(broken) => return self.fail(&broken, effect(words)),
+            }
+            if self.was_interrupted() {
+                // Replies may still arrive, so the connection cannot be used for other commands.
+                self.connect()?;
+                return Ok(Asked::Ended(End::Interrupted));
             }
         }
+    }
+
+    fn fail(&mut self, broken: &ConnectionError, effect: Effect) -> Result<Asked> {
+        let failure = self.link()?.lost(broken, effect);
+        self.hang_up();
+        Err(failure)
     }
 
     /// Updates the state of the session after a command.
@@ -257,20 +259,22 @@ impl Session {
         let lowered = lowered(words);
         let lowered: Vec<&str> = lowered.iter().map(String::as_str).collect();
         match lowered[..] {
+            ["select", number] if is_done => {
+                self.endpoint.address.database = number.parse().ok();
+            }
+            _ if self.dialect() == Dialect::RedisCli => {}
             ["multi"] if is_done => self.in_transaction = true,
             ["exec" | "discard"] => self.in_transaction = false,
             ["reset"] if !matches!(reply, Value::Error(_)) => {
                 self.in_transaction = false;
                 self.endpoint.address.database = None;
-                self.protocol = Protocol::Resp2;
+                self.endpoint.protocol = Protocol::Resp2;
                 self.endpoint.login = None;
-            }
-            ["select", number] if is_done => {
-                self.endpoint.address.database = number.parse().ok();
             }
             ["auth", ..] if is_done => self.endpoint.login = login(&words[1..]),
             ["hello", version, ref rest @ ..] if !matches!(reply, Value::Error(_)) => {
-                self.protocol = if version == "3" { Protocol::Resp3 } else { Protocol::Resp2 };
+                self.endpoint.protocol =
+                    if version == "3" { Protocol::Resp3 } else { Protocol::Resp2 };
                 if let Some(at) = rest.iter().position(|word| *word == "auth") {
                     // AUTH follows HELLO and the version.
                     self.endpoint.login = words.get(at + 3..at + 5).and_then(login);
@@ -366,14 +370,14 @@ fn is_message(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_client::Address;
     use aryavarth_resp::ReplyDecoder;
 
     use super::*;
-    use crate::remote::Address;
 
     fn session() -> Session {
         let endpoint = Endpoint::plain(Address::local(), Duration::from_secs(1));
-        Session::new(endpoint, Protocol::Resp2, Arc::default())
+        Session::new(endpoint, OnMoved::Follow, None)
     }
 
     fn words(line: &str) -> Vec<Vec<u8>> {
@@ -397,10 +401,10 @@ mod tests {
         learn(&mut session, "auth wrong", "-WRONGPASS");
         assert!(session.endpoint.login == Some(login));
         learn(&mut session, "HELLO 3 AUTH bob other", "%0");
-        assert_eq!(session.protocol, Protocol::Resp3);
+        assert_eq!(session.endpoint.protocol, Protocol::Resp3);
         assert!(session.endpoint.login.as_ref().unwrap().password == b"other");
         learn(&mut session, "hello 2", "*0");
-        assert_eq!(session.protocol, Protocol::Resp2);
+        assert_eq!(session.endpoint.protocol, Protocol::Resp2);
         assert!(session.endpoint.login.is_some());
         learn(&mut session, "reset", "+RESET");
         assert!(session.endpoint.login.is_none() && session.endpoint.address.database.is_none());

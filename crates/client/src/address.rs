@@ -3,10 +3,11 @@
 
 use std::fmt;
 
+use aryavarth_resp::Value;
 use percent_encoding::percent_decode_str;
 
 /// The default port of Redis.
-pub const DEFAULT_PORT: u16 = 6379;
+const DEFAULT_PORT: u16 = 6379;
 
 /// The address of a server, and the other parts of its URL. `Display` and `Debug` omit the
 /// password.
@@ -56,6 +57,35 @@ impl fmt::Display for Address {
 impl fmt::Debug for Address {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Address({self})")
+    }
+}
+
+/// The address of a node, as a cluster or a Sentinel names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeAddress {
+    /// A host name or an IP address. If it is empty, the address is that of the node that sent it.
+    pub host: String,
+    pub port: u16,
+}
+
+impl NodeAddress {
+    /// Parses `HOST:PORT`. An IPv6 address needs no brackets.
+    pub fn parse(text: &str) -> Option<NodeAddress> {
+        let (host, port) = text.rsplit_once(':')?;
+        Some(NodeAddress {
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+        })
+    }
+
+    /// Reads an array that begins with a host and a port.
+    pub(crate) fn from_reply(reply: &Value) -> Option<NodeAddress> {
+        let [host, port, ..] = reply.elements() else { return None };
+        let port = match port {
+            Value::Integer(port) => u16::try_from(*port).ok()?,
+            port => port.text()?.parse().ok()?,
+        };
+        Some(NodeAddress { host: host.text().unwrap_or_default().to_owned(), port })
     }
 }
 

@@ -21,6 +21,19 @@ pub fn split_bytes(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(words)
 }
 
+/// The number before a command, as in `3 PING`.
+pub fn repetitions(words: &[Vec<u8>]) -> Option<i64> {
+    let [number, _, ..] = words else { return None };
+    str::from_utf8(number).ok()?.parse().ok()
+}
+
+/// Bytes in double quotes, with escapes.
+pub fn quoted(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    quote(bytes, &mut text);
+    text
+}
+
 /// Appends `bytes` in double quotes, as `redis-cli` does. [`split`] gives the bytes back.
 pub fn quote(bytes: &[u8], text: &mut String) {
     text.push('"');

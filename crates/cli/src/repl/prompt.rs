@@ -14,12 +14,16 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::complete::{Commands, is_help};
-use super::session::{End, Session, Stage};
-use super::words::split;
-use super::{Voice, history};
+use super::forms::Form;
+use super::history;
+use super::printer::{OnError, Printer};
+use super::session::{End, OnMoved, Session};
+use super::words::{repetitions, split};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::make_private_directory;
+use crate::output::Output;
+use crate::remote::{Dialect, Endpoint};
 
 /// Escape sequences for grey text and for the default color.
 const FAINT: [&str; 2] = ["\x1b[90m", "\x1b[0m"];
@@ -95,18 +99,18 @@ enum Next {
 }
 
 /// Makes Ctrl-C end the wait for a reply instead of the program.
-fn catch_interrupts(interrupted: &Arc<AtomicBool>) -> Result<()> {
-    signal_hook::flag::register(signal_hook::consts::SIGINT, Arc::clone(interrupted))
+fn catch_interrupts(interrupted: Arc<AtomicBool>) -> Result<()> {
+    signal_hook::flag::register(signal_hook::consts::SIGINT, interrupted)
         .map(drop)
         .map_err(|error| Failure::new(Exit::Io, format!("cannot catch Ctrl-C: {error}")))
 }
 
-/// Reads and runs lines until the user leaves. `interrupted` is set by Ctrl-C.
-pub fn run(
-    session: &mut Session,
-    interrupted: &Arc<AtomicBool>,
-    voice: &mut Voice<'_>,
-) -> Result<()> {
+/// Reads and runs lines until the user leaves. The prompt is the same under both names.
+pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
+    let dialect = Dialect::Aryavarth;
+    let session =
+        &mut Session::new(Endpoint { dialect, ..endpoint.clone() }, OnMoved::Follow, None);
+    let printer = &mut Printer::new(output, form, dialect, OnError::Print);
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(history::LENGTH)
@@ -116,14 +120,14 @@ pub fn run(
     let mut editor: Editor<Assistant, FileHistory> =
         Editor::with_config(config).map_err(|error| broken(&error))?;
     // After the line editor is created, as it installs a signal handler, too.
-    catch_interrupts(interrupted)?;
+    catch_interrupts(session.interrupt_flag())?;
     let place = history_file();
     if let Some(place) = &place {
         // The file does not exist at the first start.
         let _ = editor.load_history(place);
     }
     let first = session.connect();
-    settle(session, first, voice)?;
+    settle(session, first, printer)?;
     editor.set_helper(Some(Assistant { commands: Commands::default() }));
     let mut is_known = false;
     loop {
@@ -145,7 +149,7 @@ pub fn run(
             let commands = editor.helper().map(|assistant| &assistant.commands);
             // A user who has logged in may see more commands.
             is_known &= !(is_login(line) && commands.is_some_and(Commands::is_empty));
-            let next = obey(line, commands, session, voice)?;
+            let next = obey(line, commands, session, printer)?;
             if next == Next::Leave {
                 return Ok(());
             }
@@ -179,10 +183,10 @@ fn obey(
     line: &str,
     commands: Option<&Commands>,
     session: &mut Session,
-    voice: &mut Voice<'_>,
+    printer: &mut Printer<'_>,
 ) -> Result<Next> {
-    let Some(mut words) = split(line) else {
-        voice.remark("Invalid argument(s): a quote is not closed, or not followed by a space")?;
+    let Some(words) = split(line) else {
+        printer.remark("Invalid argument(s): a quote is not closed, or not followed by a space")?;
         return Ok(Next::Line);
     };
     let own = words.first().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase());
@@ -190,57 +194,35 @@ fn obey(
         None | Some("clear") => return Ok(Next::Line),
         Some("exit" | "quit") => return Ok(Next::Leave),
         Some(word) if is_help(word) => {
-            voice.remark(&help(&words[1..], commands))?;
+            printer.remark(&help(&words[1..], commands))?;
             return Ok(Next::Line);
         }
         Some(_) => {}
     }
-    let times = repetitions(&mut words);
+    let (times, words) = match repetitions(&words) {
+        Some(times @ 1..) => (times, &words[1..]),
+        _ => (1, &words[..]),
+    };
     // Ctrl-C at the prompt cancels only the line.
     session.was_interrupted();
     for _ in 0..times {
-        if !is_ready(session, voice)? {
+        if !is_ready(session, printer)? {
             break;
         }
-        let asked = session.ask(&words, &mut |value, stage| {
-            voice.reply(value, &words)?;
-            if stage == Stage::Stream { voice.flush() } else { Ok(()) }
-        });
-        match asked {
-            Ok(End::Answered) => {
-                voice.flush()?;
-                if session.was_interrupted() {
-                    voice.remark("")?;
-                    break;
-                }
-            }
-            Ok(End::Interrupted) => {
+        match session.ask(words, printer) {
+            Ok(End::Answered) if !session.was_interrupted() => {}
+            Ok(_) => {
                 // Starts a new line after `^C`.
-                voice.remark("")?;
+                printer.remark("")?;
                 break;
             }
             Err(failure) => {
-                complain(failure, voice)?;
+                complain(failure, printer)?;
                 break;
             }
         }
     }
     Ok(Next::Line)
-}
-
-/// Splits off the number of repetitions: `3 PING`.
-fn repetitions(words: &mut Vec<Vec<u8>>) -> u64 {
-    let number = words
-        .first()
-        .filter(|_| words.len() > 1)
-        .and_then(|word| std::str::from_utf8(word).ok()?.parse::<u64>().ok());
-    match number {
-        Some(times) if times > 0 => {
-            words.remove(0);
-            times
-        }
-        _ => 1,
-    }
 }
 
 fn help(words: &[Vec<u8>], commands: Option<&Commands>) -> String {
@@ -254,18 +236,18 @@ fn help(words: &[Vec<u8>], commands: Option<&Commands>) -> String {
 }
 
 /// Connects if there is no connection.
-fn is_ready(session: &mut Session, voice: &mut Voice<'_>) -> Result<bool> {
+fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
     let was_in_transaction = session.is_in_transaction();
     if session.is_connected() {
         return Ok(true);
     }
     let connected = session.connect();
-    let is_connected = settle(session, connected, voice)?;
+    let is_connected = settle(session, connected, printer)?;
     if is_connected {
-        voice.remark(&format!("Connected to {} again.", session.name()))?;
+        printer.remark(&format!("Connected to {} again.", session.name()))?;
     }
     if was_in_transaction {
-        voice.remark(
+        printer.remark(
             "The transaction was lost with the old connection, and the command was not sent.",
         )?;
     }
@@ -274,28 +256,28 @@ fn is_ready(session: &mut Session, voice: &mut Voice<'_>) -> Result<bool> {
 }
 
 /// Prints why there is no connection, or why the login failed.
-fn settle(session: &mut Session, connected: Result<()>, voice: &mut Voice<'_>) -> Result<bool> {
+fn settle(session: &mut Session, connected: Result<()>, printer: &mut Printer<'_>) -> Result<bool> {
     match connected {
         Ok(()) => Ok(true),
         Err(failure) if failure.is(Exit::Refused) => {
-            complain(failure, voice)?;
+            complain(failure, printer)?;
             // `AUTH` needs a connection, even if the login was refused.
             Ok(session.connect_as_nobody().is_ok())
         }
         Err(failure) => {
-            complain(failure, voice)?;
+            complain(failure, printer)?;
             Ok(false)
         }
     }
 }
 
 /// Prints an error and continues.
-fn complain(failure: Failure, voice: &mut Voice<'_>) -> Result<()> {
+fn complain(failure: Failure, printer: &mut Printer<'_>) -> Result<()> {
     match failure {
         Failure::Told { message, .. } => {
             let begins = message.chars().next().map(|first| first.to_uppercase().to_string());
             let rest: String = message.chars().skip(1).collect();
-            voice.remark(&format!("{}{rest}", begins.unwrap_or_default()))
+            printer.remark(&format!("{}{rest}", begins.unwrap_or_default()))
         }
         other => Err(other),
     }

@@ -1,21 +1,22 @@
 //! The reply to `INFO`.
 
-use aryavarth_resp::{Value, cmd};
-
-use super::link::{Effect, Link};
-use super::replies::unexpected;
-use crate::failure::Result;
+use aryavarth_resp::Value;
 
 /// Lines of the form `name:value`.
-pub struct Info(pub(super) String);
+#[derive(Default)]
+pub struct Info(String);
 
 impl Info {
-    /// Asks for a section, or for `default`.
-    pub fn ask(link: &mut Link, section: &str) -> Result<Info> {
-        match link.ask(&cmd("INFO").arg(section), Effect::Reads)? {
-            Value::Bulk(bytes) => Ok(Info(String::from_utf8_lossy(&bytes).into_owned())),
-            Value::Simple(text) | Value::Verbatim { text, .. } => Ok(Info(text)),
-            other => Err(unexpected("INFO", &other, link.name())),
+    pub fn new(text: impl Into<String>) -> Info {
+        Info(text.into())
+    }
+
+    /// `None` if the reply is no text.
+    pub fn from_reply(reply: &Value) -> Option<Info> {
+        match reply {
+            Value::Bulk(bytes) => Some(Info::new(String::from_utf8_lossy(bytes))),
+            Value::Simple(text) | Value::Verbatim { text, .. } => Some(Info::new(text)),
+            _ => None,
         }
     }
 
@@ -29,6 +30,11 @@ impl Info {
 
     pub fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
+    }
+
+    /// `standalone`, `cluster` or `sentinel`. Valkey has its own name for the field.
+    pub fn mode(&self) -> Option<&str> {
+        self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
 
     /// The databases that have keys, and how many.

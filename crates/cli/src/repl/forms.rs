@@ -1,23 +1,27 @@
-//! The output formats of `redis-cli`.
+//! The output formats.
 //!
 //! ```text
-//! standard: 1) "a"        raw: a        csv: "a",1,NULL        json: ["a",1,null]
-//!           2) (integer) 1     1
-//!           3) (nil)
+//! formatted: 1) "a"        raw: a        csv: "a",1,NULL        json: ["a",1,null]
+//!            2) (integer) 1     1
+//!            3) (nil)
 //! ```
 
 use std::borrow::Cow;
 
 use aryavarth_resp::Value;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Map, Value as Json, json};
 
-use crate::console::render;
-use crate::console::words::quote;
+use super::render;
+use super::words::quoted;
+use crate::remote::Dialect;
 
 /// The format of replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Form {
     /// For people, as printed to a terminal.
-    Standard,
+    Formatted,
     /// Unformatted.
     Raw {
         between_values: Vec<u8>,
@@ -35,28 +39,30 @@ impl Form {
     }
 
     /// The reply to the command `words`, as it is printed.
-    pub fn show(&self, value: &Value, words: &[Vec<u8>]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        if render::is_plain(words) {
+    pub fn show(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
+        let (mut bytes, is_plain) = (Vec::new(), render::is_plain(words));
+        match (self, dialect) {
             // Such texts end with a newline of their own.
-            raw(value, b"\n", &mut bytes);
-            return if *self == Form::Standard { render::printable(&bytes) } else { bytes };
-        }
-        match self {
-            Form::Standard => return render::reply(value, words, render::Form::Formatted),
-            Form::Raw { between_values, after_reply } => {
-                raw(value, between_values, &mut bytes);
+            (_, Dialect::RedisCli) if is_plain => {
+                raw(value, b"\n", dialect, &mut bytes);
+                return if *self == Form::Formatted { render::printable(&bytes) } else { bytes };
+            }
+            (Form::Formatted, _) if is_plain && !matches!(value, Value::Error(_)) => {
+                raw(value, b"\n", dialect, &mut bytes);
+                while bytes.pop_if(|byte| b"\r\n".contains(byte)).is_some() {}
+                bytes = render::printable(&bytes);
+            }
+            (Form::Formatted, _) => return render::for_people(value).into_bytes(),
+            (Form::Raw { between_values, after_reply }, _) => {
+                raw(value, between_values, dialect, &mut bytes);
                 bytes.extend_from_slice(after_reply);
+                return bytes;
             }
-            Form::Csv => {
-                csv(value, &mut bytes);
-                bytes.push(b'\n');
-            }
-            Form::Json | Form::QuotedJson => {
-                json(value, *self == Form::QuotedJson, &mut bytes);
-                bytes.push(b'\n');
-            }
+            (Form::Csv, _) => csv(value, &mut bytes),
+            (Form::Json, Dialect::Aryavarth) => bytes = to_json(value).to_string().into_bytes(),
+            (Form::Json | Form::QuotedJson, _) => json(value, self, &mut bytes),
         }
+        bytes.push(b'\n');
         bytes
     }
 }
@@ -90,18 +96,20 @@ fn join<T>(
     }
 }
 
-fn raw(value: &Value, between: &[u8], bytes: &mut Vec<u8>) {
+fn raw(value: &Value, between: &[u8], dialect: Dialect, bytes: &mut Vec<u8>) {
     if let Some(values) = elements(value) {
-        return join(values, between, bytes, |value, bytes| raw(&value, between, bytes));
+        return join(values, between, bytes, |value, bytes| raw(&value, between, dialect, bytes));
     }
     match value {
         Value::Map(pairs) => join(pairs, between, bytes, |(key, value), bytes| {
-            raw(key, between, bytes);
+            raw(key, between, dialect, bytes);
             bytes.push(b' ');
-            raw(value, between, bytes);
+            raw(value, between, dialect, bytes);
         }),
-        Value::Attribute { data, .. } => raw(data, between, bytes),
-        Value::Error(error) => bytes.extend_from_slice(format!("{error}\n").as_bytes()),
+        Value::Attribute { data, .. } => raw(data, between, dialect, bytes),
+        Value::Error(error) if dialect == Dialect::RedisCli => {
+            bytes.extend_from_slice(format!("{error}\n").as_bytes())
+        }
         Value::Boolean(truth) => bytes.extend_from_slice(format!("({truth})").as_bytes()),
         Value::Null => {}
         scalar => bytes.extend_from_slice(&text(scalar)),
@@ -129,10 +137,11 @@ fn csv(value: &Value, bytes: &mut Vec<u8>) {
     }
 }
 
-fn json(value: &Value, is_quoted: bool, bytes: &mut Vec<u8>) {
+/// The JSON of `redis-cli`, which is invalid if a reply is an error or not UTF-8.
+fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
     if let Some(values) = elements(value) {
         bytes.push(b'[');
-        join(values, b",", bytes, |value, bytes| json(&value, is_quoted, bytes));
+        join(values, b",", bytes, |value, bytes| json(&value, form, bytes));
         return bytes.push(b']');
     }
     match value {
@@ -140,13 +149,13 @@ fn json(value: &Value, is_quoted: bool, bytes: &mut Vec<u8>) {
             bytes.push(b'{');
             join(pairs, b",", bytes, |(key, value), bytes| {
                 // The names of JSON are strings.
-                json_string(&text(key), is_quoted, bytes);
+                json_string(&text(key), form, bytes);
                 bytes.push(b':');
-                json(value, is_quoted, bytes);
+                json(value, form, bytes);
             });
             bytes.push(b'}');
         }
-        Value::Attribute { data, .. } => json(data, is_quoted, bytes),
+        Value::Attribute { data, .. } => json(data, form, bytes),
         Value::Error(error) => {
             bytes.extend_from_slice(b"error:");
             bytes.extend_from_slice(quoted(error.to_string().as_bytes()).as_bytes());
@@ -155,14 +164,14 @@ fn json(value: &Value, is_quoted: bool, bytes: &mut Vec<u8>) {
         Value::Integer(_) | Value::Double(_) | Value::Boolean(_) => {
             bytes.extend_from_slice(&text(value));
         }
-        string => json_string(&text(string), is_quoted, bytes),
+        string => json_string(&text(string), form, bytes),
     }
 }
 
-/// Appends a JSON string. Bytes that are not UTF-8 stay as they are, unless `is_quoted`.
-fn json_string(string: &[u8], is_quoted: bool, bytes: &mut Vec<u8>) {
+/// Appends a JSON string. Bytes that are not UTF-8 stay as they are, except in quoted JSON.
+fn json_string(string: &[u8], form: &Form, bytes: &mut Vec<u8>) {
     let escaped;
-    let string = if is_quoted {
+    let string = if *form == Form::QuotedJson {
         escaped = quoted(string);
         &escaped.as_bytes()[1..escaped.len() - 1]
     } else {
@@ -184,6 +193,41 @@ fn json_string(string: &[u8], is_quoted: bool, bytes: &mut Vec<u8>) {
     bytes.push(b'"');
 }
 
+/// The JSON of `aryavarth cli`, which is always valid.
+fn to_json(value: &Value) -> Json {
+    match value {
+        Value::Null => Json::Null,
+        Value::Simple(text) | Value::Verbatim { text, .. } | Value::BigNumber(text) => json!(text),
+        Value::Bulk(bytes) => match std::str::from_utf8(bytes) {
+            Ok(text) => json!(text),
+            Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
+        },
+        Value::Integer(number) => json!(number),
+        // JSON has no infinities.
+        Value::Double(number) if !number.is_finite() => json!(number.to_string()),
+        Value::Double(number) => json!(number),
+        Value::Boolean(truth) => json!(truth),
+        Value::Error(error) => json!({ "error": error.to_string() }),
+        Value::Array(values) | Value::Set(values) => values.iter().map(to_json).collect(),
+        Value::Map(pairs) => object(pairs),
+        Value::Attribute { data, .. } => to_json(data),
+        Value::Push { kind, data } => {
+            std::iter::once(json!(kind)).chain(data.iter().map(to_json)).collect()
+        }
+    }
+}
+
+fn object(pairs: &[(Value, Value)]) -> Json {
+    let fields = pairs.iter().map(|(key, value)| {
+        let name = match to_json(key) {
+            Json::String(name) => name,
+            other => other.to_string(),
+        };
+        (name, to_json(value))
+    });
+    Json::Object(fields.collect::<Map<_, _>>())
+}
+
 /// A scalar without quotes.
 fn text(value: &Value) -> Vec<u8> {
     match value {
@@ -197,13 +241,6 @@ fn text(value: &Value) -> Vec<u8> {
         Value::Error(error) => error.to_string().into_bytes(),
         _ => Vec::new(),
     }
-}
-
-/// Bytes in double quotes, with escapes.
-pub fn quoted(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    quote(bytes, &mut text);
-    text
 }
 
 #[cfg(test)]
@@ -225,12 +262,13 @@ mod tests {
             (Form::raw(), map, "f 1.5\n0 (false)\n"),
             (Form::Csv, map, "\"f\",1.5,0,false\n"),
             (Form::Json, map, "{\"f\":1.5,\"0\":false}\n"),
-            (Form::Standard, map, "1# \"f\" => (double) 1.5\n2# (integer) 0 => (false)\n"),
+            (Form::Formatted, map, "1# \"f\" => (double) 1.5\n2# (integer) 0 => (false)\n"),
             (Form::raw(), "-ERR bad\r\n", "ERR bad\n\n"),
             (Form::raw(), "$-1\r\n", "\n"),
         ] {
             let value = ReplyDecoder::default().decode(&mut protocol.as_bytes()).unwrap().unwrap();
-            let shown = String::from_utf8(form.show(&value, &[b"x".to_vec()])).unwrap();
+            let shown =
+                String::from_utf8(form.show(&value, &[b"x".to_vec()], Dialect::RedisCli)).unwrap();
             assert_eq!(shown, text, "{form:?} of {protocol:?}");
         }
     }
@@ -238,6 +276,9 @@ mod tests {
     #[test]
     fn quoted_json_is_ascii() {
         let value = Value::Bulk("é\n".into());
-        assert_eq!(Form::QuotedJson.show(&value, &[]), b"\"\\\\xc3\\\\xa9\\\\n\"\n");
+        assert_eq!(
+            Form::QuotedJson.show(&value, &[], Dialect::RedisCli),
+            b"\"\\\\xc3\\\\xa9\\\\n\"\n"
+        );
     }
 }

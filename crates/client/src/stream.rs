@@ -12,12 +12,11 @@ use rustix::net::{RecvFlags, recv};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-pub enum Wire {
+pub enum Stream {
     Plain(TcpStream),
     /// TLS with a verified certificate.
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
-    /// A Unix socket.
-    Local(UnixStream),
+    Unix(UnixStream),
 }
 
 /// How to begin TLS.
@@ -43,34 +42,28 @@ impl From<io::Error> for ConnectError {
     }
 }
 
-impl Wire {
-    /// Connects to the first address of the host that answers. `patience` is the timeout for this,
-    /// and then for each read and write. A host that is an absolute path is a Unix socket.
+impl Stream {
+    /// Connects to the first address of the host that answers. `timeout` applies to this, and then
+    /// to each read and write. A host that is an absolute path is a Unix socket.
     pub fn connect(
         host: &str,
         port: u16,
         tls: Option<&Tls>,
-        patience: Duration,
-    ) -> Result<Wire, ConnectError> {
+        timeout: Duration,
+    ) -> Result<Stream, ConnectError> {
         if host.starts_with('/') {
             let stream = UnixStream::connect(host)?;
-            stream.set_read_timeout(Some(patience))?;
-            stream.set_write_timeout(Some(patience))?;
-            return Ok(Wire::Local(stream));
+            stream.set_read_timeout(Some(timeout))?;
+            stream.set_write_timeout(Some(timeout))?;
+            return Ok(Stream::Unix(stream));
         }
-        let stream = connect_to_any(host, port, patience)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
-        let Some(Tls { config, name }) = tls else { return Ok(Wire::Plain(stream)) };
-        let name = name.as_deref().unwrap_or(host).to_owned();
-        let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let connection =
-            ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
-        let mut stream = StreamOwned::new(connection, stream);
-        // The handshake runs now, so that a certificate error is reported as one.
-        stream.conn.complete_io(&mut stream.sock).map_err(ConnectError::Handshake)?;
-        Ok(Wire::Tls(Box::new(stream)))
+        let stream = connect_tcp(host, port, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        match tls {
+            Some(tls) => tls.handshake(host, stream),
+            None => Ok(Stream::Plain(stream)),
+        }
     }
 
     /// Whether the server has closed the connection, without waiting.
@@ -82,41 +75,57 @@ impl Wire {
     }
 
     /// From now on, reads and writes fail instead of waiting.
-    pub fn never_wait(&self) -> io::Result<()> {
+    pub fn set_nonblocking(&self) -> io::Result<()> {
         match self {
-            Wire::Plain(stream) => stream.set_nonblocking(true),
-            Wire::Tls(stream) => stream.sock.set_nonblocking(true),
-            Wire::Local(stream) => stream.set_nonblocking(true),
+            Stream::Plain(stream) => stream.set_nonblocking(true),
+            Stream::Tls(stream) => stream.sock.set_nonblocking(true),
+            Stream::Unix(stream) => stream.set_nonblocking(true),
         }
     }
 
     /// Sets the timeout for reads. `None` waits forever.
-    pub fn set_read_patience(&self, patience: Option<Duration>) -> io::Result<()> {
+    pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match self {
-            Wire::Plain(stream) => stream.set_read_timeout(patience),
-            Wire::Tls(stream) => stream.sock.set_read_timeout(patience),
-            Wire::Local(stream) => stream.set_read_timeout(patience),
+            Stream::Plain(stream) => stream.set_read_timeout(timeout),
+            Stream::Tls(stream) => stream.sock.set_read_timeout(timeout),
+            Stream::Unix(stream) => stream.set_read_timeout(timeout),
         }
     }
 }
 
-fn connect_to_any(host: &str, port: u16, within: Duration) -> io::Result<TcpStream> {
+impl Tls {
+    /// Begins TLS on a socket to `host`, within the timeouts of the socket.
+    pub fn handshake(&self, host: &str, mut socket: TcpStream) -> Result<Stream, ConnectError> {
+        let name = self.name.as_deref().unwrap_or(host).to_owned();
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let mut connection =
+            ClientConnection::new(Arc::clone(&self.config), name).map_err(io::Error::other)?;
+        // The handshake runs now, so that a certificate error is reported as one.
+        while connection.is_handshaking() {
+            connection.complete_io(&mut socket).map_err(ConnectError::Handshake)?;
+        }
+        Ok(Stream::Tls(Box::new(StreamOwned::new(connection, socket))))
+    }
+}
+
+/// Connects to the first address of the host that answers, and never to a Unix socket.
+pub fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (host, port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, within) {
-            Ok(stream) => return Ok(stream),
+        match TcpStream::connect_timeout(&address, timeout) {
+            Ok(stream) => return stream.set_nodelay(true).map(|()| stream),
             Err(error) => last = error,
         }
     }
     Err(last)
 }
 
-impl AsFd for Wire {
+impl AsFd for Stream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Wire::Plain(stream) => stream.as_fd(),
-            Wire::Tls(stream) => stream.sock.as_fd(),
-            Wire::Local(stream) => stream.as_fd(),
+            Stream::Plain(stream) => stream.as_fd(),
+            Stream::Tls(stream) => stream.sock.as_fd(),
+            Stream::Unix(stream) => stream.as_fd(),
         }
     }
 }
@@ -137,13 +146,13 @@ fn read_tls(
     }
 }
 
-impl Read for Wire {
+impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = match self {
-                Wire::Plain(stream) => stream.read(buffer),
-                Wire::Tls(stream) => read_tls(stream, buffer),
-                Wire::Local(stream) => stream.read(buffer),
+                Stream::Plain(stream) => stream.read(buffer),
+                Stream::Tls(stream) => read_tls(stream, buffer),
+                Stream::Unix(stream) => stream.read(buffer),
             };
             match read {
                 // Interrupted, as after `SIGSTOP` and `SIGCONT`. Callers that check for signals use
@@ -158,20 +167,20 @@ impl Read for Wire {
     }
 }
 
-impl Write for Wire {
+impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Wire::Plain(stream) => stream.write(bytes),
-            Wire::Tls(stream) => stream.write(bytes),
-            Wire::Local(stream) => stream.write(bytes),
+            Stream::Plain(stream) => stream.write(bytes),
+            Stream::Tls(stream) => stream.write(bytes),
+            Stream::Unix(stream) => stream.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Wire::Plain(stream) => stream.flush(),
-            Wire::Tls(stream) => stream.flush(),
-            Wire::Local(stream) => stream.flush(),
+            Stream::Plain(stream) => stream.flush(),
+            Stream::Tls(stream) => stream.flush(),
+            Stream::Unix(stream) => stream.flush(),
         }
     }
 }

@@ -1,0 +1,122 @@
+//! `--rdb` and `--functions-rdb`: an RDB file from the server. `--replica`: the file is dropped, and
+//! the commands after it are printed.
+
+use std::io::{self, BufRead, Read, Write};
+use std::path::Path;
+
+use aryavarth_client::RdbLength;
+use aryavarth_resp::{Value, cmd};
+
+use super::options::Options;
+use super::{complain, failure, files};
+use crate::failure::Result;
+use crate::output::Output;
+use crate::remote::{Dialect, Effect, Link};
+use crate::repl::Form;
+
+/// Length of the mark at the end of a file of unknown length.
+const MARK_LENGTH: usize = 40;
+
+/// Saves an RDB file, or writes it to standard output if the path is `-`.
+pub fn save(options: &Options, path: &Path, is_functions_only: bool) -> Result<()> {
+    let mut link = options.endpoint.connect()?;
+    announce(&mut link, "capa", "eof")?;
+    announce(&mut link, "rdb-only", "1")?;
+    if is_functions_only && !announce(&mut link, "rdb-filter-only", "functions")? {
+        return Err(failure("The server does not support snapshots of functions only"));
+    }
+    let name = path.display();
+    let end = begin(&mut link)?;
+    match &end {
+        RdbLength::Bytes(length) => {
+            complain(&format!("SYNC sent to master, writing {length} bytes to '{name}'"));
+        }
+        RdbLength::Until(_) => complain(&format!(
+            "SYNC sent to master, writing bytes of bulk transfer until EOF marker to '{name}'"
+        )),
+    }
+    let wrong = |error: io::Error| failure(format!("Error writing data to file '{name}': {error}"));
+    let written = if path == Path::new("-") {
+        copy(&mut link, end, &mut io::stdout().lock())?
+    } else {
+        let mut file = files::create(path).map_err(wrong)?;
+        let written = copy(&mut link, end, &mut file)?;
+        file.sync_all().map_err(wrong)?;
+        written
+    };
+    complain(&format!("Transfer finished with success after {written} bytes"));
+    Ok(())
+}
+
+/// Prints the commands that a server sends to its replicas, as CSV.
+pub fn follow(options: &Options, output: &mut Output) -> Result<()> {
+    let mut link = options.endpoint.connect()?;
+    announce(&mut link, "capa", "eof")?;
+    announce(&mut link, "rdb-filter-only", "")?;
+    let end = begin(&mut link)?;
+    let dropped = copy(&mut link, end, &mut io::sink())?;
+    complain(&format!("SYNC done after {dropped} bytes. Logging commands from master."));
+    loop {
+        let value = link.receive().map_err(|broken| link.lost(&broken, Effect::Reads))?;
+        output.bytes(&Form::Csv.show(&value, &[], Dialect::RedisCli))?;
+        output.flush()?;
+    }
+}
+
+/// Whether the server understands an announcement of a replica.
+fn announce(link: &mut Link, name: &str, value: &str) -> Result<bool> {
+    complain(&format!("sending REPLCONF {name} {value}"));
+    let reply = link.try_ask(&cmd("REPLCONF").arg(name).arg(value), Effect::Reads)?;
+    if let Value::Error(error) = &reply {
+        complain(&format!("REPLCONF {name} error: {error}"));
+    }
+    Ok(reply.is_ok())
+}
+
+fn begin(link: &mut Link) -> Result<RdbLength> {
+    link.send(b"SYNC\r\n").map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    let line = match link.connection().line() {
+        Ok(line) => line,
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => String::new(),
+        Err(error) => {
+            return Err(failure(format!("Error reading bulk length while SYNCing: {error}")));
+        }
+    };
+    let has_end =
+        |end: &RdbLength| !matches!(end, RdbLength::Until(mark) if mark.len() != MARK_LENGTH);
+    RdbLength::parse(&line)
+        .filter(has_end)
+        .ok_or_else(|| failure(format!("SYNC with master failed: {line}")))
+}
+
+/// Copies the RDB file and returns its length.
+fn copy(link: &mut Link, end: RdbLength, target: &mut impl Write) -> Result<u64> {
+    let wrong = |error: io::Error| failure(format!("Error transferring the snapshot: {error}"));
+    let short = || failure("Error: Server closed the connection within the snapshot");
+    let mark = match end {
+        RdbLength::Bytes(length) => {
+            let copied = io::copy(&mut link.connection().take(length), target).map_err(wrong)?;
+            return if copied == length { Ok(copied) } else { Err(short()) };
+        }
+        RdbLength::Until(mark) => mark,
+    };
+    // The last bytes are held back, as they may be the mark.
+    let (mut held, mut written) = (Vec::new(), 0);
+    loop {
+        let bytes = link.connection().fill_buf().map_err(wrong)?;
+        if bytes.is_empty() {
+            return Err(short());
+        }
+        let read = bytes.len();
+        held.extend_from_slice(bytes);
+        link.connection().consume(read);
+        let certain = held.len().saturating_sub(MARK_LENGTH);
+        let is_end = held.ends_with(&mark);
+        target.write_all(&held[..certain]).map_err(wrong)?;
+        written += certain as u64;
+        held.drain(..certain);
+        if is_end {
+            return Ok(written);
+        }
+    }
+}

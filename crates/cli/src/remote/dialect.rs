@@ -1,0 +1,127 @@
+//! The two names of this program, and how each reports a failed connection.
+
+use std::io::{self, Write};
+
+use aryavarth_client::{ConnectError, ConnectionError};
+
+use super::endpoint::Endpoint;
+use super::link::{Effect, Link};
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Whose conventions a connection and its output follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Failures have hints and their own exit codes.
+    Aryavarth,
+    /// Failures have the texts that scripts search for. A connection stays open if the login fails,
+    /// and replies have no timeout.
+    RedisCli,
+}
+
+impl Dialect {
+    /// The failure to connect.
+    pub(super) fn unreachable(self, endpoint: &Endpoint, error: &ConnectError) -> Failure {
+        match (self, error) {
+            (Dialect::Aryavarth, ConnectError::Tcp(error)) => without_socket(endpoint, error),
+            (Dialect::Aryavarth, ConnectError::Handshake(error)) => {
+                without_handshake(endpoint, error)
+            }
+            (Dialect::RedisCli, ConnectError::Tcp(error) | ConnectError::Handshake(error)) => {
+                let (address, reason) = (&endpoint.address, reason(error));
+                Failure::new(
+                    Exit::Unreachable,
+                    format!("Could not connect to Redis at {address}: {reason}"),
+                )
+            }
+        }
+    }
+
+    /// The failure of a command whose connection broke before its reply.
+    pub(super) fn lost(self, link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
+        if self == Dialect::Aryavarth {
+            return without_reply(link, broken, effect);
+        }
+        let reason = match broken {
+            ConnectionError::Closed => "Server closed the connection".to_owned(),
+            ConnectionError::Timeout => reason(&rustix::io::Errno::AGAIN.into()),
+            ConnectionError::Invalid(error) => error.to_string(),
+            ConnectionError::Io(error) => reason(error),
+        };
+        Failure::new(Exit::Unreachable, format!("Error: {reason}"))
+    }
+}
+
+/// The text of an error of the operating system, without its number.
+pub fn reason(error: &io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    text.rsplit("failed to lookup address information: ").next().unwrap_or_default().to_owned()
+}
+
+/// Prints a line to standard error. A closed standard error is no reason to fail.
+pub fn complain(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
+fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
+    let (name, endpoint) = (link.name(), link.endpoint());
+    let message = match broken {
+        ConnectionError::Closed => format!("{name} closed the connection"),
+        ConnectionError::Timeout => format!("no answer from {name} within {:?}", endpoint.patience),
+        ConnectionError::Invalid(detail) => {
+            format!("{name} sent an invalid reply: {detail}")
+        }
+        ConnectionError::Io(error) => format!("the connection to {name} broke: {error}"),
+    };
+    // A server with TLS sends an alert, or closes the connection without a reply.
+    let may_need_tls = endpoint.tls.is_none()
+        && match broken {
+            ConnectionError::Invalid(_) => true,
+            ConnectionError::Closed => !link.has_answered(),
+            ConnectionError::Timeout | ConnectionError::Io(_) => false,
+        };
+    match effect {
+        Effect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
+            .hinted(Exit::Unreachable, endpoint.advice_to_add_tls()),
+        Effect::Reads => Failure::new(Exit::Unreachable, message),
+        Effect::Writes => Failure::new(
+            Exit::OutcomeUnknown,
+            format!("{message}; the write may or may not be applied"),
+        ),
+    }
+}
+
+fn without_socket(endpoint: &Endpoint, error: &io::Error) -> Failure {
+    let (address, patience) = (&endpoint.address, endpoint.patience);
+    let message = match error.kind() {
+        io::ErrorKind::ConnectionRefused => format!("no server at {address}: connection refused"),
+        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
+            format!("no server at {address}: no answer within {patience:?}")
+        }
+        _ => format!("cannot reach {address}: {error}"),
+    };
+    Failure::new(Exit::Unreachable, message)
+}
+
+/// The failure of a TLS handshake.
+fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
+    let detail = match error.kind() {
+        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
+            format!("no answer within {:?}", endpoint.patience)
+        }
+        _ => error.to_string(),
+    };
+    let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+    let advice = match cause {
+        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.advice_to_omit_tls(),
+        // `rustls` has no variant for this reason.
+        Some(rustls::Error::InvalidCertificate(_)) if detail.contains("CaUsedAsEndEntity") => {
+            "the server's certificate is that of an authority, as `openssl req -x509` makes it by \
+             default: make it with `-addext basicConstraints=critical,CA:FALSE`"
+        }
+        Some(_) => "name the authority that signed the server's certificate with --cacert",
+    };
+    let message = format!("TLS handshake with {} failed: {detail}", endpoint.address);
+    Failure::new(Exit::Unreachable, message).hinted(Exit::Unreachable, advice)
+}

@@ -1,0 +1,86 @@
+//! Commands without a prompt: one from the arguments, or the lines of standard input.
+
+use std::time::Duration;
+
+use super::printer::Printer;
+use super::session::Session;
+use super::words::{repetitions, split_bytes};
+use crate::arguments::Repeat;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::files::{Place, Source};
+use crate::remote::dialect::{Dialect, complain};
+
+/// Maximum length of a line of standard input, in bytes: the longest value, with every byte
+/// escaped.
+const MAX_LINE_LENGTH: usize = 4 * aryavarth::limits::MAX_VALUE_LENGTH + (1 << 20);
+
+pub struct Batch<'a> {
+    pub session: Session,
+    pub printer: Printer<'a>,
+    /// The delay before each repetition of a command.
+    pub interval: Duration,
+}
+
+impl Batch<'_> {
+    /// Sends one command. Connects if there is no connection.
+    pub fn repeat(&mut self, words: &[Vec<u8>], repeat: Repeat) -> Result<()> {
+        for sent in (0..).take_while(|sent| repeat != Repeat::Times(*sent)) {
+            if sent > 0 {
+                std::thread::sleep(self.interval);
+            }
+            self.session.ask(words, &mut self.printer)?;
+        }
+        Ok(())
+    }
+
+    /// Runs each line of standard input. Fails with [`Exit::Input`] if a line within a transaction
+    /// is invalid.
+    pub fn lines(&mut self) -> Result<()> {
+        let connected = self.session.connect();
+        self.tolerate(connected)?;
+        let mut source = Source::open(&Place::Standard)?;
+        let (mut line, mut number) = (Vec::new(), 0_u64);
+        while source.read_line(&mut line, MAX_LINE_LENGTH)? {
+            number += 1;
+            match split_bytes(&line) {
+                Some(words) if words.is_empty() => {}
+                Some(words) if is_farewell(&words) => break,
+                Some(words) => self.line(&words)?,
+                // The transaction would lack a command. The server drops it with the connection.
+                None if self.session.is_in_transaction() => {
+                    let problem = "a quote is not closed; the transaction was not run";
+                    return Err(Failure::new(Exit::Input, format!("<stdin>:{number}: {problem}")));
+                }
+                None => self.printer.skipped(number)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn line(&mut self, words: &[Vec<u8>]) -> Result<()> {
+        let outcome =
+            match repetitions(words).filter(|_| self.session.dialect() == Dialect::RedisCli) {
+                Some(times @ 1..) => self.repeat(&words[1..], Repeat::Times(times.unsigned_abs())),
+                Some(_) => self.printer.remark("Invalid redis-cli repeat command option value."),
+                None => self.repeat(words, Repeat::Times(1)),
+            };
+        self.tolerate(outcome)
+    }
+
+    /// `redis-cli` prints a failure and continues with the next line.
+    fn tolerate(&self, outcome: Result<()>) -> Result<()> {
+        match outcome {
+            Err(Failure::Told { message, .. }) if self.session.dialect() == Dialect::RedisCli => {
+                complain(&message);
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+fn is_farewell(words: &[Vec<u8>]) -> bool {
+    let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
+    words.len() == 1 && (is("exit") || is("quit"))
+}

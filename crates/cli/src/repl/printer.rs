@@ -1,0 +1,100 @@
+//! Prints replies and remarks.
+
+use std::io::{self, IsTerminal};
+
+use aryavarth_client::NodeAddress;
+use aryavarth_resp::{ErrorReply, Value};
+
+use super::forms::Form;
+use super::render::printable;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::output::Output;
+use crate::remote::Dialect;
+
+/// What becomes of an error reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnError {
+    Print,
+    /// It is the failure of its command.
+    Fail,
+}
+
+pub struct Printer<'a> {
+    output: &'a mut Output,
+    form: Form,
+    dialect: Dialect,
+    on_error: OnError,
+    /// Whether a reply was an error, or a line was skipped.
+    has_failed: bool,
+}
+
+impl<'a> Printer<'a> {
+    pub fn new(output: &'a mut Output, form: Form, dialect: Dialect, on_error: OnError) -> Self {
+        Printer { output, form, dialect, on_error, has_failed: false }
+    }
+
+    /// Prints a reply to the command `words`.
+    pub(super) fn reply(&mut self, value: &Value, words: &[Vec<u8>]) -> Result<()> {
+        if let (Value::Error(error), OnError::Fail) = (value, self.on_error) {
+            return Err(Failure::new(Exit::NotFound, error.to_string()));
+        }
+        self.has_failed |= has_error(value);
+        let mut bytes = self.form.show(value, words, self.dialect);
+        if self.dialect == Dialect::Aryavarth && self.is_raw() && io::stdout().is_terminal() {
+            bytes = printable(&bytes);
+        }
+        self.output.bytes(&bytes)?;
+        self.output.flush()
+    }
+
+    pub(super) fn remark(&mut self, text: &str) -> Result<()> {
+        self.output.line(text)?;
+        self.output.flush()
+    }
+
+    pub(super) fn redirected(&mut self, moved: &ErrorReply, place: &NodeAddress) -> Result<()> {
+        if self.dialect != Dialect::RedisCli || self.form != Form::Formatted {
+            return Ok(());
+        }
+        let slot = moved.details().and_then(|details| details.split(' ').next());
+        let (slot, host, port) = (slot.unwrap_or_default(), &place.host, place.port);
+        self.remark(&format!("-> Redirected to slot [{slot}] located at {host}:{port}"))
+    }
+
+    pub(super) fn subscribing(&mut self) -> Result<()> {
+        if self.dialect != Dialect::RedisCli || self.is_raw() {
+            return Ok(());
+        }
+        self.remark("Reading messages... (press Ctrl-C to quit)")
+    }
+
+    /// Reports a line of standard input with an open quote.
+    pub(super) fn skipped(&mut self, number: u64) -> Result<()> {
+        self.has_failed = true;
+        if self.dialect == Dialect::RedisCli {
+            return self.remark("Invalid argument(s)");
+        }
+        let message = format!("<stdin>:{number}: a quote is not closed; line skipped");
+        warn(self.output.style(), Exit::Input, &message);
+        Ok(())
+    }
+
+    /// Fails with [`Exit::NotFound`] if a reply was an error, or a line was skipped.
+    pub fn verdict(&self) -> Result<()> {
+        if self.has_failed { Err(Failure::Shown { exit: Exit::NotFound }) } else { Ok(()) }
+    }
+
+    fn is_raw(&self) -> bool {
+        matches!(self.form, Form::Raw { .. })
+    }
+}
+
+/// Whether a reply is an error or contains one, as that of `EXEC` may.
+fn has_error(value: &Value) -> bool {
+    match value {
+        Value::Error(_) => true,
+        Value::Array(values) => values.iter().any(has_error),
+        _ => false,
+    }
+}

@@ -1,0 +1,37 @@
+//! What a Sentinel knows of its masters, and of other Sentinels.
+
+use std::io::{Read, Write};
+
+use aryavarth_resp::{Value, cmd};
+
+use crate::address::NodeAddress;
+use crate::connection::{Connection, ConnectionError};
+use crate::info::Info;
+
+impl Info {
+    /// The names and addresses of the masters that a Sentinel watches.
+    pub fn sentinel_masters(&self) -> impl Iterator<Item = (&str, Option<NodeAddress>)> {
+        self.fields().filter(|(field, _)| field.starts_with("master")).filter_map(|(_, master)| {
+            let address = Info::part(master, "address").and_then(NodeAddress::parse);
+            Some((Info::part(master, "name")?, address))
+        })
+    }
+}
+
+impl<S: Read + Write> Connection<S> {
+    /// Asks a Sentinel for the master with this name.
+    pub fn sentinel_master(&mut self, name: &str) -> Result<Option<NodeAddress>, ConnectionError> {
+        let reply = self.ask(&cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name))?;
+        Ok(NodeAddress::from_reply(&reply))
+    }
+
+    /// Asks a Sentinel for the others that watch the master with this name.
+    pub fn other_sentinels(&mut self, name: &str) -> Result<Vec<NodeAddress>, ConnectionError> {
+        let reply = self.ask(&cmd("SENTINEL").arg("SENTINELS").arg(name))?;
+        let address = |other: &Value| {
+            let (host, port) = other.field("ip").text().zip(other.field("port").text())?;
+            Some(NodeAddress { host: host.to_owned(), port: port.parse().ok()? })
+        };
+        Ok(reply.elements().iter().filter_map(address).collect())
+    }
+}
