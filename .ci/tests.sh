@@ -111,7 +111,7 @@ goals() {
     best_of_three "${optimised[@]}" --test attacks -- "${alone[@]}" largest_arguments
 }
 
-# Repeats tests only if each failure is a missed goal: see crates/server/tests/support/delay.rs.
+# Repeats tests only if each failure is a missed goal: see crates/testkit/src/delay.rs.
 best_of_three() {
     local attempt missed
     for attempt in 1 2 3; do

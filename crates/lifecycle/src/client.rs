@@ -1,12 +1,14 @@
 //! A blocking connection to a server on this machine.
 
-use std::io::{self, BufReader, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
 
-use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_client::{Connection, Info, connect_tcp};
+use aryavarth_resp::{Command, Value};
+use aryavarth_testkit::TIMEOUT;
 
-use crate::failure::{Failure, Result, TIMEOUT, fault};
+use crate::failure::{Failure, Result, fault};
 
 pub type Words = Vec<Vec<u8>>;
 
@@ -14,7 +16,7 @@ pub type Words = Vec<Vec<u8>>;
 const TRANSIENT: [&str; 6] =
     ["LOADING", "MASTERDOWN", "TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "UNKNOWN"];
 
-pub struct Client(BufReader<TcpStream>);
+pub struct Client(Connection<TcpStream>);
 
 /// The requests behind a blocked command count towards `client-query-buffer-limit`, as in Redis. So a
 /// pipeline is split if they could exceed its lowest value.
@@ -28,11 +30,10 @@ fn split_after_blocking(commands: &[Words]) -> Option<(&[Words], &[Words])> {
 
 impl Client {
     pub fn connect(port: u16) -> Result<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_nodelay(true)?;
+        let stream = connect_tcp("127.0.0.1", port, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Client(BufReader::new(stream)))
+        Ok(Client(Connection::new(stream)))
     }
 
     /// Sends all commands without waiting for a reply. Lasting errors are among the replies.
@@ -45,7 +46,6 @@ impl Client {
             words.iter().collect::<Command>().pack_into(&mut bytes);
         }
         let mut stream = self.0.get_ref().try_clone()?;
-        let mut decoder = ReplyDecoder::default();
         let replies = thread::scope(|scope| {
             if commands.len() == 1 {
                 stream.write_all(&bytes)?;
@@ -53,8 +53,8 @@ impl Client {
                 // A server may stop reading until its replies are read.
                 scope.spawn(move || stream.write_all(&bytes));
             }
-            let replies = commands.iter().map(|_| Ok(decoder.read(&mut self.0)?));
-            replies.collect::<io::Result<Vec<Value>>>()
+            let replies = commands.iter().map(|_| Ok(self.0.receive()?));
+            replies.collect::<Result<Vec<Value>>>()
         })?;
         for reply in replies.iter().flat_map(|reply| reply.elements().iter().chain([reply])) {
             if matches!(reply, Value::Error(error) if TRANSIENT.contains(&error.code())) {
@@ -93,10 +93,8 @@ impl Client {
 
     /// A field of `INFO`; empty if it is missing.
     pub fn info(&mut self, field: &str) -> Result<String> {
-        let info = self.call("INFO")?;
-        let mut lines = info.text().unwrap_or_default().lines();
-        let value = lines.find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        Ok(value.unwrap_or_default().to_owned())
+        let info = Info::from_reply(&self.call("INFO")?).unwrap_or_default();
+        Ok(info.get(field).unwrap_or_default().to_owned())
     }
 }
 

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
-/// Timeout of each wait. It is long, so that a busy machine causes no false alarm.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use aryavarth_client::ConnectionError;
+use aryavarth_testkit::TIMEOUT;
 
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
@@ -41,6 +41,12 @@ impl fmt::Display for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::Disturbed(error.to_string())
+    }
+}
+
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Failure {
+        io::Error::from(error).into()
     }
 }
 

@@ -7,18 +7,20 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::{Running, Server, start_on};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_server::{Server, start_on};
+use aryavarth_settings::Config;
+use aryavarth_testkit::{TestServer, eventually};
 use aryavarth_topology::{ValueType, sealed};
 
-#[path = "support/delay.rs"]
-mod delay;
+#[path = "support/embedded.rs"]
+mod embedded;
+
+use self::embedded::Embedded;
 
 /// How long a test waits for what should come at once.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,49 +29,27 @@ const STALL: Duration = Duration::from_secs(2);
 
 // --- a server and its clients ---
 
-struct Host {
-    running: Option<Running>,
-    socket: PathBuf,
-    _directory: tempfile::TempDir,
-}
+struct Host(Embedded);
 
 impl Host {
     fn start(settings: &[(&str, &str)]) -> Host {
-        let directory = tempfile::tempdir().unwrap();
-        let socket = directory.path().join("socket");
-        let path = socket.display().to_string();
-        let own = [
-            ("port", "0"),
-            ("unixsocket", path.as_str()),
-            ("dir", "/store"),
-            ("durability", "os"),
-            ("admin-address", ""),
-        ];
-        let flags = own.iter().chain(settings);
-        let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let sources = Sources { flags, ..Sources::default() };
-        let config = Config::load(&sources).unwrap();
-        let running = start_on(Arc::new(SimDisk::new()), config, &sources).unwrap();
-        Host { running: Some(running), socket, _directory: directory }
+        let setup =
+            TestServer::new().set("dir", "/store").set("durability", "os").set_all(settings);
+        let disk = Arc::new(SimDisk::new());
+        Host(Embedded::start_by(setup, |config, sources| start_on(disk, config, sources)))
     }
 
     fn server(&self) -> &Arc<Server> {
-        self.running.as_ref().unwrap().server()
+        self.0.server()
     }
 
     fn client(&self) -> Client {
-        let stream = UnixStream::connect(&self.socket).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Client { stream }
+        Client { stream: self.0.stream() }
     }
 
     /// Waits until something is so.
     fn wait_until(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
-        let begun = Instant::now();
-        while !is_so(self.server()) {
-            assert!(begun.elapsed() < TIMEOUT, "{what} does not come about");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually(what, || is_so(self.server()));
     }
 
     /// Somebody else is served as if nothing were the matter.
@@ -77,16 +57,7 @@ impl Host {
         let begun = Instant::now();
         let mut client = self.client();
         assert_eq!(client.ask(b"SET other 1\r\nGET other\r\n", 12), "+OK\r\n$1\r\n1\r\n");
-        delay::assert_undisturbed(begun.elapsed(), STALL);
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        let running = self.running.take().unwrap();
-        running.server().end();
-        let ended = running.wait();
-        assert!(ended.is_ok() || std::thread::panicking());
+        aryavarth_testkit::assert_undisturbed(begun.elapsed(), STALL);
     }
 }
 

@@ -3,9 +3,6 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
-#[path = "support/ports.rs"]
-mod ports;
-
 use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -20,9 +17,8 @@ use aryavarth::disk::sim::PanickingDisk;
 use aryavarth_node::Start;
 use aryavarth_server::{end_process_on_panic, logging, start_node, start_on};
 use aryavarth_settings::{Config, Sources};
+use aryavarth_testkit::{TestServer, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
-
-use self::ports::free_port;
 
 const EXIT_CODE: i32 = 15;
 /// What the child gets by the environment.
@@ -135,18 +131,17 @@ fn ask(address: SocketAddr, what: &str) {
 
 fn settings(directory: &Path, is_node: bool) -> (Config, Sources) {
     let peer = format!("127.0.0.1:{}", free_port("127.0.0.1"));
-    let mut flags = vec![
-        ("bind", "127.0.0.1".to_owned()),
-        ("port", free_port("127.0.0.1").to_string()),
-        ("dir", directory.display().to_string()),
-        ("admin-address", "127.0.0.1:0".to_owned()),
+    let mut setup = TestServer::new()
+        .unset("unixsocket")
+        .with_port()
+        .set("bind", "127.0.0.1")
+        .set("dir", directory.display())
+        .set("admin-address", "127.0.0.1:0")
         // Full soon, so that the store's threads have something to do.
-        ("segment-size", "65536".to_owned()),
-    ];
+        .set("segment-size", 65536);
     if is_node {
-        flags.extend([("cluster", "yes".to_owned()), ("peer-address", peer)]);
+        setup = setup.set("cluster", "yes").set("peer-address", peer);
     }
-    let flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let sources = Sources { flags, ..Sources::default() };
+    let sources = Sources { flags: setup.flags().to_vec(), ..Sources::default() };
     (Config::load(&sources).unwrap(), sources)
 }

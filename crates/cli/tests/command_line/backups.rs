@@ -19,7 +19,7 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_backup_is_private_and_replaces_nothing() {
-    crate::serve::require_server(crate::program());
+    aryavarth_testkit::program("aryavarth-server");
     let (place, to) = (Place::new(), Place::new());
     place.text(&["set", "k", "v"]);
     let url = format!("file://{}", place.path("my%20copy").display());
@@ -38,7 +38,7 @@ fn a_backup_is_private_and_replaces_nothing() {
 
 #[test]
 fn an_empty_store_has_a_backup() {
-    crate::serve::require_server(crate::program());
+    aryavarth_testkit::program("aryavarth-server");
     let (place, to) = (Place::new(), Place::new());
     place.text(&["set", "k", "v"]);
     place.text(&["rm", "k"]);
@@ -103,7 +103,7 @@ fn limits_of_clients_do_not_apply_to_a_restore() {
     let limits = "CONFIG SET proto-max-bulk-len 1mb client-query-buffer-limit 1mb";
     assert_eq!(shown(&run(&mut client, limits)), "+OK");
     at(port, &to, &["restore", "copy"]).success();
-    assert!(run(&mut client, "GET long") == crate::server_kill::Reply::Bulk(Some(value)));
+    assert!(run(&mut client, "GET long") == aryavarth_testkit::Reply::Bulk(value));
 }
 
 #[test]
@@ -172,7 +172,5 @@ fn a_collection_may_be_longer_than_any_value() {
     run(&mut client, "LPOP list");
     at(port, &to, &["restore", "copy", "--replace"]).success();
     assert_eq!(shown(&run(&mut client, "LLEN list")), ":530");
-    assert!(
-        run(&mut client, "LINDEX list 529") == crate::server_kill::Reply::Bulk(Some(item(529)))
-    );
+    assert!(run(&mut client, "LINDEX list 529") == aryavarth_testkit::Reply::Bulk(item(529)));
 }

@@ -42,7 +42,7 @@ fn a_wrong_command_line_is_code_2() {
 
 #[test]
 fn errors_of_the_server_have_the_same_form() {
-    crate::serve::require_server(crate::program());
+    aryavarth_testkit::program("aryavarth-server");
     let place = Place::new();
     let serve = ["serve", "--maxclients", "0"];
     place.run(&serve).code(2).stdout("").stderr(contains("aryavarth: --maxclients: maxclients: "));
@@ -129,7 +129,7 @@ fn errors_are_printed_for_people_or_as_json() {
 
 #[test]
 fn a_backup_is_no_place_for_a_store() {
-    crate::serve::require_server(crate::program());
+    aryavarth_testkit::program("aryavarth-server");
     let place = Place::new();
     place.write("store/history-1/shard-1/seal/1_1", "");
     let restore = format!("`aryavarth --dir NEW restore {}`", place.store().display());

@@ -1,22 +1,21 @@
 //! `import --from` while clients write to the source, which is a server of ours.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use aryavarth_testkit::{Reply, TestServer, free_port};
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
 use crate::Place;
-use crate::server_kill::{Connection, Reply, Server};
 
 /// Number of keys before the copy.
 const KEYS: usize = 40_000;
 
 struct Source {
     place: Place,
-    server: Server,
+    server: TestServer,
     url: String,
 }
 
@@ -26,14 +25,14 @@ impl Source {
         let lines: String = (0..KEYS).map(|number| format!("key:{number}\told\n")).collect();
         place.write("keys.tsv", lines);
         place.text(&["--durability", "os", "import", "keys.tsv"]);
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let server = Server::start_on(&place, port, &["--durability", "os"]);
+        let port = free_port("127.0.0.1");
+        let server = place.serve_on(port, &["--durability", "os"]);
         Source { place, server, url: format!("redis://127.0.0.1:{port}") }
     }
 
     /// Writes until `stop` is set: new values, removals, other types, other databases.
     fn write(&self, stop: &Arc<AtomicBool>) -> JoinHandle<usize> {
-        let mut connection = Connection::open(&self.server.socket).unwrap();
+        let mut connection = self.server.client();
         let stop = Arc::clone(stop);
         std::thread::spawn(move || {
             let mut number = 0;
@@ -84,16 +83,16 @@ fn copy_during_writes(source: &Source) -> Option<Place> {
 #[test]
 fn writes_during_a_copy_are_copied() {
     let source = Source::start();
-    let mut connection = Connection::open(&source.server.socket).unwrap();
+    let mut connection = source.server.client();
     let code = b"#!lua name=one\nredis.register_function('one', function() return 1 end)";
     connection.call(&[b"FUNCTION", b"LOAD", code]);
     let target = (0..3).find_map(|_| copy_during_writes(&source)).expect("no copy is complete");
     assert_eq!(source.server.terminate(), Some(0));
     let (theirs, ours) = (exported(&source.place), exported(&target));
     assert!(theirs == ours, "{} and {} records", theirs.len(), ours.len());
-    let server = Server::start(&target, &[]);
-    let mut connection = Connection::open(&server.socket).unwrap();
-    assert_eq!(connection.call(&[b"FCALL", b"one", b"0"]), Reply::Line(":1".to_owned()));
+    let server = target.serve(&[]);
+    let mut connection = server.client();
+    assert_eq!(connection.call(&[b"FCALL", b"one", b"0"]), Reply::Integer(1));
 }
 
 #[test]
@@ -112,11 +111,11 @@ fn a_copy_fails_if_clients_do_not_stop() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_source_that_hides_its_changes_is_compared() {
     let (source, target) = (Source::start(), Place::new());
-    let mut connection = Connection::open(&source.server.socket).unwrap();
+    let mut connection = source.server.client();
     let mut permit = |rules: &str| {
         let words = format!("ACL SETUSER ann reset on >secret ~* {rules}");
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-        assert_eq!(connection.call(&words), Reply::Line("+OK".to_owned()));
+        assert_eq!(connection.call(&words), Reply::Simple("OK".to_owned()));
     };
     let url = source.url.replace("redis://", "redis://ann:secret@");
     let import = |code: i32| target.run(&["import", "--from", &url]).code(code);

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth_testkit::{Connection, Reply};
 use aryavarth_topology::{ELEMENTS, Slot, ValueType};
 use aryavarth_values::elements::{CollectionId, Part, name_suffix, owner, position_suffix};
 use serde_json::{Value, json};
 
 use crate::Place;
-use crate::server_kill::{Connection, Reply, Server};
 
 /// Creates a store with the hash `user` and the list `queue`, as a server leaves it.
 pub fn create(directory: &Path) {
@@ -45,7 +45,8 @@ fn write(
 fn call(connection: &mut Connection, request: &str) -> String {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     match connection.call(&words) {
-        Reply::Line(line) => line,
+        Reply::Simple(text) => format!("+{text}"),
+        Reply::Integer(number) => format!(":{number}"),
         other => panic!("{request}: {other:?}"),
     }
 }
@@ -78,8 +79,8 @@ fn verify_finds_a_collection_that_contradicts_itself() {
 #[test]
 fn collections_of_a_server_are_whole() {
     let (place, long) = (Place::new(), "x".repeat(100));
-    let server = Server::start(&place, &[]);
-    let mut connection = Connection::open(&server.socket).unwrap();
+    let server = place.serve(&[]);
+    let mut connection = server.client();
     for number in 0..100 {
         call(&mut connection, &format!("HSET hash field{number} {long}"));
         call(&mut connection, &format!("RPUSH list {number} {long}"));
@@ -117,8 +118,8 @@ fn collections_of_a_server_are_whole() {
     other.write("all.jsonl", &all);
     assert_eq!(other.text(&["import", "all.jsonl"]), "imported 5 records\n");
     assert_eq!(records(other.text(&["export", "-"]).as_bytes()), records(&all));
-    let server = Server::start(&other, &[]);
-    let mut connection = Connection::open(&server.socket).unwrap();
+    let server = other.serve(&[]);
+    let mut connection = server.client();
     assert_eq!(call(&mut connection, "HSET hash more 1"), ":1");
     assert_eq!(call(&mut connection, "HLEN hash"), ":101");
     drop(connection);

@@ -13,7 +13,6 @@ mod listing;
 mod pipes;
 mod read_only;
 mod scripts;
-mod serve;
 mod server;
 mod server_kill;
 mod transfer;
@@ -24,6 +23,7 @@ mod ways_out;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use aryavarth_testkit::TestServer;
 use assert_cmd::Command;
 use assert_cmd::assert::Assert;
 use serde_json::Value;
@@ -63,6 +63,17 @@ impl Place {
         let mut command = aryavarth();
         command.current_dir(self.directory.path()).arg("--dir").arg(self.store()).args(arguments);
         command
+    }
+
+    /// A server on this place's store.
+    fn serve(&self, settings: &[&str]) -> TestServer {
+        self.serve_on(0, settings)
+    }
+
+    /// As `serve`, with a TCP port.
+    fn serve_on(&self, port: u16, settings: &[&str]) -> TestServer {
+        let server = TestServer::new().set("dir", self.store().display()).set("port", port);
+        server.set("io-threads", 2).start_with(settings)
     }
 
     fn run(&self, arguments: &[&str]) -> Assert {

@@ -12,12 +12,12 @@
 //! threads. `ARYAVARTH_EXHAUSTIVE=1` kills it a hundred times.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestServer, request, take};
 
 use crate::Place;
 
@@ -25,144 +25,17 @@ use crate::Place;
 const DEPTHS: [usize; 5] = [1, 1, 8, 64, 300];
 const COUNTERS: u64 = 3;
 const SLOTS: u64 = 20;
-/// How long what should come at once may take.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
-// --- the server ---
-
-pub struct Server {
-    child: Child,
-    pub socket: PathBuf,
-}
-
-impl Server {
-    /// Starts a server on the store of `place` and waits until it takes connections.
-    pub fn start(place: &Place, settings: &[&str]) -> Server {
-        Server::start_on(place, 0, settings)
-    }
-
-    /// As `start`, with a TCP port.
-    pub fn start_on(place: &Place, port: u16, settings: &[&str]) -> Server {
-        crate::serve::require_server(crate::program());
-        let socket = place.path("socket");
-        let child = Command::new(crate::program())
-            .arg("serve")
-            .arg("--dir")
-            .arg(place.store())
-            .arg("--unixsocket")
-            .arg(&socket)
-            .args(["--port", &port.to_string()])
-            .args(["--admin-address", "", "--io-threads", "2"])
-            .args(["--log-level", "warn", "--log-format", "json"])
-            .args(settings)
-            .env_remove("ARYAVARTH_EXHAUSTIVE")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
-        let mut server = Server { child, socket };
-        let begun = Instant::now();
-        while UnixStream::connect(&server.socket).is_err() {
-            assert_eq!(server.child.try_wait().unwrap(), None, "the server ended by itself");
-            assert!(begun.elapsed() < TIMEOUT, "the server does not listen");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        server
-    }
-
-    fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-
-    /// Asks it to end, as an operator would; its exit code.
-    pub fn terminate(mut self) -> Option<i32> {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-        let begun = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(begun.elapsed() < TIMEOUT, "the server does not end");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // A test that failed leaves no server behind.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-// --- a connection ---
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Reply {
-    Line(String),
-    Bulk(Option<Vec<u8>>),
-    Array(Vec<Reply>),
-}
-
-pub struct Connection {
-    stream: UnixStream,
-    reader: BufReader<UnixStream>,
-}
-
-impl Connection {
-    pub fn open(socket: &Path) -> io::Result<Connection> {
-        let stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(Connection { reader: BufReader::new(stream.try_clone()?), stream })
-    }
-
-    fn reply(&mut self) -> io::Result<Reply> {
-        let mut line = String::new();
-        self.reader.read_line(&mut line)?;
-        // A line that is cut was not said.
-        let Some(line) = line.strip_suffix("\r\n") else {
-            return Err(ErrorKind::UnexpectedEof.into());
-        };
-        let number = || line[1..].parse::<usize>().unwrap();
-        Ok(match &line[..1] {
-            "$" if line == "$-1" => Reply::Bulk(None),
-            "$" => {
-                let mut bytes = vec![0; number() + 2];
-                self.reader.read_exact(&mut bytes)?;
-                bytes.truncate(number());
-                Reply::Bulk(Some(bytes))
-            }
-            "*" => Reply::Array((0..number()).map(|_| self.reply()).collect::<io::Result<_>>()?),
-            "+" | ":" => Reply::Line(line.to_owned()),
-            _ => panic!("{line}"),
-        })
-    }
-
-    pub fn call(&mut self, words: &[&[u8]]) -> Reply {
-        let mut request = Vec::new();
-        write_request(&mut request, words);
-        self.stream.write_all(&request).unwrap();
-        self.reply().unwrap()
-    }
-
-    fn get(&mut self, key: &str) -> Option<Vec<u8>> {
-        match self.call(&[b"GET", key.as_bytes()]) {
-            Reply::Bulk(value) => value,
-            other => panic!("{other:?}"),
-        }
+fn get(connection: &mut Connection, key: &str) -> Option<Vec<u8>> {
+    match connection.call(&[b"GET", key.as_bytes()]) {
+        Reply::Bulk(value) => Some(value),
+        Reply::Null => None,
+        other => panic!("{other:?}"),
     }
 }
 
 fn write_request(into: &mut Vec<u8>, words: &[&[u8]]) {
-    into.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        into.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        into.extend_from_slice(word);
-        into.extend_from_slice(b"\r\n");
-    }
+    into.extend(request(words));
 }
 
 // --- what is written ---
@@ -266,7 +139,7 @@ impl Known {
 
     /// Reads the reply to a request and notes that it was acknowledged.
     fn hear(&mut self, sent: Sent, connection: &mut Connection) -> io::Result<()> {
-        let line = |text: &str| Reply::Line(text.to_owned());
+        let line = |text: &str| take(&mut format!("{text}\r\n").into_bytes()).unwrap();
         match sent {
             Sent::Counter(number) => {
                 let progress = &mut self.counters[number as usize];
@@ -293,7 +166,7 @@ impl Known {
 
     /// Writes until the connection breaks.
     fn work(&mut self, client: usize, socket: &Path, replies: &AtomicU64) {
-        let Ok(mut connection) = Connection::open(socket) else { return };
+        let Ok(mut connection) = Connection::at_socket(socket) else { return };
         let depth = DEPTHS[client];
         let (mut sent, mut request) = (VecDeque::new(), Vec::new());
         loop {
@@ -301,7 +174,7 @@ impl Known {
             while sent.len() < depth {
                 sent.push_back(self.next(client, &mut request));
             }
-            let broken = connection.stream.write_all(&request).is_err();
+            let broken = connection.send_bytes(&request).is_err();
             request.clear();
             let left = if self.steps.is_multiple_of(3) { depth / 2 } else { 0 };
             while sent.len() > left {
@@ -324,15 +197,15 @@ impl Known {
         };
         for (at, progress) in self.counters.iter_mut().enumerate() {
             let key = counter(client, at as u64);
-            progress.settle(number(connection.get(&key)), &key);
+            progress.settle(number(get(connection, &key)), &key);
         }
-        let left = number(connection.get(&format!("left:{client}")));
-        let right = number(connection.get(&format!("right:{client}")));
+        let left = number(get(connection, &format!("left:{client}")));
+        let right = number(get(connection, &format!("right:{client}")));
         assert_eq!(left, right, "client {client}: half of a transaction");
         self.pair.settle(left, "a pair");
         for (at, progress) in self.slots.iter_mut().enumerate() {
             let key = slot(client, at as u64);
-            let found = connection.get(&key);
+            let found = get(connection, &key);
             let possible = (progress.acknowledged..=progress.tried).find(|number| {
                 let is_absent = *number == 0 || removes(*number);
                 found == (!is_absent).then(|| value(&key, *number))
@@ -349,9 +222,14 @@ impl Known {
 // --- the rounds ---
 
 /// Has clients work on a server until they have had so many replies, and `end` it then.
-fn load<R>(server: Server, known: &mut [Known], enough: u64, end: impl FnOnce(Server) -> R) -> R {
+fn load<R>(
+    server: TestServer,
+    known: &mut [Known],
+    enough: u64,
+    end: impl FnOnce(TestServer) -> R,
+) -> R {
     let replies = AtomicU64::new(0);
-    let socket = server.socket.clone();
+    let socket = server.socket().to_owned();
     std::thread::scope(|scope| {
         for (client, known) in known.iter_mut().enumerate() {
             let (socket, replies) = (&socket, &replies);
@@ -366,8 +244,8 @@ fn load<R>(server: Server, known: &mut [Known], enough: u64, end: impl FnOnce(Se
     })
 }
 
-fn check(server: &Server, known: &mut [Known]) {
-    let mut connection = Connection::open(&server.socket).unwrap();
+fn check(server: &TestServer, known: &mut [Known]) {
+    let mut connection = server.client();
     for (client, known) in known.iter_mut().enumerate() {
         known.check(client, &mut connection);
     }
@@ -383,13 +261,13 @@ fn what_was_acknowledged_survives_kill_9_under_load() {
     for round in 0..rounds {
         let durability = if round % 3 == 2 { "os" } else { "always" };
         let settings = [&small[..], &["--durability", durability]].concat();
-        let server = Server::start(&place, &settings);
+        let server = place.serve(&settings);
         check(&server, &mut known);
         // Now and then before much can have happened.
         let enough = if round % 10 == 9 { 0 } else { 1 + round * 1733 % 6000 };
-        load(server, &mut known, enough, Server::kill);
+        load(server, &mut known, enough, TestServer::kill);
     }
-    let server = Server::start(&place, &small);
+    let server = place.serve(&small);
     check(&server, &mut known);
     assert_eq!(server.terminate(), Some(0));
     assert!(known.iter().all(|known| known.pair.acknowledged > 0), "{known:?}");
@@ -401,15 +279,15 @@ fn a_server_asked_to_end_under_load_ends_well() {
     let place = Place::new();
     let mut known = vec![Known::default(); DEPTHS.len()];
     for round in 0..3 {
-        let server = Server::start(&place, &[]);
+        let server = place.serve(&[]);
         check(&server, &mut known);
         let checkpoint = place.store().join("segments").join("checkpoint");
         let _ = std::fs::remove_file(&checkpoint);
-        let code = load(server, &mut known, 2000 + 1000 * round, Server::terminate);
+        let code = load(server, &mut known, 2000 + 1000 * round, TestServer::terminate);
         assert_eq!(code, Some(0));
         assert!(checkpoint.exists(), "the next start has all to read");
         place.run(&["verify"]).success();
     }
-    let server = Server::start(&place, &[]);
+    let server = place.serve(&[]);
     check(&server, &mut known);
 }

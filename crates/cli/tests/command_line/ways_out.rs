@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
-use std::time::{Duration, Instant};
 
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port};
 use assert_cmd::assert::Assert;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
 use crate::Place;
-use crate::server_kill::{Connection, Reply, Server};
 
 /// Takes the data of the first node to the directory of the second, which has no store yet.
 type Way = fn(Node, &Place);
@@ -53,7 +51,7 @@ enum Size {
 }
 
 struct Node {
-    server: Server,
+    server: TestServer,
     client: Connection,
     port: u16,
     place: Place,
@@ -88,15 +86,15 @@ impl Node {
     }
 }
 
-fn serve(place: &Place) -> (Server, Connection, u16) {
+fn serve(place: &Place) -> (TestServer, Connection, u16) {
     serve_with(place, &[])
 }
 
-pub fn serve_with(place: &Place, settings: &[&str]) -> (Server, Connection, u16) {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let server = Server::start_on(place, port, &[&["--durability", "os"], settings].concat());
-    let mut client = Connection::open(&server.socket).unwrap();
-    await_info(&mut client, "\nloading:0");
+pub fn serve_with(place: &Place, settings: &[&str]) -> (TestServer, Connection, u16) {
+    let port = free_port("127.0.0.1");
+    let server = place.serve_on(port, &[&["--durability", "os"], settings].concat());
+    let mut client = server.client();
+    eventually("the data is loaded", || client.info("loading") == "0");
     (server, client, port)
 }
 
@@ -112,7 +110,7 @@ pub fn run(client: &mut Connection, line: &str) -> Reply {
 }
 
 fn bytes(reply: Reply) -> Vec<u8> {
-    let Reply::Bulk(Some(bytes)) = reply else { panic!("{reply:?}") };
+    let Reply::Bulk(bytes) = reply else { panic!("{reply:?}") };
     bytes
 }
 
@@ -122,11 +120,7 @@ fn items(reply: Reply) -> Vec<Reply> {
 }
 
 fn await_info(client: &mut Connection, text: &str) {
-    let begun = Instant::now();
-    while !String::from_utf8(bytes(run(client, "INFO"))).unwrap().contains(text) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "INFO never has {text}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually(text, || shown(&run(client, "INFO")).contains(text));
 }
 
 /// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, and a function.
@@ -208,10 +202,12 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
 
 pub fn shown(reply: &Reply) -> String {
     match reply {
-        Reply::Line(line) => line.clone(),
-        Reply::Bulk(None) => "nil".to_owned(),
-        Reply::Bulk(Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Simple(text) => format!("+{text}"),
+        Reply::Integer(number) => format!(":{number}"),
+        Reply::Null => "nil".to_owned(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Reply::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
+        other => panic!("{other:?}"),
     }
 }
 

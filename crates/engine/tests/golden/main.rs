@@ -28,7 +28,7 @@ use session::Session;
 #[test]
 fn scripts_print_what_they_say() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_script::check(&scripts, run);
+    aryavarth_testkit::golden::check(&scripts, run);
 }
 
 /// The script with what its commands print now.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Options, Result, Transaction, UnixMillis};
-use aryavarth_check::{Answer, Call, Request, check};
+use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
 
 const THREADS: u64 = 4;
 

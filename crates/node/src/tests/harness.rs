@@ -3,12 +3,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_replication::Messages;
 use aryavarth_replication::{Basis, Secret, Timing};
 use aryavarth_settings::OnDamage;
+use aryavarth_testkit::{free_port, poll};
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
 };
@@ -16,7 +17,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use super::ports::free_port;
 use crate::member::Member;
 use crate::reserved::group_of;
 use crate::{
@@ -237,15 +237,8 @@ impl Running {
 }
 
 /// Waits until `found` returns a value.
-pub fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "in vain it was waited until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub fn eventually<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
+    poll(TIMEOUT, found).unwrap_or_else(|| panic!("timeout: {what}"))
 }
 
 /// Writes a key through the leader of its shard.

@@ -5,6 +5,4 @@ mod founding;
 mod growth;
 mod harness;
 mod lives;
-#[path = "../../../server/tests/support/ports.rs"]
-mod ports;
 mod refusals;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
-use aryavarth_check::{self as check, Call};
+use aryavarth_testkit::linearizability::{self as check, Call};
 use aryavarth_topology::NodeId;
 
 use super::history::{Checked, History, check_commit_is_saved};

@@ -6,11 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests look from outside")]
 
-#[path = "../support/delay.rs"]
-mod delay;
 mod largest;
-#[path = "../support/ports.rs"]
-mod ports;
 mod process;
 mod secrets;
 mod traces;

@@ -1,16 +1,15 @@
 //! A server process, its clients, and a client that measures how long it waits.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::net::TcpStream;
-use std::process::{Child, Command as Process, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use aryavarth_resp::{Command, ReplyDecoder, Value, cmd};
-
-use super::ports::free_port;
+use aryavarth_client::Connection;
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_testkit::TestServer;
 
 /// Of the address space, in KiB.
 const ADDRESS_SPACE: u32 = 2_000_000;
@@ -25,9 +24,7 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 static MACHINE: Mutex<()> = Mutex::new(());
 
 pub struct Server {
-    process: Child,
-    port: u16,
-    directory: tempfile::TempDir,
+    server: TestServer,
     _machine: MutexGuard<'static, ()>,
 }
 
@@ -35,60 +32,44 @@ impl Server {
     /// With 2 GB of address space.
     pub fn start(settings: &[&str]) -> Server {
         let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
-        let directory = tempfile::tempdir().unwrap();
-        let port = free_port("127.0.0.1");
-        let script = format!("umask 022; ulimit -v {ADDRESS_SPACE}; exec \"$0\" \"$@\"");
-        let log = std::fs::File::create(directory.path().join("log")).unwrap();
-        let process = Process::new("sh")
-            .args(["-c", &script, env!("CARGO_BIN_EXE_aryavarth-server")])
-            .args(["--port", &port.to_string(), "--admin-address", "", "--durability", "os"])
-            .args(["--segment-size", "64mb", "--proto-max-bulk-len", &LONGEST.to_string()])
-            .args(settings)
-            .arg("--dir")
-            .arg(directory.path().join("store"))
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .stdin(Stdio::null())
-            .spawn()
-            .unwrap();
-        let mut server = Server { process, port, directory, _machine: machine };
-        let began = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(server.is_running() && began.elapsed() < PATIENCE, "{}", server.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        server
+        let server = TestServer::new()
+            .with_port()
+            .set("durability", "os")
+            .set("segment-size", "64mb")
+            .set("proto-max-bulk-len", LONGEST)
+            .start_after(&format!("umask 022; ulimit -v {ADDRESS_SPACE}"), settings);
+        Server { server, _machine: machine }
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.process.try_wait().unwrap().is_none()
+        self.server.is_running()
     }
 
     /// What the process has written.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("log")).unwrap()
+        self.server.log().text()
     }
 
     /// What the process has in its address space.
     pub fn mappings(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/maps", self.process.id())).unwrap()
+        std::fs::read_to_string(format!("/proc/{}/maps", self.server.process_id())).unwrap()
     }
 
     /// What `ps` shows.
     pub fn command_line(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/cmdline", self.process.id())).unwrap()
+        std::fs::read_to_string(format!("/proc/{}/cmdline", self.server.process_id())).unwrap()
     }
 
     pub fn store(&self) -> std::path::PathBuf {
-        self.directory.path().join("store")
+        self.server.store()
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.server.port()
     }
 
     pub fn connect(&self) -> Client {
-        Client::connect(self.port)
+        Client::connect(self.server.port())
     }
 
     /// Measures how long another client waits, until the result is asked for.
@@ -109,13 +90,6 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 pub struct Watch {
     is_over: Arc<AtomicBool>,
     waits: JoinHandle<Duration>,
@@ -125,15 +99,11 @@ impl Watch {
     pub fn assert_undisturbed(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
-        super::delay::assert_undisturbed(longest, STALL);
+        aryavarth_testkit::assert_undisturbed(longest, STALL);
     }
 }
 
-pub struct Client {
-    pub stream: TcpStream,
-    decoder: ReplyDecoder,
-    unread: Vec<u8>,
-}
+pub struct Client(Connection<TcpStream>);
 
 impl Client {
     pub fn connect(port: u16) -> Client {
@@ -141,23 +111,16 @@ impl Client {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_write_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
-        Client { stream, decoder: ReplyDecoder::default(), unread: Vec::new() }
+        Client(Connection::new(stream))
+    }
+
+    pub fn stream(&self) -> &TcpStream {
+        self.0.get_ref()
     }
 
     /// The reply; `None` if the server closes the connection, or takes too long.
     pub fn ask(&mut self, command: &Command) -> Option<Value> {
-        self.stream.write_all(&command.packed()).ok()?;
-        loop {
-            let mut rest = &self.unread[..];
-            let reply = self.decoder.decode(&mut rest).ok()?;
-            self.unread = rest.to_vec();
-            if reply.is_some() {
-                return reply;
-            }
-            let mut bytes = vec![0; 1 << 20];
-            let read = self.stream.read(&mut bytes).ok().filter(|read| *read > 0)?;
-            self.unread.extend_from_slice(&bytes[..read]);
-        }
+        self.0.send(&command.packed()).and_then(|()| self.0.receive()).ok()
     }
 
     /// Sends a request and reads its reply without keeping it. Returns whether the reply came within
@@ -166,11 +129,10 @@ impl Client {
         const MARK: &[u8] = b"$13\r\nend of reply!\r\n";
         let end = [&b"*2\r\n$4\r\nECHO\r\n"[..], MARK].concat();
         let (began, mut last, mut bytes) = (Instant::now(), Vec::new(), vec![0; 1 << 20]);
-        let is_sent =
-            request.iter().chain([&&end[..]]).all(|part| self.stream.write_all(part).is_ok());
-        self.stream.set_read_timeout(Some(patience)).unwrap();
+        let is_sent = request.iter().chain([&&end[..]]).all(|part| self.0.send(part).is_ok());
+        self.stream().set_read_timeout(Some(patience)).unwrap();
         while is_sent && !last.ends_with(MARK) && began.elapsed() < patience {
-            let Some(read) = self.stream.read(&mut bytes).ok().filter(|read| *read > 0) else {
+            let Some(read) = self.0.read(&mut bytes).ok().filter(|read| *read > 0) else {
                 return false;
             };
             last.extend_from_slice(&bytes[read.saturating_sub(MARK.len())..read]);

@@ -66,7 +66,7 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
     }
     let mut outdated: Vec<_> = (0..30).map(|_| server.connect()).collect();
     for client in &mut outdated {
-        client.stream.write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
+        client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
     }
     let began = Instant::now();
     for _ in 0..100 {

@@ -44,7 +44,7 @@ fn changes_are_logged_with_their_author_and_without_passwords() {
             json!(["alice", "acl|deluser", "bob", "ok"]),
         ]
     );
-    let address = json!([client.stream.local_addr().unwrap().to_string()]);
+    let address = json!([client.stream().local_addr().unwrap().to_string()]);
     assert_eq!(lines(&server, "administrative command", &["address"]), vec![address; 6]);
     assert!(!server.log().contains("hunter"), "{}", server.log());
 }
@@ -59,7 +59,7 @@ fn slow_commands_are_logged_without_arguments_and_at_a_limited_rate() {
     }
     client.ask(&words("CONFIG SET timeout 500")).unwrap();
     let slow = lines(&server, "slow command", &["command", "user", "address", "slowlog"]);
-    let address = client.stream.local_addr().unwrap().to_string();
+    let address = client.stream().local_addr().unwrap().to_string();
     assert_eq!(slow[0], json!(["set", "default", address, 0]));
     assert_eq!(slow[1], json!(["memory|usage", "default", address, 1]));
     assert!((10..=10 + began.elapsed().as_secs() as usize / 10).contains(&slow.len()), "{slow:?}");

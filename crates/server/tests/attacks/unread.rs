@@ -21,7 +21,7 @@ fn unread_messages_and_replies_leave_the_server_alive() {
         patterns.ask(&words("HELLO").arg(protocol));
         let names = (1..2000).map(|length| format!("{}*", "n".repeat(length)));
         let request = names.fold(cmd("PSUBSCRIBE"), |request, name| request.arg(name));
-        patterns.stream.write_all(&request.packed()).unwrap();
+        patterns.stream().write_all(&request.packed()).unwrap();
         silent.push(patterns);
         for name in ["SUBSCRIBE", "SSUBSCRIBE"] {
             for _ in 0..200 {
@@ -46,9 +46,9 @@ fn unread_messages_and_replies_leave_the_server_alive() {
     publisher.ask(&cmd("SET").arg("long").arg(&long));
     let mut silent = Vec::new();
     for _ in 0..200 {
-        let mut client = server.connect();
+        let client = server.connect();
         // Each reads nothing of about 100 MB.
-        let _ = client.stream.write_all(&cmd("GET").arg("long").packed().repeat(20));
+        let _ = client.stream().write_all(&cmd("GET").arg("long").packed().repeat(20));
         silent.push(client);
     }
     std::thread::sleep(Duration::from_secs(1));
@@ -69,7 +69,7 @@ fn what_a_script_holds_back_is_limited() {
          for i = 1, 1e5 do redis.call('HSET', key, 'b', i) end",
     ];
     for script in scripts {
-        client.stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+        client.stream().set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let reply = format!("{:?}", client.ask(&cmd("EVAL").arg(script).arg("0")));
         assert!(server.is_running(), "{script}: {}", server.log());
         // The messages may cost the client its connection.

@@ -1,7 +1,6 @@
 //! Backups of clusters under load: of each shard, what one moment had, wherever it is restored.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -9,10 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TestServer};
 use tempfile::TempDir;
-
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::Cluster;
 
 /// Pairs of accounts, each in a slot of its own.
 const PAIRS: u64 = 12;
@@ -33,7 +31,7 @@ struct Traffic {
 }
 
 impl Traffic {
-    fn begin(cluster: &Cluster) -> Traffic {
+    fn begin(cluster: &TestCluster) -> Traffic {
         let stop = Arc::new(AtomicBool::new(false));
         let (removed, moved) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let (addresses, stopped, count) =
@@ -86,12 +84,12 @@ fn move_money(addresses: &[String], pair: u64, amount: u64) -> bool {
             Ok(Reply::Error(error)) if error.starts_with("MOVED") => {
                 address = error.rsplit(' ').next().unwrap().to_owned();
             }
-            Ok(Reply::Bytes(_)) => {
+            Ok(Reply::Bulk(_)) => {
                 let amount = amount.to_string();
                 let steps: [&[&str]; 4] =
                     [&["MULTI"], &["DECRBY", &from, &amount], &["INCRBY", &to, &amount], &["EXEC"]];
                 let done = steps.map(|words| node.ask(words));
-                return matches!(done[3], Ok(Reply::List(_)));
+                return matches!(done[3], Ok(Reply::Array(_)));
             }
             _ => return false,
         }
@@ -129,7 +127,7 @@ fn records(exported: &str) -> BTreeMap<String, String> {
 }
 
 /// Gives a cluster its accounts, and keys.
-fn fill(cluster: &Cluster, scratch: &Path) {
+fn fill(cluster: &TestCluster, scratch: &Path) {
     let still = (0..STILL).map(|number| format!("still:{number}\t{number} {}\n", "x".repeat(300)));
     let doomed = (0..DOOMED).map(|number| format!("{}\tx\n", doomed(number)));
     let accounts = (0..PAIRS).map(|it| format!("{{pair:{it}}}:a\t{SUM}\n{{pair:{it}}}:b\t0\n"));
@@ -159,7 +157,7 @@ fn check(backup: &Path, scratch: &Path, removed: u64) -> BTreeMap<String, String
     records
 }
 
-fn back_up(cluster: &Cluster, node: usize, to: &Path) -> String {
+fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
     run(cluster.command(node, &["backup", to.to_str().unwrap()]))
 }
 
@@ -168,7 +166,7 @@ fn back_up(cluster: &Cluster, node: usize, to: &Path) -> String {
 fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
-    let cluster = Cluster::start(4, 5);
+    let cluster = TestCluster::start(4, 5);
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let mut last = BTreeMap::new();
@@ -181,7 +179,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     }
     assert!(traffic.end() > 0, "no money was moved");
     // Another cluster, with other shards on other nodes, comes to have the same.
-    let other = Cluster::start(1, 2);
+    let other = TestCluster::start(1, 2);
     let backup = path("backup-2");
     let backup = backup.to_str().unwrap();
     run(other.command(0, &["restore", backup]));
@@ -193,7 +191,7 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     let scratch = TempDir::new().unwrap();
-    let mut cluster = Cluster::start(3, None);
+    let mut cluster = TestCluster::start(3, None);
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
@@ -219,7 +217,7 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
 fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     let scratch = TempDir::new().unwrap();
     let backup = scratch.path().join("backup");
-    let cluster = Cluster::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let ask = |words: &[&str]| run(cluster.command(0, words));
     for number in 0..50 {
         ask(&["set", &format!("key:{number}"), "value"]);
@@ -267,7 +265,7 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
 #[test]
 fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     let scratch = TempDir::new().unwrap();
-    let cluster = Cluster::plan(1, 2).with(&["--snapshot-memory", "1"]).begun();
+    let cluster = TestCluster::plan(1, 2).with(&["--snapshot-memory", "1"]).begun();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let outrun = (0..20).find_map(|round| {
@@ -289,7 +287,7 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
 
 #[test]
 fn backups_have_the_libraries_of_functions() {
-    let (scratch, cluster) = (TempDir::new().unwrap(), Cluster::start(1, 2));
+    let (scratch, cluster) = (TempDir::new().unwrap(), TestCluster::start(1, 2));
     let code =
         "#!lua name=greetings\nredis.register_function('greet', function() return 'hello' end)";
     run(cluster.command(0, &["cli", "FUNCTION", "LOAD", code]));
@@ -297,46 +295,27 @@ fn backups_have_the_libraries_of_functions() {
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
     back_up(&cluster, 0, &path("backup"));
     // To another cluster, to a single server, and from that to another one.
-    let other = Cluster::start(1, 2);
+    let other = TestCluster::start(1, 2);
     run(other.command(0, &["restore", path("backup").to_str().unwrap()]));
     let greet = ["cli", "FCALL", "greet", "0"];
     assert!(run(other.command(0, &greet)).contains("hello"));
     for from in ["backup", "copy"] {
-        let (store, socket) = (path(&format!("store-{from}")), path(&format!("{from}.socket")));
+        let store = path(&format!("store-{from}"));
         run(local(&store, &["restore", path(from).to_str().unwrap()]));
         assert_eq!(run(local(&store, &["count"])), "1\n");
-        let mut serve = local(&store, &["serve", "--port", "0", "--admin-address", ""]);
-        let mut server = serve.arg("--unixsocket").arg(&socket).spawn().unwrap();
-        let reply = call(&socket, "FCALL greet 0\r\n");
+        let server = TestServer::new().set("dir", store.display()).start();
+        let reply = server.client().call(&[b"FCALL", b"greet", b"0"]);
+        assert_eq!(reply, Reply::Bulk(b"hello".to_vec()), "{from}");
         if from == "backup" {
-            let saved = call(&socket, &format!("BGSAVE TO {}\r\n", path("copy").display()));
-            assert_eq!(saved, "+OK");
+            let saved = server.client().ask(&["BGSAVE", "TO", path("copy").to_str().unwrap()]);
+            assert_eq!(saved.unwrap(), Reply::Simple("OK".to_owned()));
         }
-        server.kill().unwrap();
-        server.wait().unwrap();
-        assert!(reply.contains("hello"), "{from}: {reply}");
-    }
-}
-
-/// The first line of a reply that has text, once the server listens.
-fn call(socket: &Path, request: &str) -> String {
-    let begun = std::time::Instant::now();
-    loop {
-        match std::os::unix::net::UnixStream::connect(socket) {
-            Ok(mut stream) => {
-                stream.write_all(request.as_bytes()).unwrap();
-                let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-                return lines.find(|line| !line.starts_with('$')).unwrap_or_default();
-            }
-            Err(error) => assert!(begun.elapsed() < crate::nodes::TIMEOUT, "{error}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
 fn a_node_without_all_shards_makes_no_copy_that_would_mislead() {
-    let cluster = Cluster::start(4, 5);
+    let cluster = TestCluster::start(4, 5);
     let scratch = TempDir::new().unwrap();
     let refusals = (0..4).filter(|node| {
         let to = scratch.path().join(node.to_string());
@@ -349,7 +328,7 @@ fn a_node_without_all_shards_makes_no_copy_that_would_mislead() {
 
 #[test]
 fn a_large_list_is_restored_with_the_items_that_it_had() {
-    let (scratch, cluster) = (TempDir::new().unwrap(), Cluster::start(1, 2));
+    let (scratch, cluster) = (TempDir::new().unwrap(), TestCluster::start(1, 2));
     let mut client = Client::new(cluster.addresses());
     let mut push = |first: usize| {
         let items = (first..first + 500).map(|item| format!("{item} {}", "x".repeat(50)));
@@ -357,10 +336,10 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
         let words = ["RPUSH", "queue"].into_iter().chain(items.iter().map(String::as_str));
         client.ask(&words.collect::<Vec<_>>())
     };
-    assert!(matches!(push(0), Outcome::Answered(Reply::Number(500))));
+    assert!(matches!(push(0), Outcome::Answered(Reply::Integer(500))));
     let backup = scratch.path().join("backup");
     back_up(&cluster, 0, &backup);
-    assert!(matches!(push(500), Outcome::Answered(Reply::Number(1000))));
+    assert!(matches!(push(500), Outcome::Answered(Reply::Integer(1000))));
     let (store, backup) = (scratch.path().join("store"), backup.to_str().unwrap());
     run(local(&store, &["restore", backup]));
     run(cluster.command(0, &["restore", "--replace", backup]));

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use aryavarth_topology::Slot;
 use aryavarth_topology::status::{ClusterStatus, Condition, ShardStatus};
 
-use crate::client::{Client, Connection, Outcome, Reply};
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 
-pub fn status(cluster: &Cluster, node: usize) -> Option<ClusterStatus> {
+pub fn status(cluster: &TestCluster, node: usize) -> Option<ClusterStatus> {
     cluster.status(node).map(|status| serde_json::from_value(status).unwrap())
 }
 
@@ -40,16 +40,16 @@ pub fn is_measured(status: &ClusterStatus) -> bool {
         && status.shards[1..].iter().all(|shard| shard.data_bytes.is_some())
 }
 
-fn await_measured(cluster: &Cluster, what: &str, is: impl Fn(&ClusterStatus) -> bool) {
+fn await_measured(cluster: &TestCluster, what: &str, is: impl Fn(&ClusterStatus) -> bool) {
     cluster.await_status(0, what, |status| {
         let status = serde_json::from_value(status.clone()).unwrap();
         is_measured(&status) && is(&status)
     });
 }
 
-fn set_for_all(cluster: &Cluster, name: &str, value: &str) {
+fn set_for_all(cluster: &TestCluster, name: &str, value: &str) {
     let outcome = Client::new(cluster.running()).ask(&["CONFIG", "CLUSTER-SET", name, value]);
-    assert!(matches!(outcome, Outcome::Answered(Reply::Text(_))), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::Answered(Reply::Simple(_))), "{outcome:?}");
 }
 
 /// Keys in the slots before `end`, ordered by slot.
@@ -72,22 +72,22 @@ pub fn insist(client: &mut Client, words: &[&str]) -> Reply {
     }
 }
 
-pub fn fill(cluster: &Cluster, keys: &[String], length: usize) {
+pub fn fill(cluster: &TestCluster, keys: &[String], length: usize) {
     let mut client = Client::new(cluster.running());
     keys.iter().for_each(|key| _ = insist(&mut client, &["SET", key, &format!("{key:length$}")]));
 }
 
-pub fn assert_filled(cluster: &Cluster, keys: &[String], length: usize) {
+pub fn assert_filled(cluster: &TestCluster, keys: &[String], length: usize) {
     let mut client = Client::new(cluster.running());
     for key in keys {
-        let value = Reply::Bytes(format!("{key:length$}").into());
+        let value = Reply::Bulk(format!("{key:length$}").into());
         assert!(insist(&mut client, &["GET", key]) == value, "{key} is lost");
     }
 }
 
 #[test]
 fn large_shards_are_split_and_others_are_not() {
-    let mut cluster = Cluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let mut cluster = TestCluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
     let keys = keys_before(5000, 100);
     fill(&cluster, &keys, 30_000);
     set_for_all(&cluster, "shard-split-size", "1mb");
@@ -109,7 +109,7 @@ fn large_shards_are_split_and_others_are_not() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
-    let cluster = Cluster::plan(3, None).with(settings).begun();
+    let cluster = TestCluster::plan(3, None).with(settings).begun();
     let (keys, begun) = (keys_before(5456, 200), Instant::now());
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
     let open = |address: &String| Connection::open(address).unwrap().patient(TIMEOUT).unwrap();
@@ -118,7 +118,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
         // Each node is asked for each key, and its leader answers.
         let answered = connections.iter_mut().map(|connection| {
             connection.send_all(&gets).unwrap();
-            gets.iter().filter(|_| connection.reply().unwrap() == Reply::None).count() as u64
+            gets.iter().filter(|_| connection.reply().unwrap() == Reply::Null).count() as u64
         });
         let answered: Vec<u64> = answered.collect();
         if imbalance(answered.iter().copied()) <= 1.25 {
@@ -134,7 +134,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_fourth_host_takes_its_share_of_uneven_data() {
-    let mut cluster = Cluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
+    let mut cluster = TestCluster::plan(3, None).with(&["--balance-period", "2s"]).begun();
     let load = Load::start(&cluster);
     cluster.add();
     await_measured(&cluster, "the shards are not spread", |status| {
@@ -162,7 +162,7 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
-    let mut cluster = Cluster::plan(3, None).with(settings);
+    let mut cluster = TestCluster::plan(3, None).with(settings);
     (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
     let cluster = cluster.begun();
     fill(&cluster, &keys_before(Slot::COUNT, 50), 30_000);

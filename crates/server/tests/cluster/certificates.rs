@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use aryavarth_testkit::{TIMEOUT, TestCluster};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
@@ -36,7 +36,7 @@ impl Files {
     }
 
     /// Gives a node a certificate that holds for so long.
-    fn issue(&self, cluster: &Cluster, node: usize, authority: &Authority, valid: Duration) {
+    fn issue(&self, cluster: &TestCluster, node: usize, authority: &Authority, valid: Duration) {
         self.issue_for(cluster.peer(node).rsplit_once(':').unwrap().0, node, authority, valid);
     }
 
@@ -56,8 +56,8 @@ impl Files {
     }
 }
 
-fn start(directory: &Path, authority: &Authority, valid: Duration) -> (Cluster, Files) {
-    let (cluster, files) = (Cluster::plan(3, 4), Files(directory.to_owned()));
+fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
+    let (cluster, files) = (TestCluster::plan(3, 4), Files(directory.to_owned()));
     for node in 0..3 {
         files.trust(node, &[authority]);
         files.issue(&cluster, node, authority, valid);
@@ -66,7 +66,7 @@ fn start(directory: &Path, authority: &Authority, valid: Duration) -> (Cluster, 
 }
 
 /// Has all nodes read their certificates again.
-fn reload(cluster: &Cluster) {
+fn reload(cluster: &TestCluster) {
     let reloaded = "certificates between nodes reloaded";
     let before: Vec<usize> = (0..3).map(|node| cluster.has_said(node, reloaded)).collect();
     for (node, before) in before.into_iter().enumerate() {
@@ -75,7 +75,7 @@ fn reload(cluster: &Cluster) {
     }
 }
 
-fn await_said(cluster: &Cluster, node: usize, what: &str, times: usize) {
+fn await_said(cluster: &TestCluster, node: usize, what: &str, times: usize) {
     let begun = Instant::now();
     while cluster.has_said(node, what) < times {
         assert!(begun.elapsed() < TIMEOUT, "{what}: {}", cluster.said(node));
@@ -87,7 +87,7 @@ fn await_said(cluster: &Cluster, node: usize, what: &str, times: usize) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
-    let cluster = Cluster::plan(4, 4);
+    let cluster = TestCluster::plan(4, 4);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
         files.trust(node, &[&authority]);
@@ -99,7 +99,8 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     (0..3).for_each(|node| cluster.run(node));
     cluster.start_process(3);
     await_said(&cluster, 3, "cannot connect to the new node", 1);
-    let nodes = |cluster: &Cluster| cluster.status(0).unwrap()["nodes"].as_array().unwrap().len();
+    let nodes =
+        |cluster: &TestCluster| cluster.status(0).unwrap()["nodes"].as_array().unwrap().len();
     assert_eq!(nodes(&cluster), 3);
     cluster.kill(3);
     files.issue(&cluster, 3, &authority, YEAR);
@@ -109,7 +110,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
 }
 
 /// A node that restarts needs connections to and from all others.
-fn restart(cluster: &mut Cluster, node: usize) {
+fn restart(cluster: &mut TestCluster, node: usize) {
     cluster.kill(node);
     cluster.run(node);
     cluster.await_whole();

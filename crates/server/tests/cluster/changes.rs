@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Reply, TestCluster};
 use serde_json::Value;
 
-use crate::client::{Client, Outcome, Reply};
-use crate::nodes::Cluster;
 use crate::replicated::{ask, connect, expect, roles, shown};
 
 const KEEP: &[&str] = &["--changes-keep", "1h"];
@@ -18,9 +18,9 @@ struct Consumer {
 }
 
 impl Consumer {
-    fn start(cluster: &Cluster, options: &[&str]) -> Consumer {
+    fn start(cluster: &TestCluster, options: &[&str]) -> Consumer {
         let words = [&["changes", "--json"], options].concat();
-        let mut command = Cluster::command_at(&cluster.addresses().join(","), &words);
+        let mut command = TestCluster::command_at(&cluster.addresses().join(","), &words);
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         Consumer { process, lines }
@@ -55,7 +55,7 @@ impl Drop for Consumer {
 
 #[test]
 fn a_consumer_continues_after_a_restart() {
-    let site = Cluster::plan(1, None);
+    let site = TestCluster::plan(1, None);
     let server = site.start_single(0, KEEP);
     let mut client = connect(&site, 0);
     expect(&mut client, &[("SET user:1 a", "OK"), ("SET other 1", "OK"), ("HSET user:2 f 1", "1")]);
@@ -88,7 +88,7 @@ fn a_consumer_continues_after_a_restart() {
 
 #[test]
 fn a_client_waits_for_a_change_of_its_keys() {
-    let site = Cluster::plan(1, None);
+    let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, KEEP);
     let (mut writer, mut reader) = (connect(&site, 0), connect(&site, 0));
     let page = ask(&mut reader, "CHANGES $ BLOCK 20");
@@ -110,7 +110,7 @@ fn a_client_waits_for_a_change_of_its_keys() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_very_long_value_is_reported_by_its_key() {
-    let site = Cluster::plan(1, None);
+    let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, KEEP);
     let mut client = connect(&site, 0);
     for length in [40 << 20, 130 << 20] {
@@ -122,17 +122,17 @@ fn a_very_long_value_is_reported_by_its_key() {
 }
 
 /// Increments some counters in turn. Writes with an unknown outcome may count.
-fn count(cluster: &Cluster, writes: usize) {
+fn count(cluster: &TestCluster, writes: usize) {
     let mut client = Client::new(cluster.running());
     (0..writes).for_each(|number| _ = client.ask(&["INCR", &format!("counter:{}", number % 10)]));
 }
 
 /// Each counter must have had each value once, and in order.
-fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
+fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
     let mut client = Client::new(cluster.running());
     let last = std::array::from_fn::<u64, 10, _>(|key| {
         match client.ask(&["GET", &format!("counter:{key}")]) {
-            Outcome::Answered(reply @ Reply::Bytes(_)) => reply.value().unwrap(),
+            Outcome::Answered(reply @ Reply::Bulk(_)) => reply.value().unwrap(),
             other => panic!("{other:?}"),
         }
     });
@@ -151,7 +151,7 @@ fn assert_counted(cluster: &Cluster, consumer: &mut Consumer) -> String {
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     let mut cluster =
-        Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
+        TestCluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
     let mut consumer = Consumer::start(&cluster, &[]);
     for _ in 0..2 {
         let [leader, ..] = roles(&cluster);
@@ -168,12 +168,12 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
-    let mut cluster = Cluster::plan(3, None).with(KEEP).begun();
+    let mut cluster = TestCluster::plan(3, None).with(KEEP).begun();
     let mut live = Consumer::start(&cluster, &[]);
     count(&cluster, 100);
     cluster.add();
     let has_split =
-        |cluster: &Cluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len() > 4;
+        |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len() > 4;
     while !has_split(&cluster) {
         count(&cluster, 20);
     }
@@ -189,7 +189,7 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
 
 #[test]
 fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
-    let cluster = Cluster::plan(3, None).with(KEEP).begun();
+    let cluster = TestCluster::plan(3, None).with(KEEP).begun();
     let shards = |status: &Value| status["shards"].as_array().unwrap().clone();
     cluster.await_status(0, "no shard is split", |status| shards(status).len() > 3);
     count(&cluster, 100);

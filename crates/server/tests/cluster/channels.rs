@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::Cluster;
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TestCluster};
 
 /// Messages of each publisher.
 const MESSAGES: usize = 500;
@@ -13,19 +13,19 @@ const CHECKED: Duration = Duration::from_millis(500);
 /// The elements of a message.
 fn message(connection: &mut Connection) -> Vec<String> {
     let word = |reply: Reply| match reply {
-        Reply::Bytes(bytes) => String::from_utf8(bytes).unwrap(),
-        Reply::Number(number) => number.to_string(),
-        Reply::None => "nil".to_owned(),
+        Reply::Bulk(bytes) => String::from_utf8(bytes).unwrap(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Null => "nil".to_owned(),
         other => panic!("{other:?}"),
     };
     match connection.reply().unwrap() {
-        Reply::List(words) => words.into_iter().map(word).collect(),
+        Reply::Array(words) => words.into_iter().map(word).collect(),
         other => panic!("no message: {other:?}"),
     }
 }
 
 /// A connection to a node that has subscribed to a channel.
-fn subscriber(cluster: &Cluster, node: usize, command: &str, channel: &str) -> Connection {
+fn subscriber(cluster: &TestCluster, node: usize, command: &str, channel: &str) -> Connection {
     let mut connection = Connection::open(cluster.address(node)).unwrap();
     connection.send(&[command, channel]).unwrap();
     assert_eq!(message(&mut connection), [command.to_lowercase().as_str(), channel, "1"]);
@@ -33,17 +33,17 @@ fn subscriber(cluster: &Cluster, node: usize, command: &str, channel: &str) -> C
 }
 
 /// The node that leads the only shard.
-fn leader(cluster: &Cluster) -> usize {
+fn leader(cluster: &TestCluster) -> usize {
     let is_leader = |node: &usize| {
         let mut connection = Connection::open(cluster.address(*node)).unwrap();
-        matches!(connection.ask(&["SPUBLISH", "orders", "x"]).unwrap(), Reply::Number(0))
+        matches!(connection.ask(&["SPUBLISH", "orders", "x"]).unwrap(), Reply::Integer(0))
     };
     (0..3).find(is_leader).expect("a node leads the shard")
 }
 
 #[test]
 fn messages_reach_the_subscribers_of_every_node_in_order() {
-    let cluster = Cluster::start(3, 3);
+    let cluster = TestCluster::start(3, 3);
     let mut subscribers: Vec<Connection> =
         (0..3).map(|node| subscriber(&cluster, node, "SUBSCRIBE", "news")).collect();
     let mut publishers: Vec<Connection> =
@@ -55,7 +55,7 @@ fn messages_reach_the_subscribers_of_every_node_in_order() {
     }
     for publisher in &mut publishers {
         // Only the subscribers of its own node are counted.
-        (0..MESSAGES).for_each(|_| assert_eq!(publisher.reply().unwrap(), Reply::Number(1)));
+        (0..MESSAGES).for_each(|_| assert_eq!(publisher.reply().unwrap(), Reply::Integer(1)));
     }
     for subscriber in &mut subscribers {
         let mut next = [0; 3];
@@ -72,7 +72,7 @@ fn messages_reach_the_subscribers_of_every_node_in_order() {
 
 #[test]
 fn a_shard_channel_and_the_keys_of_its_shard_move_with_the_leader() {
-    let cluster = Cluster::start(3, 1);
+    let cluster = TestCluster::start(3, 1);
     let old = leader(&cluster);
     let new = (old + 1) % 3;
     let mut orders = subscriber(&cluster, old, "SSUBSCRIBE", "orders");
@@ -81,13 +81,13 @@ fn a_shard_channel_and_the_keys_of_its_shard_move_with_the_leader() {
     assert!(matches!(&moved, Reply::Error(error) if error.starts_with("MOVED ")), "{moved:?}");
     // A client that caches a key of the shard, and the connection that gets its invalidations.
     let mut invalidations = Connection::open(cluster.address(old)).unwrap();
-    let Reply::Number(id) = invalidations.ask(&["CLIENT", "ID"]).unwrap() else { panic!("no id") };
+    let Reply::Integer(id) = invalidations.ask(&["CLIENT", "ID"]).unwrap() else { panic!("no id") };
     invalidations.send(&["SUBSCRIBE", "__redis__:invalidate"]).unwrap();
     assert_eq!(message(&mut invalidations)[0], "subscribe");
     let mut cache = Connection::open(cluster.address(old)).unwrap();
     let tracking = cache.ask(&["CLIENT", "TRACKING", "on", "REDIRECT", &id.to_string()]).unwrap();
-    assert_eq!(tracking, Reply::Text("OK".to_owned()));
-    assert_eq!(cache.ask(&["GET", "key"]).unwrap(), Reply::None);
+    assert_eq!(tracking, Reply::Simple("OK".to_owned()));
+    assert_eq!(cache.ask(&["GET", "key"]).unwrap(), Reply::Null);
     std::thread::sleep(CHECKED);
     let (code, said) = cluster.operate(0, &["transfer", "all", &cluster.id(new).to_string()]);
     assert_eq!(code, Some(0), "{said}");
@@ -98,7 +98,7 @@ fn a_shard_channel_and_the_keys_of_its_shard_move_with_the_leader() {
 
 #[test]
 fn a_node_notifies_its_own_clients_of_the_keys_that_it_leads() {
-    let cluster = Cluster::plan(3, 1).with(&["--notify-keyspace-events", "E$x"]).begun();
+    let cluster = TestCluster::plan(3, 1).with(&["--notify-keyspace-events", "E$x"]).begun();
     let leader = leader(&cluster);
     let mut subscribers: Vec<Connection> =
         (0..3).map(|node| subscriber(&cluster, node, "PSUBSCRIBE", "__keyevent@0__:*")).collect();

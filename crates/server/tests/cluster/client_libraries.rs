@@ -2,16 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::TestCluster;
 use redis::RedisResult;
 use redis::cluster::{ClusterClient, ClusterClientBuilder, ClusterConnection, cluster_pipe};
 use redis::cluster_read_routing::RandomReplicaStrategy;
 
-use crate::nodes::Cluster;
-
 /// How long something may take to come true.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn builder(cluster: &Cluster) -> ClusterClientBuilder {
+fn builder(cluster: &TestCluster) -> ClusterClientBuilder {
     let addresses = cluster.addresses();
     ClusterClient::builder(addresses.iter().map(|address| format!("redis://{address}/")))
 }
@@ -31,7 +30,7 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_finds_its_way_and_a_new_leader() {
-    let mut cluster = Cluster::start(3, 6);
+    let mut cluster = TestCluster::start(3, 6);
     // In pipelines this client does not follow `MOVED`.
     cluster.await_spread();
     let client = builder(&cluster).build().unwrap();

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, eventually};
 use serde_json::json;
 
-use crate::client::Connection;
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::replicated::{ask, await_that, connect, expect, roles, shown};
+use crate::replicated::{ask, connect, expect, roles, shown};
 
 const USERS: &str = "user default on nopass ~* &* +@all\nuser bob on >old ~* +@all\n";
 pub const REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -17,9 +16,9 @@ const DIGEST: &str = "f52fbd32b2b3b86f";
 pub fn start(
     settings: &'static [&'static str],
     shards: Option<u16>,
-) -> (Cluster, tempfile::TempDir) {
+) -> (TestCluster, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::plan(3, shards).with(settings);
+    let mut cluster = TestCluster::plan(3, shards).with(settings);
     for node in 0..3 {
         let file = directory.path().join(format!("{node}.acl"));
         std::fs::write(&file, USERS).unwrap();
@@ -29,21 +28,21 @@ pub fn start(
 }
 
 /// Asks the node itself, also if it is a follower of a replicated server.
-pub fn ask_node(cluster: &Cluster, node: usize, line: &str) -> String {
+pub fn ask_node(cluster: &TestCluster, node: usize, line: &str) -> String {
     let mut connection = connect(cluster, node);
     ask(&mut connection, "READONLY");
     ask(&mut connection, line)
 }
 
-fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
+fn await_reply(cluster: &TestCluster, node: usize, line: &str, expected: &str) {
     let what = format!("node {node} does not answer {line} with {expected}");
-    await_that(&what, || ask_node(cluster, node, line) == expected);
+    eventually(&what, || ask_node(cluster, node, line) == expected);
 }
 
 /// Sends a command again while the meta group elects a leader.
-pub fn change(cluster: &Cluster, node: usize, line: &str) -> String {
+pub fn change(cluster: &TestCluster, node: usize, line: &str) -> String {
     let mut reply = String::new();
-    await_that(line, || {
+    eventually(line, || {
         reply = ask_node(cluster, node, line);
         !reply.starts_with("TRYAGAIN") && !reply.starts_with("CLUSTERDOWN")
     });
@@ -51,10 +50,10 @@ pub fn change(cluster: &Cluster, node: usize, line: &str) -> String {
 }
 
 /// Starts a node, and connects as soon as its port is open.
-pub fn first_connection(cluster: &mut Cluster, node: usize) -> Connection {
+pub fn first_connection(cluster: &mut TestCluster, node: usize) -> Connection {
     cluster.start_process(node);
     let mut connection = None;
-    await_that("the node does not listen", || {
+    eventually("the node does not listen", || {
         connection = Connection::open(cluster.address(node)).ok();
         connection.is_some()
     });
@@ -74,7 +73,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
     expect(&mut bob, &[("AUTH bob old", "OK")]);
     change(&cluster, 0, "ACL CLUSTER-DELUSER bob");
     assert_eq!(change(&cluster, 0, "ACL CLUSTER-SETUSER bob on >old ~* +ping"), "OK");
-    await_that("the connection of an earlier user stays open", || bob.ask(&["PING"]).is_err());
+    eventually("the connection of an earlier user stays open", || bob.ask(&["PING"]).is_err());
     cluster.await_status(0, "a node lacks the new user", |status| {
         status["configuration"]["differing_users"] == json!({})
     });
@@ -86,7 +85,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
     assert_eq!(change(&cluster, 0, "ACL CLUSTER-SETUSER alice on >hunter2 +@all"), "OK");
     assert_eq!(change(&cluster, 1, "ACL CLUSTER-SETUSER alice -acl|setuser"), "OK");
     change(&cluster, 0, "ACL CLUSTER-DELUSER bob");
-    await_that("the connection of a deleted user stays open", || bob.ask(&["PING"]).is_err());
+    eventually("the connection of a deleted user stays open", || bob.ask(&["PING"]).is_err());
     expect(
         &mut first_connection(&mut cluster, 2),
         &[
@@ -109,7 +108,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
     show_and_end_differences(&cluster);
 
     let new = cluster.add();
-    await_that("the new node does not join", || cluster.has_said(new, "setting applied") == 2);
+    eventually("the new node does not join", || cluster.has_said(new, "setting applied") == 2);
     cluster.await_whole();
     let steps = [("AUTH alice hunter2", "OK"), ("CONFIG GET timeout", "[timeout 200]")];
     expect(&mut connect(&cluster, new), &steps);
@@ -133,7 +132,7 @@ fn a_sharded_cluster_shares_settings_and_users() {
     assert!(!log.contains("hunter2") && !log.contains(DIGEST), "{log}");
 }
 
-fn refuse_what_cannot_be_shared(cluster: &Cluster) {
+fn refuse_what_cannot_be_shared(cluster: &TestCluster) {
     let large = format!("ACL CLUSTER-SETUSER large ~{}", "k".repeat(128 << 10));
     for (line, why) in [
         ("CONFIG CLUSTER-SET timeout 5 maxclients 0", "between 1 and"),
@@ -154,7 +153,7 @@ fn refuse_what_cannot_be_shared(cluster: &Cluster) {
 }
 
 /// Local changes override cluster-wide entries until these are set again.
-fn show_and_end_differences(cluster: &Cluster) {
+fn show_and_end_differences(cluster: &TestCluster) {
     cluster.await_whole();
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
     expect(&mut connect(cluster, 2), &steps);
@@ -171,7 +170,7 @@ fn show_and_end_differences(cluster: &Cluster) {
         has(&shown["differing_settings"]["timeout"], "200", "300")
             && has(&shown["differing_users"]["alice"], "cluster-wide rules", "local rules")
     });
-    await_that("the command line does not show the differences", || {
+    eventually("the command line does not show the differences", || {
         let (_, text) = cluster.operate(0, &["status"]);
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         text.contains(&format!("timeout {odd} 300")) && text.contains("deleted users bob")
@@ -234,7 +233,7 @@ fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
     // The only client that the leader still admits.
     let mut other = connect(&cluster, leader);
     expect(&mut other, &[("CONFIG CLUSTER-SET maxclients 1", "OK")]);
-    let answers = |cluster: &Cluster| {
+    let answers = |cluster: &TestCluster| {
         let reply = connect(cluster, leader).ask(&["PING"]);
         reply.is_ok_and(|reply| shown(&reply) == "PONG")
     };
@@ -244,7 +243,7 @@ fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
     cluster.run(follower);
     assert_ne!(ask_node(&cluster, follower, "CONFIG GET maxclients"), "[maxclients 1]");
     assert_eq!(change(&cluster, follower, "CONFIG CLUSTER-UNSET maxclients"), "1");
-    await_that("the leader admits no client", || answers(&cluster));
+    eventually("the leader admits no client", || answers(&cluster));
 }
 
 #[test]

@@ -6,11 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::ports::free_port;
+use aryavarth_testkit::{TIMEOUT, TestCluster, free_port};
 
 /// What a command prints, if it succeeds.
-fn print(cluster: &Cluster, node: usize, words: &[&str]) -> String {
+fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
     let output = cluster.command(node, words).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{words:?}: {errors}");
@@ -18,7 +17,7 @@ fn print(cluster: &Cluster, node: usize, words: &[&str]) -> String {
 }
 
 /// What the prompt prints for lines that are piped into it.
-fn converse(cluster: &Cluster, node: usize, lines: &str) -> String {
+fn converse(cluster: &TestCluster, node: usize, lines: &str) -> String {
     let mut command = cluster.command(node, &["cli"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
@@ -34,7 +33,7 @@ fn sorted(text: &str) -> Vec<&str> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
-    let cluster = Cluster::start(3, 3);
+    let cluster = TestCluster::start(3, 3);
     cluster.await_spread();
     let names = || (0..12).map(|number| format!("key:{number}"));
     for (number, name) in names().enumerate() {
@@ -71,11 +70,11 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn of_several_nodes_the_first_that_is_there_is_asked() {
-    let mut cluster = Cluster::start(3, 3);
+    let mut cluster = TestCluster::start(3, 3);
     cluster.await_spread();
     let addresses = cluster.addresses().join(",");
     let run = |words: &[&str]| {
-        let output = Cluster::command_at(&addresses, words).output().unwrap();
+        let output = TestCluster::command_at(&addresses, words).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
     };
@@ -107,7 +106,7 @@ fn of_several_nodes_the_first_that_is_there_is_asked() {
 
 #[test]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = Cluster::start(3, 2);
+    let mut cluster = TestCluster::start(3, 2);
     print(&cluster, 0, &["set", "name", "john"]);
     let (code, said) = cluster.operate(0, &["transfer", "all", &cluster.id(0).to_string()]);
     assert_eq!(code, Some(0), "{said}");
@@ -117,7 +116,7 @@ fn a_command_waits_for_the_next_leader() {
     assert_eq!(print(&cluster, 2, &["count"]), "1\n");
 }
 
-fn import(cluster: &Cluster, node: usize, file: &Path) -> Child {
+fn import(cluster: &TestCluster, node: usize, file: &Path) -> Child {
     let words = ["import", "--batch", "200", file.to_str().unwrap()];
     cluster.command(node, &words).stderr(Stdio::piped()).spawn().unwrap()
 }
@@ -126,7 +125,7 @@ fn import(cluster: &Cluster, node: usize, file: &Path) -> Child {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     let directory = tempfile::tempdir().unwrap();
     let (file, copy) = (directory.path().join("in.tsv"), directory.path().join("out.tsv"));
     // Some keys come twice: the later value is to stay.
@@ -171,7 +170,7 @@ fn a_cluster_that_runs_is_not_started_again() {
     };
     let mut running = start(ports[0]).stderr(Stdio::null()).spawn().unwrap();
     let (address, begun) = (format!("127.0.0.1:{}", ports[0]), Instant::now());
-    let answers = || Cluster::command_at(&address, &["cli", "PING"]).output().unwrap();
+    let answers = || TestCluster::command_at(&address, &["cli", "PING"]).output().unwrap();
     while !answers().status.success() && begun.elapsed() < TIMEOUT {
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::client::{Client, Connection, Outcome, Reply};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually};
+
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 
 const KEYS: usize = 60;
 /// The exit codes of a node that may not run, and of a store that is corrupt.
@@ -27,13 +28,13 @@ fn value(number: usize) -> String {
 }
 
 fn set(client: &mut Client, number: usize, value: &str) {
-    await_that("a key is not written", || {
+    eventually("a key is not written", || {
         let outcome = client.ask(&["SET", &key(number), value]);
-        matches!(outcome, Outcome::Answered(Reply::Text(_)))
+        matches!(outcome, Outcome::Answered(Reply::Simple(_)))
     });
 }
 
-fn write(cluster: &Cluster) {
+fn write(cluster: &TestCluster) {
     let mut client = Client::new(cluster.addresses());
     (0..KEYS).for_each(|number| set(&mut client, number, &value(number)));
     // All replicas have them.
@@ -42,31 +43,23 @@ fn write(cluster: &Cluster) {
     }
 }
 
-fn await_that(what: &str, mut is: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is() {
-        assert!(begun.elapsed() < TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// What a node itself has of a key.
-fn read(cluster: &Cluster, node: usize, number: usize) -> Option<Reply> {
+fn read(cluster: &TestCluster, node: usize, number: usize) -> Option<Reply> {
     let mut connection = Connection::open(cluster.address(node)).ok()?;
     connection.ask(&["READONLY"]).ok()?;
     connection.ask(&["GET", &key(number)]).ok()
 }
 
 /// Waits until a node itself has all keys, and never has another value.
-fn await_read(cluster: &Cluster, node: usize) {
+fn await_read(cluster: &TestCluster, node: usize) {
     await_keys(cluster, node, 0..KEYS);
 }
 
-fn await_keys(cluster: &Cluster, node: usize, numbers: Range<usize>) {
+fn await_keys(cluster: &TestCluster, node: usize, numbers: Range<usize>) {
     for number in numbers {
-        await_that(&format!("node {node} does not have {}", key(number)), || {
+        eventually(&format!("node {node} does not have {}", key(number)), || {
             match read(cluster, node, number) {
-                Some(Reply::Bytes(bytes)) => {
+                Some(Reply::Bulk(bytes)) => {
                     assert_eq!(bytes, value(number).as_bytes());
                     true
                 }
@@ -77,7 +70,7 @@ fn await_keys(cluster: &Cluster, node: usize, numbers: Range<usize>) {
 }
 
 /// Turns over a bit of these bytes in the log of a node.
-fn rot(cluster: &Cluster, node: usize, bytes: &str) {
+fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
     let (path, place) = find(&cluster.store(node).join("segments"), bytes);
     let file = File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
@@ -99,18 +92,18 @@ fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
 
 /// The id of a node.
 /// Has a node lead all shards, now and whatever the balance.
-fn let_lead(cluster: &Cluster, node: usize) {
+fn let_lead(cluster: &TestCluster, node: usize) {
     let id = cluster.id(node).to_string();
-    await_that("it does not lead", || {
+    eventually("it does not lead", || {
         let mut connection = Connection::open(cluster.address(node)).unwrap();
-        matches!(connection.ask(&["CLUSTER", "TRANSFER", "ALL", &id]), Ok(Reply::Text(_)))
+        matches!(connection.ask(&["CLUSTER", "TRANSFER", "ALL", &id]), Ok(Reply::Simple(_)))
     });
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
-    let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
@@ -119,7 +112,7 @@ fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
         rot(&cluster, number % 3, &value(number));
     }
     for node in 0..3 {
-        await_that(&format!("node {node} does not repair: {}", cluster.said(node)), || {
+        eventually(&format!("node {node} does not repair: {}", cluster.said(node)), || {
             cluster.has_said(node, "corrupt record repaired from another replica") >= 4
         });
         await_read(&cluster, node);
@@ -138,7 +131,7 @@ fn the_scrub_finds_corrupt_records_and_they_are_repaired() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
-    let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
@@ -148,13 +141,13 @@ fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
     (0..3).for_each(|number| set(&mut client, number, "another"));
     (3..6).for_each(|number| {
         let words = ["DEL", &key(number)];
-        await_that("a key is not removed", || matches!(client.ask(&words), Outcome::Answered(_)));
+        eventually("a key is not removed", || matches!(client.ask(&words), Outcome::Answered(_)));
     });
     load.await_more(200);
     for node in 0..3 {
         rot(&cluster, node, &value(node));
         rot(&cluster, node, &value(3 + node));
-        await_that(&format!("node {node} is not spared: {}", cluster.said(node)), || {
+        eventually(&format!("node {node} is not spared: {}", cluster.said(node)), || {
             // They are in one segment: what spares the next start one of them spares it both.
             cluster.has_said(node, SPARED) > 0
         });
@@ -166,13 +159,13 @@ fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
         assert_eq!(cluster.id(node), id, "{}", cluster.said(node));
         await_keys(&cluster, node, 6..KEYS);
         for (number, is) in (0..3).map(|n| (n, true)).chain((3..6).map(|n| (n, false))) {
-            await_that("a node does not have what was written", || {
+            eventually("a node does not have what was written", || {
                 match read(&cluster, node, number) {
-                    Some(Reply::Bytes(bytes)) => {
+                    Some(Reply::Bulk(bytes)) => {
                         assert!(is && bytes == b"another", "{number}: {bytes:?}");
                         true
                     }
-                    Some(Reply::None) => !is,
+                    Some(Reply::Null) => !is,
                     _ => false,
                 }
             });
@@ -183,18 +176,18 @@ fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
 
 #[test]
 fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
-    let cluster = Cluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
+    let cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);
     let leader = 1;
     let_lead(&cluster, leader);
     rot(&cluster, leader, &value(7));
     let mut connection = Connection::open(cluster.address(leader)).unwrap();
     // A handover that was decided on before it was made to lead may still come.
-    await_that("the corruption is not reported", || {
+    eventually("the corruption is not reported", || {
         match connection.ask(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
             // It came while the answer was on its way, which then was a redirect.
-            Reply::Bytes(bytes)
+            Reply::Bulk(bytes)
                 if cluster.has_said(leader, "corrupt record found by a read") > 0 =>
             {
                 assert_eq!(bytes, value(7).as_bytes());
@@ -204,8 +197,8 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
         }
     });
     let mut client = Client::new(cluster.addresses());
-    await_that("the key is not repaired", || match client.ask(&["GET", &key(7)]) {
-        Outcome::Answered(Reply::Bytes(bytes)) => {
+    eventually("the key is not repaired", || match client.ask(&["GET", &key(7)]) {
+        Outcome::Answered(Reply::Bulk(bytes)) => {
             assert_eq!(bytes, value(7).as_bytes());
             true
         }
@@ -217,7 +210,7 @@ fn a_read_of_a_corrupt_record_fails_and_the_next_one_is_answered() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
@@ -228,7 +221,7 @@ fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
     cluster.kill(2);
     // The node serves clients only once it has a store again.
     cluster.start_process(1);
-    await_that("it does not ask the others", || {
+    eventually("it does not ask the others", || {
         cluster.has_said(1, "join request not accepted yet") > 0
     });
     assert!(cluster.store(1).join("segments").exists());
@@ -252,7 +245,7 @@ fn a_node_that_cannot_open_its_store_is_replaced_once_the_others_allow_it() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
-    let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
@@ -263,7 +256,7 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
     let mut command = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
     let mut stopped = command.args(["--on-damage", "stop"]).stderr(Stdio::null()).spawn().unwrap();
     let mut opens = false;
-    await_that("it neither serves nor ends", || {
+    eventually("it neither serves nor ends", || {
         let reply = read(&cluster, 2, 33);
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
@@ -287,21 +280,21 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
 }
 
 /// Where a node keeps the corrupt store that it had under an id.
-fn aside(cluster: &Cluster, node: usize, id: u64) -> PathBuf {
+fn aside(cluster: &TestCluster, node: usize, id: u64) -> PathBuf {
     cluster.store(node).join(format!("damaged-node-{id}"))
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_other() {
-    let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
     let corrupt = [(1, cluster.id(1)), (2, cluster.id(2))];
     rot(&cluster, 1, &key(33));
     rot(&cluster, 2, &key(44));
-    await_that("they are not replaced", || {
+    eventually("they are not replaced", || {
         let ended: Vec<usize> = (0..3).filter(|node| cluster.has_ended(*node)).collect();
         assert!(ended.len() <= 1, "at once: {ended:?}");
         if let Some(node) = ended.first() {
@@ -321,7 +314,7 @@ fn two_nodes_whose_corruption_hides_keys_of_a_shard_are_replaced_one_after_the_o
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it() {
-    let mut cluster = Cluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::plan(3, 1).with(&["--scrub-period", "1s"]).begun();
     write(&cluster);
     let load = Load::start(&cluster);
     load.await_more(200);
@@ -334,7 +327,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
     });
     rot(&cluster, 1, &key(33));
     let waits = "waiting to be replaced; still serving";
-    await_that("it does not wait", || cluster.has_said(1, waits) > 0);
+    eventually("it does not wait", || cluster.has_said(1, waits) > 0);
     // It is one of two that the shard cannot do without; a corrupt value is an error there, neither a value nor nothing.
     load.await_all_written(TIMEOUT);
     await_keys(&cluster, 1, 0..33);
@@ -346,7 +339,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
     }
     assert!(!cluster.has_ended(1), "{}", cluster.said(1));
     // Killed, it is the same again: its store opens, as nothing there has to be read.
-    await_that("it is not spared", || cluster.has_said(1, SPARED) > 0);
+    eventually("it is not spared", || cluster.has_said(1, SPARED) > 0);
     cluster.kill(1);
     cluster.run(1);
     load.await_all_written(TIMEOUT);
@@ -357,7 +350,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
     // What it cannot apply it keeps, and votes on: all other keys are written as before.
     let mut client = Client::new(cluster.addresses());
     set(&mut client, 33, &value(33));
-    await_that("it is not met", || cluster.has_said(1, "a committed entry cannot be applied") > 0);
+    eventually("it is not met", || cluster.has_said(1, "a committed entry cannot be applied") > 0);
     load.await_all_written(TIMEOUT);
     cluster.run(2);
     assert_eq!(cluster.await_end(1), REFUSED, "{}", cluster.said(1));
@@ -371,7 +364,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
 #[test]
 fn the_only_replica_is_not_removed() {
     for settings in [&["--on-damage", "replace"], &["--on-damage", "stop"]] {
-        let mut cluster = Cluster::plan(1, 2).with(settings).begun();
+        let mut cluster = TestCluster::plan(1, 2).with(settings).begun();
         let mut client = Client::new(cluster.addresses());
         for number in 0..KEYS {
             client.ask(&["SET", &key(number), &value(number)]);
@@ -394,7 +387,7 @@ fn the_only_replica_is_not_removed() {
 /// Logged, such a write could never be applied, and no later writer would get an answer.
 #[test]
 fn a_write_to_a_hidden_key_is_refused_if_no_other_node_has_the_key() {
-    let cluster = Cluster::plan(1, 1).begun();
+    let cluster = TestCluster::plan(1, 1).begun();
     let mut client = Client::new(cluster.addresses());
     (0..KEYS).for_each(|number| set(&mut client, number, &value(number)));
     rot(&cluster, 0, &key(20));
@@ -411,7 +404,7 @@ fn a_write_to_a_hidden_key_is_refused_if_no_other_node_has_the_key() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn entries_that_are_corrupt_on_the_sender_are_sent_from_another_replica() {
-    let mut cluster = Cluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
+    let mut cluster = TestCluster::plan(3, 4).with(&["--scrub-period", "0s"]).begun();
     write(&cluster);
     cluster.kill(2);
     let mut client = Client::new(cluster.addresses());

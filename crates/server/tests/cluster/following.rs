@@ -4,19 +4,20 @@
 use std::io::{Read, Write};
 use std::process::Stdio;
 
-use crate::client::{Client, Outcome};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Process, TestCluster, eventually, send_signal};
+
 use crate::cluster_wide::ask_node;
-use crate::nodes::{Cluster, Single, send_signal};
-use crate::replicated::{ask, await_that, connect, expect, roles, shown, start};
+use crate::replicated::{ask, connect, expect, roles, shown, start};
 
 struct Source {
-    _process: Single,
-    site: Cluster,
+    _process: Process,
+    site: TestCluster,
 }
 
 impl Source {
     fn start() -> Source {
-        let site = Cluster::plan(1, None);
+        let site = TestCluster::plan(1, None);
         Source { _process: site.start_single(0, &[]), site }
     }
 
@@ -26,13 +27,13 @@ impl Source {
 }
 
 #[track_caller]
-fn migrate(cluster: &Cluster, node: usize, words: &[&str]) {
+fn migrate(cluster: &TestCluster, node: usize, words: &[&str]) {
     let output = cluster.command(node, &[&["migrate"], words].concat()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// The reply of the node that has the key.
-fn reply(cluster: &Cluster, line: &str) -> String {
+fn reply(cluster: &TestCluster, line: &str) -> String {
     match Client::new(cluster.running()).ask(&line.split(' ').collect::<Vec<_>>()) {
         Outcome::Answered(reply) => shown(&reply),
         other => format!("{other:?}"),
@@ -52,20 +53,20 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
     migrate(&cluster, follower, &[&url, "--replace"]);
     for node in 0..3 {
         let mut client = connect(&cluster, node);
-        await_that("it loads", || ask(&mut client, "EXISTS old list") == "1");
+        eventually("it loads", || ask(&mut client, "EXISTS old list") == "1");
         assert!(ask(&mut client, "SET a 1").starts_with("READONLY"));
     }
     cluster.kill(leader);
     source.ask("RPUSH list b");
     source.ask("RENAME list renamed");
     source.ask("SET brief 1 PX 100");
-    await_that("no node follows", || reply(&cluster, "LRANGE renamed 0 -1") == "[a b]");
+    eventually("no node follows", || reply(&cluster, "LRANGE renamed 0 -1") == "[a b]");
     cluster.run(leader);
     assert_eq!(ask_node(&cluster, leader, "CONFIG GET masterauth"), "[masterauth pw]");
     migrate(&cluster, leader, &["finish"]);
     assert_eq!(ask_node(&cluster, leader, "CONFIG GET masterauth"), "[masterauth ]");
     assert_eq!(reply(&cluster, "SET new 1 PX 100"), "OK");
-    await_that("its clock stands still", || reply(&cluster, "EXISTS new brief") == "0");
+    eventually("its clock stands still", || reply(&cluster, "EXISTS new brief") == "0");
     assert!(source.ask("SET a 1").starts_with("NOREPLICAS"));
 }
 
@@ -76,7 +77,7 @@ fn a_move_goes_on_when_the_new_server_elects_a_leader() {
     let mut command = cluster.command(leader, &["migrate", source.site.address(0)]);
     let moving = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let info = || ask(&mut connect(&cluster, leader), "INFO replication");
-    await_that("it follows nothing", || info().contains("aryavarth_source"));
+    eventually("it follows nothing", || info().contains("aryavarth_source"));
     send_signal(&moving.id().to_string(), "-STOP");
     let (code, said) = cluster.operate(leader, &["transfer", cluster.address(next)]);
     send_signal(&moving.id().to_string(), "-CONT");
@@ -88,7 +89,7 @@ fn a_move_goes_on_when_the_new_server_elects_a_leader() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_follows_while_a_node_joins() {
-    let (source, mut cluster) = (Source::start(), Cluster::start(3, None));
+    let (source, mut cluster) = (Source::start(), TestCluster::start(3, None));
     let mut writer = connect(&source.site, 0);
     let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
@@ -138,13 +139,13 @@ fn the_data_stays_until_a_snapshot_is_complete() {
         connection
     });
     let info = || ask(&mut connect(&cluster, leader), "INFO replication");
-    await_that("no snapshot arrives", || info().contains("master_sync_in_progress:1"));
+    eventually("no snapshot arrives", || info().contains("master_sync_in_progress:1"));
     assert_eq!(ask(&mut connect(&cluster, follower), "GET old"), "1");
     drop(listener);
     cluster.kill(leader);
     cluster.run(leader);
     cluster.await_whole();
     let steps = [("REPLICAOF NO ONE", "OK"), ("GET old", "1"), ("SET new 1", "OK")];
-    await_that("it has no leader", || ask(&mut connect(&cluster, follower), steps[0].0) == "OK");
+    eventually("it has no leader", || ask(&mut connect(&cluster, follower), steps[0].0) == "OK");
     expect(&mut connect(&cluster, follower), &steps);
 }

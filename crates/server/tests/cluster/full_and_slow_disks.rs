@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::cluster::Client;
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use tempfile::NamedTempFile;
 
-use crate::client::{Client, Connection, Reply};
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 
 const BOUND: Duration = Duration::from_secs(20);
 const PREFIX: &str = "aryavarth-test";
@@ -75,7 +75,7 @@ fn sweep() {
 #[test]
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room() {
-    let cluster = Cluster::plan(3, 4);
+    let cluster = TestCluster::plan(3, 4);
     let disk = SmallDisk::mount(&cluster.store(1), 192);
     let cluster = cluster.begun();
     let load = Load::start(&cluster);
@@ -109,7 +109,7 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
 
 /// Asks the current leader of a key. A full disk is an answer.
 fn ask_leader(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     known: &mut BTreeMap<String, Connection>,
     words: &[&str],
 ) -> Reply {
@@ -143,7 +143,7 @@ fn ask_leader(
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
-    let cluster = Cluster::plan(3, 2);
+    let cluster = TestCluster::plan(3, 2);
     let disks: Vec<_> = (0..3).map(|node| SmallDisk::mount(&cluster.store(node), 48)).collect();
     let cluster = cluster.begun();
     let mut known = BTreeMap::new();
@@ -170,11 +170,11 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
         }
         assert!(stored.len() > 1500, "round {round}: only {} keys fit", stored.len());
         for key in &stored {
-            assert_eq!(ask(&["GET", key]), Reply::Bytes(value.clone().into_bytes()), "{key}");
+            assert_eq!(ask(&["GET", key]), Reply::Bulk(value.clone().into_bytes()), "{key}");
         }
         for start in 0..5 {
             for key in stored.iter().skip(start).step_by(5) {
-                assert_eq!(ask(&["DEL", key]), Reply::Number(1), "{key}");
+                assert_eq!(ask(&["DEL", key]), Reply::Integer(1), "{key}");
             }
         }
         let begun = Instant::now();
@@ -234,7 +234,7 @@ impl Drop for Slowness {
 #[test]
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_disk_is_slow() {
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     // A follower in most shards, and the leader of most.

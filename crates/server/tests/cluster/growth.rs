@@ -1,18 +1,19 @@
 //! Clusters that grow, shrink, and refuse.
 
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::load::Load;
-use crate::nodes::Cluster;
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TestCluster};
 
-fn write_some(cluster: &Cluster, from: u64, count: u64) {
+use crate::load::Load;
+
+fn write_some(cluster: &TestCluster, from: u64, count: u64) {
     let mut client = Client::new(cluster.addresses());
     for number in from..from + count {
         let outcome = client.ask(&["SET", &format!("key:{number}"), &number.to_string()]);
-        assert!(matches!(outcome, Outcome::Answered(Reply::Text(_))), "{outcome:?}");
+        assert!(matches!(outcome, Outcome::Answered(Reply::Simple(_))), "{outcome:?}");
     }
 }
 
-fn read_all(cluster: &Cluster, count: u64) {
+fn read_all(cluster: &TestCluster, count: u64) {
     let mut client = Client::new(cluster.addresses());
     for number in 0..count {
         let outcome = client.ask(&["GET", &format!("key:{number}")]);
@@ -21,7 +22,7 @@ fn read_all(cluster: &Cluster, count: u64) {
     }
 }
 
-fn await_shards(cluster: &Cluster, count: usize) {
+fn await_shards(cluster: &TestCluster, count: usize) {
     cluster.await_status(0, "the shards are not split", |status| {
         // And the meta group.
         status["shards"].as_array().unwrap().len() == count + 1
@@ -31,7 +32,7 @@ fn await_shards(cluster: &Cluster, count: usize) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn it_splits_its_shards_while_they_are_written_to() {
-    let mut cluster = Cluster::start(3, None);
+    let mut cluster = TestCluster::start(3, None);
     let load = Load::start(&cluster);
     await_shards(&cluster, 3);
     load.await_more(200);
@@ -49,7 +50,7 @@ fn it_splits_its_shards_while_they_are_written_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn it_grows_loses_a_node_for_good_and_empties_another() {
-    let mut cluster = Cluster::plan(1, 4).losing_after("4s").begun();
+    let mut cluster = TestCluster::plan(1, 4).losing_after("4s").begun();
     write_some(&cluster, 0, 300);
     cluster.add();
     cluster.add();
@@ -69,7 +70,7 @@ fn it_grows_loses_a_node_for_good_and_empties_another() {
     cluster.await_whole();
     let id = cluster.id(fourth).to_string();
     let reply = Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REMOVE", &id]);
-    assert_eq!(reply.unwrap(), Reply::Text("OK".to_owned()));
+    assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));
     cluster.await_status(0, "a node is not removed", |status| {
         status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
     });
@@ -82,7 +83,7 @@ fn it_grows_loses_a_node_for_good_and_empties_another() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
-    let mut cluster = Cluster::start(5, 5);
+    let mut cluster = TestCluster::start(5, 5);
     let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_whole();
@@ -112,7 +113,7 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     write_some(&cluster, 0, 100);
     let id = cluster.id(2);
     let named = id.to_string();
@@ -156,7 +157,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn clients_of_redis_cluster_are_redirected_and_others_need_not_know() {
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     write_some(&cluster, 0, 40);
     let mut one = Connection::open(cluster.address(0)).unwrap();
     cluster.await_spread();
@@ -170,43 +171,43 @@ fn clients_of_redis_cluster_are_redirected_and_others_need_not_know() {
     let reply = one.ask(&["GET", "\0aryavarth\0topology"]).unwrap();
     assert!(matches!(&reply, Reply::Error(error) if error.contains("own")), "{reply:?}");
     // With `forward` any node answers for all.
-    let ok = Reply::Text("OK".to_owned());
+    let ok = Reply::Simple("OK".to_owned());
     assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let mut words = vec!["MGET".to_owned()];
     words.extend((0..40).map(|number| format!("key:{number}")));
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let Reply::List(values) = one.ask(&words).unwrap() else { panic!("no list") };
+    let Reply::Array(values) = one.ask(&words).unwrap() else { panic!("no list") };
     let values: Vec<u64> = values.iter().filter_map(Reply::value).collect();
     assert_eq!(values, (0..40).collect::<Vec<u64>>());
     for number in 0..40 {
         let key = format!("key:{number}");
-        assert_eq!(one.ask(&["INCR", &key]).unwrap(), Reply::Number(number + 1));
+        assert_eq!(one.ask(&["INCR", &key]).unwrap(), Reply::Integer(number + 1));
         assert_eq!(one.ask(&["MULTI"]).unwrap(), ok);
-        let queued = Reply::Text("QUEUED".to_owned());
+        let queued = Reply::Simple("QUEUED".to_owned());
         assert_eq!(one.ask(&["INCRBY", &key, "-1"]).unwrap(), queued);
         assert_eq!(one.ask(&["GET", &key]).unwrap(), queued);
-        let value = Reply::Bytes(number.to_string().into_bytes());
-        let done = Reply::List(vec![Reply::Number(number), value]);
+        let value = Reply::Bulk(number.to_string().into_bytes());
+        let done = Reply::Array(vec![Reply::Integer(number), value]);
         assert_eq!(one.ask(&["EXEC"]).unwrap(), done);
     }
     let words: Vec<&str> = std::iter::once("DEL").chain(words[1..].iter().copied()).collect();
-    assert_eq!(one.ask(&words).unwrap(), Reply::Number(40));
+    assert_eq!(one.ask(&words).unwrap(), Reply::Integer(40));
     let reply = one.ask(&["MSET", "a", "1", "b", "2", "c", "3", "d", "4"]).unwrap();
     assert!(matches!(&reply, Reply::Error(error) if error.starts_with("CROSSSLOT ")), "{reply:?}");
     // A majority is asked with each read.
     assert_eq!(one.ask(&["CONFIG", "SET", "reads", "read-index"]).unwrap(), ok);
     assert_eq!(one.ask(&["SET", "a", "1"]).unwrap(), ok);
-    assert_eq!(one.ask(&["GET", "a"]).unwrap(), Reply::Bytes(b"1".to_vec()));
-    assert_eq!(one.ask(&["SET", "a", "2", "NX"]).unwrap(), Reply::None);
+    assert_eq!(one.ask(&["GET", "a"]).unwrap(), Reply::Bulk(b"1".to_vec()));
+    assert_eq!(one.ask(&["SET", "a", "2", "NX"]).unwrap(), Reply::Null);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     cluster.await_spread();
     let mut one = Connection::open(cluster.address(0)).unwrap();
-    let ok = Reply::Text("OK".to_owned());
+    let ok = Reply::Simple("OK".to_owned());
     assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let keys: Vec<String> = (0..40).map(|number| format!("key:{number}")).collect();
     keys.iter().for_each(|key| assert_eq!(one.ask(&["SET", key, "1"]).unwrap(), ok));
@@ -228,10 +229,10 @@ fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_runs_once_whatever_error_it_returns() {
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     cluster.await_spread();
     let mut one = Connection::open(cluster.address(0)).unwrap();
-    let ok = Reply::Text("OK".to_owned());
+    let ok = Reply::Simple("OK".to_owned());
     assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let errors = [
         "TRYAGAIN later",
@@ -252,17 +253,17 @@ fn a_forwarded_script_runs_once_whatever_error_it_returns() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     cluster.await_spread();
     let mut other = Connection::open(cluster.address(1)).unwrap();
     let mut keys = (0..).map(|number| format!("key:{number}"));
-    let key = keys.find(|key| other.ask(&["GET", key]).unwrap() == Reply::None).unwrap();
+    let key = keys.find(|key| other.ask(&["GET", key]).unwrap() == Reply::Null).unwrap();
     let mut one = Connection::open(cluster.address(0)).unwrap();
-    let ok = Reply::Text("OK".to_owned());
+    let ok = Reply::Simple("OK".to_owned());
     assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let script = "for i = 1, 40000000 do local n = i end return redis.call('INCR', KEYS[1])";
     one.send(&["EVAL", script, "1", &key]).unwrap();
     std::thread::sleep(std::time::Duration::from_millis(50));
     assert_eq!(cluster.stop(1), Some(0));
-    assert_eq!(one.reply().unwrap(), Reply::Number(1));
+    assert_eq!(one.reply().unwrap(), Reply::Integer(1));
 }

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::replicated::{self, ask, await_that, connect, expect, roles, shown};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually};
+
+use crate::replicated::{self, ask, connect, expect, roles, shown};
 
 const FORWARDING: &[&str] = &["--routing", "forward"];
 /// Errors that say that the request had no effect.
@@ -67,7 +68,7 @@ impl Writer {
                 match connection.reply()? {
                     Reply::Error(error) if REFUSALS.iter().any(|it| error.starts_with(it)) => {}
                     Reply::Error(error) => surprises.push(error),
-                    Reply::Text(_) | Reply::None => {}
+                    Reply::Simple(_) | Reply::Null => {}
                     _ => _ = self.acknowledged.fetch_add(1, SeqCst),
                 }
             }
@@ -89,7 +90,7 @@ impl Writer {
 struct Writers(Vec<(Arc<Writer>, JoinHandle<Vec<String>>)>);
 
 impl Writers {
-    fn start(cluster: &Cluster) -> Writers {
+    fn start(cluster: &TestCluster) -> Writers {
         let start = |kind, address: &str| {
             let (address, list) = (address.to_owned(), format!("{{a}}{kind:?}@{address}"));
             let (acknowledged, stops) = Default::default();
@@ -103,11 +104,11 @@ impl Writers {
     fn await_progress(&self) {
         for (writer, _) in &self.0 {
             let before = writer.acknowledged.load(SeqCst);
-            await_that(&writer.list, || writer.acknowledged.load(SeqCst) > before);
+            eventually(&writer.list, || writer.acknowledged.load(SeqCst) > before);
         }
     }
 
-    fn check(mut self, cluster: &Cluster) {
+    fn check(mut self, cluster: &TestCluster) {
         self.0.iter().for_each(|(writer, _)| writer.stops.store(true, SeqCst));
         for (writer, thread) in self.0.drain(..) {
             assert_eq!(thread.join().unwrap(), [""; 0], "{}", writer.list);
@@ -124,13 +125,13 @@ impl Drop for Writers {
     }
 }
 
-fn transfer(cluster: &Cluster, to: usize) {
+fn transfer(cluster: &TestCluster, to: usize) {
     let order = format!("CLUSTER TRANSFER ALL {}", cluster.id(to));
-    await_that(&order, || ask(&mut connect(cluster, to), &order) == "OK");
+    eventually(&order, || ask(&mut connect(cluster, to), &order) == "OK");
 }
 
 /// Restarts each node as the leader, and as a follower.
-fn restart_all(mut cluster: Cluster) {
+fn restart_all(mut cluster: TestCluster) {
     let writers = Writers::start(&cluster);
     for (leader, stopped) in [(0, 0), (1, 1), (2, 2), (1, 0), (2, 1), (0, 2)] {
         transfer(&cluster, leader);
@@ -152,7 +153,7 @@ fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
-    restart_all(Cluster::plan(3, 2).with(FORWARDING).begun());
+    restart_all(TestCluster::plan(3, 2).with(FORWARDING).begun());
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn running_scripts_are_refused_also_through_a_follower() {
     let mut client = connect(&cluster, follower);
     client.send(&endless).unwrap();
     let runs = |node| ask(&mut connect(&cluster, node), "FUNCTION STATS").contains("duration_ms");
-    await_that("no script runs", || runs(leader));
+    eventually("no script runs", || runs(leader));
     transfer(&cluster, next);
     assert_refused(&mut client);
 
@@ -171,7 +172,7 @@ fn running_scripts_are_refused_also_through_a_follower() {
     expect(&mut client, &[("MULTI", "OK"), ("INCR n", "QUEUED")]);
     client.ask(&endless).unwrap();
     client.send(&["EXEC"]).unwrap();
-    await_that("no script runs", || runs(next));
+    eventually("no script runs", || runs(next));
     cluster.signal(next, "-TERM");
     assert_refused(&mut client);
     expect(&mut connect(&cluster, follower), &[("GET n", "nil")]);
@@ -179,11 +180,11 @@ fn running_scripts_are_refused_also_through_a_follower() {
 
 #[test]
 fn a_node_that_stops_answers_the_blocked_commands_that_it_has_forwarded() {
-    let mut cluster = Cluster::plan(3, 1).with(FORWARDING).begun();
+    let mut cluster = TestCluster::plan(3, 1).with(FORWARDING).begun();
     transfer(&cluster, 0);
     let (mut blocked, mut other) = (connect(&cluster, 1), connect(&cluster, 0));
     blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
-    await_that("no client waits", || ask(&mut other, "INFO clients").contains("blocked_clients:1"));
+    eventually("no client waits", || ask(&mut other, "INFO clients").contains("blocked_clients:1"));
     assert_eq!(cluster.stop(1), Some(0));
     assert_refused(&mut blocked);
     expect(&mut other, &[("RPUSH jobs a", "1"), ("LLEN jobs", "1")]);
@@ -196,14 +197,14 @@ fn a_slow_reader_gets_all_replies_of_the_old_leader() {
     let (mut slow, mut other) = (connect(&cluster, leader), connect(&cluster, leader));
     expect(&mut slow, &[("SETRANGE long 999999 x", "1000000")]);
     slow.send_all(&[vec!["GET", "long"], vec!["INCR", "n"]]).unwrap();
-    await_that("no write", || ask(&mut other, "GET n") == "1");
+    eventually("no write", || ask(&mut other, "GET n") == "1");
     transfer(&cluster, next);
     other.reply().unwrap_err();
     sleep(Duration::from_millis(300));
     // A closed socket would answer this by a reset, and discard its unsent bytes.
     slow.send(&["PING"]).unwrap();
     slow.reply().unwrap();
-    assert_eq!(slow.reply().unwrap(), Reply::Number(1));
+    assert_eq!(slow.reply().unwrap(), Reply::Integer(1));
     slow.reply().unwrap_err();
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::client::{Connection, Reply};
+use aryavarth_testkit::{Connection, Reply, TestCluster};
+
 use crate::load::Load;
-use crate::nodes::Cluster;
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     for _ in 0..2 {
         load.await_more(200);
@@ -25,7 +25,7 @@ fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     for pause in [700, 2500] {
         load.await_more(200);
@@ -41,7 +41,7 @@ fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     load.await_more(500);
     (0..3).for_each(|node| cluster.kill(node));
@@ -52,7 +52,7 @@ fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
 
 #[test]
 fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
-    let mut cluster = Cluster::start(3, 1);
+    let mut cluster = TestCluster::start(3, 1);
     for node in 0..3 {
         let write = |client: u32| {
             let mut connection = Connection::open(cluster.address(node)).unwrap();
@@ -61,7 +61,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
             std::thread::spawn(move || {
                 loop {
                     match connection.ask(&["SET", &key, "value"]) {
-                        Ok(Reply::Text(ok)) => assert_eq!(ok, "OK"),
+                        Ok(Reply::Simple(ok)) => assert_eq!(ok, "OK"),
                         reply => return reply,
                     }
                 }
@@ -84,7 +84,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolling_restart_shows_no_error_but_closed_connections() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     for node in 0..3 {
         load.await_more(200);

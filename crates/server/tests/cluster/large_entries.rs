@@ -3,19 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{Connection, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 
 const MEMBERS: usize = 100_000;
 
 /// How many leaders were elected since the start, without planned transfers.
-fn elections(cluster: &Cluster) -> isize {
+fn elections(cluster: &TestCluster) -> isize {
     let count = |what| (0..3).map(|node| cluster.has_said(node, what) as isize).sum::<isize>();
     count("elected leader of shard") - count("moving leadership of shard")
 }
 
 /// Keeps the leaders where they are, so that no client is redirected.
-fn pin_leaders(cluster: &Cluster) {
+fn pin_leaders(cluster: &TestCluster) {
     let status = cluster.status(0).unwrap();
     for shard in status["shards"].as_array().unwrap() {
         let (number, leader) = (shard["shard"].to_string(), shard["leader"].to_string());
@@ -29,7 +28,7 @@ fn pin_leaders(cluster: &Cluster) {
 }
 
 /// A connection to the leader of a key.
-fn leader_of(cluster: &Cluster, key: &str) -> Connection {
+fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
     let mut connections = (0..3).map(|node| Connection::open(cluster.address(node)).unwrap());
     let leads = |connection: &mut Connection| {
         !matches!(connection.ask(&["GET", key]).unwrap(), Reply::Error(_))
@@ -43,7 +42,7 @@ fn longest_wait(mut client: Connection, key: &str, is_done: &AtomicBool) -> Dura
     let mut longest = Duration::ZERO;
     while !is_done.load(Ordering::Relaxed) {
         let begun = Instant::now();
-        assert_eq!(client.ask(&["SET", key, "x"]).unwrap(), Reply::Text("OK".to_owned()));
+        assert_eq!(client.ask(&["SET", key, "x"]).unwrap(), Reply::Simple("OK".to_owned()));
         longest = longest.max(begun.elapsed());
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -53,7 +52,7 @@ fn longest_wait(mut client: Connection, key: &str, is_done: &AtomicBool) -> Dura
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
-    let cluster = Cluster::start(3, 4);
+    let cluster = TestCluster::start(3, 4);
     cluster.await_spread();
     pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");
@@ -62,7 +61,7 @@ fn large_commands_cause_no_elections() {
     for some in members.chunks(5_000) {
         let words: Vec<&str> =
             ["SADD", "{s}"].into_iter().chain(some.iter().map(|it| &**it)).collect();
-        assert_eq!(client.ask(&words).unwrap(), Reply::Number(some.len() as i64));
+        assert_eq!(client.ask(&words).unwrap(), Reply::Integer(some.len() as i64));
     }
     let mut ask = |words: &[&str], expected: Reply| {
         let (begun, is_done) = (Instant::now(), AtomicBool::new(false));
@@ -77,7 +76,7 @@ fn large_commands_cause_no_elections() {
         crate::report(&format!("{} took {took:?}, others waited {waited:?}", words[0]));
         (took, waited)
     };
-    let number = |count: usize| Reply::Number(count as i64);
+    let number = |count: usize| Reply::Integer(count as i64);
     let scored = members[..10_000].iter().flat_map(|member| ["1", member]);
     let words: Vec<&str> = ["ZADD", "{s}3"].into_iter().chain(scored).collect();
     ask(&words, number(10_000));
@@ -90,9 +89,9 @@ fn large_commands_cause_no_elections() {
         assert!(waited < took / 2, "{}: others waited {waited:?} of {took:?}", words[0]);
     }
     // The effects of a transaction are in one entry: here 200,000, as a member has two elements.
-    ask(&["MULTI"], Reply::Text("OK".to_owned()));
-    ask(&["ZUNIONSTORE", "{s}6", "1", "{s}"], Reply::Text("QUEUED".to_owned()));
-    ask(&["EXEC"], Reply::List(vec![number(MEMBERS)]));
+    ask(&["MULTI"], Reply::Simple("OK".to_owned()));
+    ask(&["ZUNIONSTORE", "{s}6", "1", "{s}"], Reply::Simple("QUEUED".to_owned()));
+    ask(&["EXEC"], Reply::Array(vec![number(MEMBERS)]));
     ask(&["DEL", "{s}2", "{s}4", "{s}5", "{s}6"], number(4));
     // An election that a late heartbeat has caused takes no longer.
     std::thread::sleep(Duration::from_secs(2));

@@ -4,33 +4,32 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::client::Connection;
-use crate::network::Network;
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::proxies::Weather;
-use crate::replicated::{ask, await_that, connect, roles, shown};
+use aryavarth_testkit::cluster::{Network, Weather};
+use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, eventually};
+
+use crate::replicated::{ask, connect, roles, shown};
 
 const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121"];
 
 /// The reply to a write of 3 kB.
-fn write(cluster: &Cluster, node: usize) -> String {
+fn write(cluster: &TestCluster, node: usize) -> String {
     let connection = Connection::open(cluster.address(node)).and_then(|it| it.patient(TIMEOUT));
     let reply =
         connection.and_then(|mut it| it.ask(&["SET", "key", &"x".repeat(3_000), "EX", "999"]));
     reply.map_or_else(|error| error.to_string(), |reply| shown(&reply))
 }
 
-fn await_write(cluster: &Cluster, node: usize) {
-    await_that("no write succeeds", || write(cluster, node) == "OK");
+fn await_write(cluster: &TestCluster, node: usize) {
+    eventually("no write succeeds", || write(cluster, node) == "OK");
 }
 
-fn await_risk(cluster: &Cluster, node: usize, problem: &str) {
+fn await_risk(cluster: &TestCluster, node: usize, problem: &str) {
     cluster.await_status(node, problem, |it| {
         it["state"] == "at-risk" && it.to_string().contains(problem)
     });
 }
 
-fn is_ready(cluster: &Cluster, node: usize) -> bool {
+fn is_ready(cluster: &TestCluster, node: usize) -> bool {
     let host = cluster.network().host(node);
     let mut stream =
         cluster.network().inside(&host, || TcpStream::connect("127.0.0.1:9121").unwrap());
@@ -43,7 +42,7 @@ fn is_ready(cluster: &Cluster, node: usize) -> bool {
 #[test]
 #[ignore = "needs root"]
 fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
-    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
     let [leader, follower, _] = roles(&cluster);
     cluster.network().set_mtu(leader, 1_400);
     let begun = Instant::now();
@@ -51,7 +50,7 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
     assert!(reply.starts_with("UNKNOWN"), "{reply}");
     await_write(&cluster, follower);
     eprintln!("writes succeed again after {:.1?}", begun.elapsed());
-    await_that("the cause is not logged", || cluster.has_said(leader, "check the MTU") > 0);
+    eventually("the cause is not logged", || cluster.has_said(leader, "check the MTU") > 0);
     await_risk(&cluster, follower, "large packets lost");
     cluster.network().set_mtu(leader, 1_500);
     cluster.await_whole();
@@ -60,7 +59,7 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
 #[test]
 #[ignore = "needs root"]
 fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
-    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
     let [leader, one, other] = roles(&cluster);
     let mut connection = connect(&cluster, leader);
     cluster.network().part(&[(leader, one)]);
@@ -74,14 +73,14 @@ fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
 #[test]
 #[ignore = "needs root"]
 fn a_follower_without_a_link_to_its_leader_is_not_ready() {
-    let cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
+    let cluster = TestCluster::plan(3, None).with(REPLICATED).on(Network::new(3)).begun();
     // One of the two leads the meta group, or the leader does.
     for place in [1, 2] {
         let roles = roles(&cluster);
         let (leader, follower, third) = (roles[0], roles[place], roles[3 - place]);
-        await_that("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
+        eventually("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
         cluster.network().part(&[(leader, follower)]);
-        await_that("the follower stays ready", || !is_ready(&cluster, follower));
+        eventually("the follower stays ready", || !is_ready(&cluster, follower));
         (0..3).for_each(|node| await_risk(&cluster, node, "unreachable for each other"));
         assert!(is_ready(&cluster, leader) && is_ready(&cluster, third));
         assert_eq!(write(&cluster, third), "OK");
@@ -91,7 +90,8 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
 }
 
 fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
-    let mut cluster = Cluster::plan(3, None).with(REPLICATED).on(Network::with_lines(3)).begun();
+    let mut cluster =
+        TestCluster::plan(3, None).with(REPLICATED).on(Network::with_lines(3)).begun();
     await_write(&cluster, 0);
     (0..3).for_each(|node| cluster.kill(node));
     cluster.network().lines.as_ref().unwrap().set_all(Weather::Late(round_trip / 2));
@@ -103,7 +103,7 @@ fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
     await_write(&cluster, 0);
     eprintln!("round trips of {round_trip:?}: first write after {:.1?}", begun.elapsed());
     (1..3).for_each(|node| await_write(&cluster, node));
-    await_that("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
+    eventually("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
     cluster.await_whole();
 }
 

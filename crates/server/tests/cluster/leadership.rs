@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::Cluster;
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TestCluster};
 
 /// A handover takes some milliseconds. One to a node that does not answer takes an election at least.
 const MAX_GAP: Duration = Duration::from_millis(900);
@@ -14,7 +14,7 @@ const MAX_GAP: Duration = Duration::from_millis(900);
 const WATCHED: Duration = Duration::from_secs(6);
 
 /// A key of each shard that a node other than `victim` leads.
-fn keys_led_by_others(cluster: &Cluster, victim: usize) -> Vec<String> {
+fn keys_led_by_others(cluster: &TestCluster, victim: usize) -> Vec<String> {
     let witness = (victim + 1) % 3;
     let status = cluster.status(witness).unwrap();
     let id = cluster.id(victim);
@@ -22,7 +22,7 @@ fn keys_led_by_others(cluster: &Cluster, victim: usize) -> Vec<String> {
     let mut keys = BTreeMap::new();
     for number in 0..200 {
         let key = format!("key:{number}");
-        let Ok(Reply::Number(slot)) = asked.ask(&["CLUSTER", "KEYSLOT", &key]) else { continue };
+        let Ok(Reply::Integer(slot)) = asked.ask(&["CLUSTER", "KEYSLOT", &key]) else { continue };
         let has_slot = |shard: &&serde_json::Value| {
             let slots = shard["slots"].as_str().and_then(|slots| slots.split_once('-'));
             slots.is_some_and(|(first, last)| {
@@ -53,7 +53,7 @@ fn longest_gap(mut client: Client, key: &str, stop: &AtomicBool) -> Duration {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn shards_whose_leader_lives_go_on_when_another_node_dies_or_freezes() {
-    let mut cluster = Cluster::start(3, 6);
+    let mut cluster = TestCluster::start(3, 6);
     for (round, signal) in ["-KILL", "-STOP", "-KILL", "-STOP"].into_iter().enumerate() {
         cluster.await_whole();
         cluster.await_spread();

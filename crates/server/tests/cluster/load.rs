@@ -6,11 +6,10 @@ use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use aryavarth_check::{Answer, Call, Request, check};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use parking_lot::Mutex;
-
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
 
 /// Clients that follow redirects. Beside them, each node has one that stays with it.
 const CLIENTS: u64 = 6;
@@ -64,7 +63,7 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(cluster: &Cluster) -> Load {
+    pub fn start(cluster: &TestCluster) -> Load {
         let mut clients: Vec<Client> =
             (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect();
         clients.extend(cluster.addresses().into_iter().map(Client::of));
@@ -72,11 +71,11 @@ impl Load {
     }
 
     /// Only the clients that follow redirects, with a pause after each request.
-    pub fn light(cluster: &Cluster, pause: Duration) -> Load {
+    pub fn light(cluster: &TestCluster, pause: Duration) -> Load {
         Load::of(cluster, (0..CLIENTS).map(|_| Client::new(cluster.addresses())).collect(), pause)
     }
 
-    fn of(cluster: &Cluster, clients: Vec<Client>, pause: Duration) -> Load {
+    fn of(cluster: &TestCluster, clients: Vec<Client>, pause: Duration) -> Load {
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let threads = (0..).zip(clients).map(|(number, client)| {
             let worker =
@@ -133,7 +132,7 @@ impl Load {
 
     /// Ends it, when the cluster is whole again, and judges: no order of what was seen contradicts it, and
     /// all replicas have the same in the end.
-    pub fn judge(self, cluster: &Cluster) {
+    pub fn judge(self, cluster: &TestCluster) {
         cluster.await_whole();
         let mut seen = self.end();
         for key in keys() {
@@ -145,7 +144,7 @@ impl Load {
 
 /// All replicas of a key come to have the same value. What is read of it on the way was seen too: from a
 /// follower that may not be behind as from a leader.
-fn compare(cluster: &Cluster, key: &str, seen: &mut Vec<Call<String>>) {
+fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
     let mut client = Client::new(cluster.running());
     let mut replicas = 0;
     for address in cluster.running() {
@@ -244,13 +243,13 @@ impl Worker {
 
 fn answer(request: Request, reply: &Reply) -> Answer {
     match (request, reply) {
-        (Request::Read, Reply::None) => Answer::Value(None),
-        (Request::Read, Reply::Bytes(_)) => Answer::Value(Some(reply.value().unwrap())),
-        (Request::Add(_), Reply::Number(_)) => Answer::Sum(reply.value().unwrap()),
-        (Request::Remove, Reply::Number(count)) => Answer::Removed(*count == 1),
-        (Request::Set(_), Reply::Text(_)) => Answer::Done,
-        (Request::Claim(_), Reply::Text(_)) => Answer::Claimed(true),
-        (Request::Claim(_), Reply::None) => Answer::Claimed(false),
+        (Request::Read, Reply::Null) => Answer::Value(None),
+        (Request::Read, Reply::Bulk(_)) => Answer::Value(Some(reply.value().unwrap())),
+        (Request::Add(_), Reply::Integer(_)) => Answer::Sum(reply.value().unwrap()),
+        (Request::Remove, Reply::Integer(count)) => Answer::Removed(*count == 1),
+        (Request::Set(_), Reply::Simple(_)) => Answer::Done,
+        (Request::Claim(_), Reply::Simple(_)) => Answer::Claimed(true),
+        (Request::Claim(_), Reply::Null) => Answer::Claimed(false),
         (_, other) => panic!("{request:?}: {other:?}"),
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Outcome, Reply};
-use crate::nodes::Cluster;
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Reply, TestCluster};
 
 /// Keys in different quarters of the slots, so that splits move some of them.
 const LISTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -41,7 +41,7 @@ impl Work {
                 acknowledged.push(item);
             }
         }
-        let Outcome::Answered(Reply::List(items)) = client.ask(&["LRANGE", key, "0", "-1"]) else {
+        let Outcome::Answered(Reply::Array(items)) = client.ask(&["LRANGE", key, "0", "-1"]) else {
             panic!("{key} cannot be read");
         };
         let found: BTreeSet<String> =
@@ -66,7 +66,7 @@ impl Work {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
-    let mut cluster = Cluster::start(3, None);
+    let mut cluster = TestCluster::start(3, None);
     let (work, mut threads) = (Arc::new(Work::default()), Vec::new());
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
     for (list, key) in LISTS.into_iter().enumerate() {

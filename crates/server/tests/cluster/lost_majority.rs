@@ -1,21 +1,22 @@
 //! `aryavarth cluster recover` after two of three nodes are lost.
 
-use crate::nodes::Cluster;
-use crate::replicated::{self, ask, await_that, connect};
+use aryavarth_testkit::{TestCluster, eventually};
+
+use crate::replicated::{self, ask, connect};
 
 const KEYS: std::ops::Range<u32> = 0..50;
 
-fn await_replies(cluster: &Cluster, node: usize, line: impl Fn(u32) -> String, reply: &str) {
+fn await_replies(cluster: &TestCluster, node: usize, line: impl Fn(u32) -> String, reply: &str) {
     for line in KEYS.map(line) {
         let words: Vec<&str> = line.split(' ').collect();
-        await_that(&line, || {
+        eventually(&line, || {
             connect(cluster, node).ask(&words).is_ok_and(|got| replicated::shown(&got) == reply)
         });
     }
 }
 
 /// Nodes 1 and 2 are lost. Node 0 has all writes before `meanwhile`.
-fn recover(mut cluster: Cluster, meanwhile: impl FnOnce(&mut Cluster)) {
+fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
     let (exit, said) = cluster.operate(0, &["recover"]);
     assert!(exit != Some(0) && said.contains("nothing to recover"), "{said}");
     cluster.kill(1);
@@ -48,7 +49,7 @@ fn recover(mut cluster: Cluster, meanwhile: impl FnOnce(&mut Cluster)) {
 
 #[test]
 fn a_sharded_cluster_continues_from_its_last_node() {
-    recover(Cluster::plan(3, None).with(&["--routing", "forward"]).begun(), |_| ());
+    recover(TestCluster::plan(3, None).with(&["--routing", "forward"]).begun(), |_| ());
 }
 
 #[test]

@@ -16,7 +16,6 @@ mod balance;
 mod certificates;
 mod changes;
 mod channels;
-mod client;
 mod client_libraries;
 mod cluster_wide;
 mod command_line;
@@ -33,15 +32,10 @@ mod load;
 mod long_commands;
 mod lost_majority;
 mod migration;
-mod network;
-mod nodes;
 mod object_storage;
 mod old_stores;
 mod one_template;
 mod partitions;
-#[path = "../support/ports.rs"]
-mod ports;
-mod proxies;
 mod random_faults;
 mod redis_names;
 mod replacement;
@@ -67,10 +61,7 @@ fn report(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// The command line, which starts nodes. Cargo builds it for the tests of the whole workspace, beside the
-/// server's program.
+/// The command line, which starts nodes.
 fn program() -> PathBuf {
-    let program = PathBuf::from(env!("CARGO_BIN_EXE_aryavarth-server")).with_file_name("aryavarth");
-    assert!(program.exists(), "{} is missing: run `cargo test --workspace`", program.display());
-    program
+    aryavarth_testkit::program("aryavarth")
 }

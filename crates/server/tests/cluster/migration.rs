@@ -1,20 +1,19 @@
 //! `aryavarth migrate`, with a single server in the place of the old Redis.
 
-use crate::client::{Connection, Reply};
-use crate::nodes::{Cluster, Single, TIMEOUT};
+use aryavarth_testkit::{Connection, Process, Reply, TIMEOUT, TestCluster};
 
 const OLD: usize = 0;
 const NEW: usize = 1;
 
 /// Two single servers.
 struct Servers {
-    _processes: [Single; 2],
-    sites: Cluster,
+    _processes: [Process; 2],
+    sites: TestCluster,
 }
 
 impl Servers {
     fn start() -> Servers {
-        let sites = Cluster::plan(2, None);
+        let sites = TestCluster::plan(2, None);
         let processes =
             [sites.start_single(OLD, &[]), sites.start_single(NEW, &["--max-key-length", "1024"])];
         Servers { _processes: processes, sites }
@@ -53,7 +52,7 @@ fn no_acknowledged_write_is_lost_in_a_move() {
     writer.ask(&["AUTH", "secret"]).unwrap();
     let writing = std::thread::spawn(move || {
         let mut acknowledged = 0;
-        while let Ok(Reply::Number(count)) = writer.ask(&["INCR", "count"]) {
+        while let Ok(Reply::Integer(count)) = writer.ask(&["INCR", "count"]) {
             acknowledged = count;
         }
         acknowledged
@@ -69,14 +68,14 @@ fn no_acknowledged_write_is_lost_in_a_move() {
     servers.migrate(&["finish", &servers.url(":secret@")], 0, "has all writes");
     let last = writing.join().unwrap();
     assert!(
-        matches!(servers.ask(NEW, &["INCR", "count"]), Reply::Number(next) if next == last + 1)
+        matches!(servers.ask(NEW, &["INCR", "count"]), Reply::Integer(next) if next == last + 1)
     );
     servers.migrate(&["finish"], 14, "follows no Redis");
 }
 
 #[test]
 fn no_restart_after_a_move_follows_the_old_server() {
-    let sites = Cluster::plan(2, None);
+    let sites = TestCluster::plan(2, None);
     let (_old, file) = (sites.start_single(OLD, &[]), sites.store(NEW).with_extension("toml"));
     let link = file.with_extension("link");
     std::fs::write(&file, format!("replicaof = \"{}\"\n", sites.address(OLD).replace(':', " ")))
@@ -99,13 +98,13 @@ fn no_restart_after_a_move_follows_the_old_server() {
     let finish = || sites.command(NEW, &["migrate", "finish"]).output().unwrap();
     let refusal = String::from_utf8(finish().stderr).unwrap();
     assert!(refusal.contains("replicaof: cannot remove it from"), "{refusal}");
-    assert!(matches!(ask(OLD, &["INCR", "count"]), Reply::Number(1)));
+    assert!(matches!(ask(OLD, &["INCR", "count"]), Reply::Integer(1)));
     std::fs::rename(&file, &link).unwrap();
     assert!(finish().status.success());
-    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Number(2)));
+    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Integer(2)));
     drop(new);
     let _new = start();
-    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Number(3)));
+    assert!(matches!(ask(NEW, &["INCR", "count"]), Reply::Integer(3)));
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn a_move_that_would_lose_keys_is_refused_before_it_begins() {
     servers.migrate(&[&url, "--replace", "--check"], 0, "1 key can be taken over");
     servers.ask(OLD, &["SET", &"k".repeat(2000), "1"]);
     servers.migrate(&[&url, "--replace"], 9, "longer than max-key-length");
-    assert!(matches!(servers.ask(NEW, &["INCR", "own"]), Reply::Number(2)));
+    assert!(matches!(servers.ask(NEW, &["INCR", "own"]), Reply::Integer(2)));
 }
 
 #[test]
@@ -141,11 +140,11 @@ fn a_loss_is_counted_and_needs_consent() {
     }
     servers.migrate(&[&url, "--allow-loss"], 0, "1 key can be taken over");
     servers.migrate(&["finish"], 0, "lacks 2 ACL users");
-    assert!(matches!(servers.ask(NEW, &["INCR", "short"]), Reply::Number(2)));
-    let Reply::List(setting) = servers.ask(NEW, &["CONFIG", "GET", "skip-unreadable"]) else {
+    assert!(matches!(servers.ask(NEW, &["INCR", "short"]), Reply::Integer(2)));
+    let Reply::Array(setting) = servers.ask(NEW, &["CONFIG", "GET", "skip-unreadable"]) else {
         panic!("no setting")
     };
-    assert!(matches!(&setting[1], Reply::Bytes(value) if value == b"no"));
+    assert!(matches!(&setting[1], Reply::Bulk(value) if value == b"no"));
 }
 
 #[test]
@@ -158,7 +157,7 @@ fn a_move_into_too_small_a_limit_fails_and_keeps_all_keys() {
     let figures = "29.35 KiB of data, and a maxmemory of 24.41 KiB: it would evict keys";
     servers.migrate(&[&servers.url("")], 14, figures);
     servers.migrate(&["finish"], 14, "--allow-over-maxmemory");
-    assert!(matches!(servers.ask(NEW, &["DBSIZE"]), Reply::Number(3)));
-    assert!(matches!(servers.ask(OLD, &["INCR", "count"]), Reply::Number(1)));
+    assert!(matches!(servers.ask(NEW, &["DBSIZE"]), Reply::Integer(3)));
+    assert!(matches!(servers.ask(OLD, &["INCR", "count"]), Reply::Integer(1)));
     servers.migrate(&["finish", "--allow-over-maxmemory"], 0, "has all writes");
 }

@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aryavarth_archive::Moment;
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, TestCluster, eventually};
 use tempfile::TempDir;
 
-use crate::client::{Client, Connection, Outcome};
-use crate::nodes::Cluster;
-use crate::replicated::{ask, await_that, connect, expect, roles, shown};
+use crate::replicated::{ask, connect, expect, roles, shown};
 
 struct Bucket {
     directory: TempDir,
@@ -30,7 +30,7 @@ impl Bucket {
     fn moment(&self) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let moment = Moment(now.as_millis() as u64 + 50).to_string();
-        await_that("the backup does not reach the moment", || {
+        eventually("the backup does not reach the moment", || {
             std::thread::sleep(Duration::from_millis(100));
             self.end().is_some_and(|end| end >= moment)
         });
@@ -70,7 +70,7 @@ impl Bucket {
 
     /// Restores, and calls `check` with a connection to a server of the result.
     fn inspect(&self, options: &[&str], check: impl FnOnce(&mut Connection)) {
-        let site = Cluster::plan(1, None);
+        let site = TestCluster::plan(1, None);
         let (code, said) = self.restore(&site.store(0), options);
         assert_eq!(code, Some(0), "{said}");
         let _server = site.start_single(0, &[]);
@@ -80,7 +80,7 @@ impl Bucket {
 
 #[test]
 fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let end = SystemTime::now() + Duration::from_secs(3);
@@ -100,7 +100,7 @@ fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
 
 #[test]
 fn fields_of_hashes_are_restored_with_their_deadlines() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let mut client = connect(&site, 0);
@@ -141,7 +141,7 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
 
 #[test]
 fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
     let server = site.start_single(0, &[]);
     let mut client = connect(&site, 0);
@@ -174,7 +174,7 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
     let server = site.start_single(0, bucket.settings(&[]));
     let mut client = connect(&site, 0);
     // By the wall clock: after a crash, the server's own clock starts up to two seconds ahead.
-    await_that("the deadline does not pass", || SystemTime::now() > deadline);
+    eventually("the deadline does not pass", || SystemTime::now() > deadline);
     expect(&mut client, &[("DEL a:list", "1"), ("SWAPDB 0 3", "OK"), ("SET last 1", "OK")]);
     bucket.moment();
     drop(server);
@@ -208,7 +208,7 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     drop(server);
@@ -232,7 +232,7 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
 
 #[test]
 fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let (mut client, mut loader) = (connect(&site, 0), connect(&site, 0));
@@ -251,7 +251,7 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
     bucket.moment();
     assert_eq!(bucket.histories()[0]["restorable"].as_array().unwrap().len(), 2, "no gap");
     for time in times {
-        let (new, until) = (Cluster::plan(1, None), Moment(time).to_string());
+        let (new, until) = (TestCluster::plan(1, None), Moment(time).to_string());
         let (code, said) = bucket.restore(&new.store(0), &["--until", &until]);
         if code != Some(18) {
             assert_eq!(code, Some(0), "{said}");
@@ -273,7 +273,7 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
 
 #[test]
 fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let settings = bucket.settings(&["--snapshot-memory", "1", "--backup-every", "1s"]);
     let _server = site.start_single(0, settings);
     let mut client = connect(&site, 0);
@@ -281,7 +281,7 @@ fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
     let (mut count, fulls) =
         (0, || bucket.path("shard-1/full").read_dir().map_or(0, Iterator::count));
     let goal = fulls() + 2;
-    await_that("no full backup", || {
+    eventually("no full backup", || {
         (0..200).for_each(|_| count = ask(&mut client, "INCR n").parse().unwrap());
         fulls() >= goal
     });
@@ -292,25 +292,25 @@ fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
 
 #[test]
 fn a_graceful_shutdown_writes_the_last_changes() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
-    await_that("no full backup", || bucket.path("shard-1/full").exists());
+    eventually("no full backup", || bucket.path("shard-1/full").exists());
     expect(&mut connect(&site, 0), &[("SET a 1", "OK")]);
     std::thread::sleep(Duration::from_millis(10));
     server.signal("-TERM");
-    await_that("the log does not reach the full backup", || bucket.end().is_some());
+    eventually("the log does not reach the full backup", || bucket.end().is_some());
     bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
 }
 
 /// Appends to some lists in turn: a missing or repeated change alters their lengths.
-fn push(cluster: &Cluster, writes: usize) {
+fn push(cluster: &TestCluster, writes: usize) {
     let mut client = Client::new(cluster.running());
     (0..writes)
         .for_each(|number| _ = client.ask(&["RPUSH", &format!("list:{}", number % 20), "x"]));
 }
 
 /// A moment, and the lengths of the lists at it.
-fn note(cluster: &Cluster, bucket: &Bucket) -> (String, Vec<String>) {
+fn note(cluster: &TestCluster, bucket: &Bucket) -> (String, Vec<String>) {
     let mut client = Client::new(cluster.running());
     let length = |key| loop {
         if let Outcome::Answered(reply) = client.ask(&["LLEN", &format!("list:{key}")])
@@ -337,7 +337,7 @@ fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_next_leader_continues_the_backup() {
     let bucket = Bucket::new();
-    let mut cluster = Cluster::plan(3, None).with(bucket.settings(&["--replicated"])).begun();
+    let mut cluster = TestCluster::plan(3, None).with(bucket.settings(&["--replicated"])).begun();
     let mut moments = vec![note(&cluster, &bucket)];
     for _ in 0..2 {
         let [leader, ..] = roles(&cluster);
@@ -356,8 +356,9 @@ fn the_next_leader_continues_the_backup() {
 fn all_shards_are_restored_to_one_moment_across_splits() {
     let bucket = Bucket::new();
     let mut cluster =
-        Cluster::plan(3, None).with(bucket.settings(&["--backup-every", "3s"])).begun();
-    let shards = |cluster: &Cluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
+        TestCluster::plan(3, None).with(bucket.settings(&["--backup-every", "3s"])).begun();
+    let shards =
+        |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
     push(&cluster, 100);
     let mut moments = vec![note(&cluster, &bucket)];
     cluster.add();
@@ -371,7 +372,7 @@ fn all_shards_are_restored_to_one_moment_across_splits() {
     assert_restored(&bucket, &moments);
 
     // The restored directory founds a new cluster.
-    let new = Cluster::plan(1, 4);
+    let new = TestCluster::plan(1, 4);
     assert_eq!(bucket.restore(&new.store(0), &["--until", &moments[1].0]).0, Some(0));
     assert_eq!(note(&new.begun(), &bucket).1, moments[1].1);
 }
@@ -379,7 +380,7 @@ fn all_shards_are_restored_to_one_moment_across_splits() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_disk_and_a_rolled_back_store_begin_new_histories() {
-    let (bucket, site) = (Bucket::new(), Cluster::plan(1, None));
+    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
     let copy = site.store(0).with_file_name("copy");
     let run = |lines: &[(&str, &str)]| {
         let _server = site.start_single(0, bucket.settings(&[]));
@@ -409,14 +410,14 @@ fn a_lost_disk_and_a_rolled_back_store_begin_new_histories() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn newer_functions_are_restored_and_a_failing_backup_is_shown() {
     let bucket = Bucket::new();
-    let cluster = Cluster::plan(1, 2).with(bucket.settings(&[])).begun();
+    let cluster = TestCluster::plan(1, 2).with(bucket.settings(&[])).begun();
     bucket.moment();
     let mut client = connect(&cluster, 0);
     let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
     client.ask(&["FUNCTION", "LOAD", library]).unwrap();
     bucket.moment();
     bucket.inspect(&[], |it| expect(it, &[("FCALL f 0", "7")]));
-    await_that("not ok", || ask(&mut connect(&cluster, 0), "INFO").contains("backup_status:ok"));
+    eventually("not ok", || ask(&mut connect(&cluster, 0), "INFO").contains("backup_status:ok"));
     let away = cluster.store(0).with_file_name("away");
     std::fs::rename(bucket.directory.path(), away).unwrap();
     std::fs::write(bucket.directory.path(), "no directory").unwrap();
@@ -427,7 +428,7 @@ fn newer_functions_are_restored_and_a_failing_backup_is_shown() {
 
 #[test]
 fn a_url_never_becomes_a_local_folder() {
-    let (site, here) = (Cluster::plan(1, None), tempfile::tempdir().unwrap());
+    let (site, here) = (TestCluster::plan(1, None), tempfile::tempdir().unwrap());
     aryavarth::KvStore::open(site.store(0)).unwrap().set("k", "v").unwrap();
     for line in [
         "backup --hard-links URL",

@@ -10,8 +10,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::client::{Client, Outcome};
-use crate::nodes::Cluster;
+use aryavarth_testkit::TestCluster;
+use aryavarth_testkit::cluster::{Client, Outcome};
+
 use crate::replicated::shown;
 
 /// Above the number of elements from which on a collection is stored by elements.
@@ -100,7 +101,7 @@ fn the_store_of_each_earlier_release_is_opened() {
         std::fs::read_dir(stores()).unwrap().map(|it| it.unwrap().path()).collect();
     assert!(!stores.is_empty());
     for store in stores {
-        let site = Cluster::plan(1, None);
+        let site = TestCluster::plan(1, None);
         copy_directory(&store, &site.store(0));
         let expected = std::fs::read_to_string(store.join("contents.txt")).unwrap();
         // Also after a compaction has rewritten it.

@@ -4,19 +4,18 @@ use std::process::{Command, Stdio};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use crate::client::{Connection, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 
 /// Three nodes with the addresses of all, before any has started.
-fn template() -> Cluster {
-    let mut cluster = Cluster::plan(3, None);
+fn template() -> TestCluster {
+    let mut cluster = TestCluster::plan(3, None);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
     cluster.set_join(Some(peers.join(",")));
     cluster
 }
 
 /// Runs `cluster init` until it does not ask for a retry: a node may be slow to answer.
-fn init(cluster: &Cluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
+fn init(cluster: &TestCluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
     let begun = Instant::now();
     loop {
         let (code, said) = cluster.operate(node, &[&["init"], options].concat());
@@ -31,7 +30,7 @@ fn assert_refused((code, said): (Option<i32>, String), why: &str) {
     assert!(code != Some(0) && said.contains(why), "{why}: {code:?} {said}");
 }
 
-fn await_log(cluster: &Cluster, node: usize, what: &str) {
+fn await_log(cluster: &TestCluster, node: usize, what: &str) {
     let begun = Instant::now();
     while cluster.has_said(node, what) == 0 {
         assert!(begun.elapsed() < TIMEOUT, "{what}: {}", cluster.said(node));
@@ -40,7 +39,7 @@ fn await_log(cluster: &Cluster, node: usize, what: &str) {
 }
 
 /// How many clusters the nodes have founded, by their logs.
-fn founded(cluster: &Cluster) -> usize {
+fn founded(cluster: &TestCluster) -> usize {
     (0..3).map(|node| cluster.has_said(node, "cluster founded cluster=")).sum()
 }
 
@@ -129,7 +128,7 @@ fn the_node_with_the_keys_of_a_standalone_server_founds() {
 
 #[test]
 fn a_name_that_does_not_resolve_prevents_founding_but_not_joining() {
-    let mut cluster = Cluster::plan(2, 1);
+    let mut cluster = TestCluster::plan(2, 1);
     let join = format!("{} {} node-2.invalid:16379", cluster.peer(0), cluster.peer(1));
     cluster.set_join(Some(join));
     cluster.run(1);

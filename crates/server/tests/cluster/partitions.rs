@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::client::{Connection, Reply};
+use aryavarth_testkit::cluster::Network;
+use aryavarth_testkit::{Connection, Reply, TestCluster};
+
 use crate::load::Load;
-use crate::network::Network;
-use crate::nodes::Cluster;
 
 /// In how much time all shards serve again. A leader that is lost is replaced within two seconds where the
 /// machine has nothing else to do; here several clusters and their clients share it.
@@ -16,7 +16,7 @@ const BOUND: Duration = Duration::from_secs(15);
 const LEASE: Duration = Duration::from_millis(1500);
 
 /// A node answers nothing any more: neither what it leads, nor, to those who want it fresh, what it has.
-fn assert_silent(cluster: &Cluster, node: usize) {
+fn assert_silent(cluster: &TestCluster, node: usize) {
     let connections = (0..8).map(|number| {
         let mut connection = Connection::open(cluster.address(node)).unwrap();
         connection.send(&["GET", &format!("register:{number}")]).unwrap();
@@ -34,7 +34,7 @@ fn assert_silent(cluster: &Cluster, node: usize) {
 #[ignore = "needs root"]
 fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
     let network = Network::new(3);
-    let cluster = Cluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     let chief = cluster.chief();
@@ -59,7 +59,7 @@ fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
 #[ignore = "needs root"]
 fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
     let network = Network::new(3);
-    let cluster = Cluster::plan(3, 4).on(network).begun();
+    let cluster = TestCluster::plan(3, 4).on(network).begun();
     let load = Load::start(&cluster);
     load.await_all_written(BOUND);
     // The others receive nothing from it, and it receives their messages.
@@ -82,10 +82,10 @@ fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
 #[ignore = "needs root"]
 fn a_node_leads_if_a_majority_receives_its_messages() {
     let network = Network::new(5);
-    let cluster = Cluster::plan(5, 2).on(network).begun();
+    let cluster = TestCluster::plan(5, 2).on(network).begun();
     let reply =
         Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REPLICATION-FACTOR", "5"]);
-    assert_eq!(reply.unwrap(), Reply::Text("OK".to_owned()));
+    assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));
     cluster.await_status(0, "not every shard is on five nodes", |status| {
         let mut shards = status["shards"].as_array().unwrap().iter();
         status["state"] == "ok"

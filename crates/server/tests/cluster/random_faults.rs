@@ -9,13 +9,12 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use aryavarth_testkit::TestCluster;
+use aryavarth_testkit::cluster::{Network, Weather};
 use fastrand::Rng;
 
 use crate::full_and_slow_disks::{Slowness, SmallDisk};
 use crate::load::Load;
-use crate::network::Network;
-use crate::nodes::Cluster;
-use crate::proxies::Weather;
 use crate::report;
 
 /// The duration without the variable.
@@ -78,7 +77,7 @@ const OF_LINES: [Fault; 11] = [
 
 /// A cluster that things happen to.
 struct Patient {
-    cluster: Cluster,
+    cluster: TestCluster,
     /// The disk of the last node, which can be filled.
     disk: SmallDisk,
     slow: Option<Slowness>,
@@ -88,7 +87,7 @@ struct Patient {
 impl Patient {
     fn new(nodes: usize) -> Patient {
         let network = Network::with_lines(nodes);
-        let cluster = Cluster::plan(nodes, 4).on(network);
+        let cluster = TestCluster::plan(nodes, 4).on(network);
         let disk = SmallDisk::mount(&cluster.store(nodes - 1), 192);
         Patient { cluster: cluster.begun(), disk, slow: None, nodes }
     }

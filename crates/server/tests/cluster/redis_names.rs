@@ -1,23 +1,12 @@
 //! A cluster that is started and created with the programs and options of Redis.
 
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use crate::client::Connection;
-use crate::nodes::TIMEOUT;
-use crate::ports::free_port;
+use aryavarth_testkit::{Connection, Log, Process, free_port};
 
 /// No other test uses this address.
 const HOST: &str = "127.0.70.1";
-
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 fn redis_cli(words: &[&str]) -> (bool, String) {
     let output = Command::new(crate::program().with_file_name("redis-cli")).args(words).output();
@@ -28,23 +17,22 @@ fn redis_cli(words: &[&str]) -> (bool, String) {
 #[test]
 fn redis_cli_creates_a_cluster_of_redis_servers() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let logs = tempfile::tempdir().unwrap();
     let has_peer_port = |port: &u16| TcpListener::bind((HOST, port + 10_000)).is_ok();
     let ports = std::iter::repeat_with(|| free_port(HOST)).filter(has_peer_port);
     let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
     for (directory, port) in directories.iter().zip(ports) {
         let mut server = Command::new(env!("CARGO_BIN_EXE_redis-server"));
         server.args(["--cluster-enabled", "yes", "--bind", HOST, "--port", &port.to_string()]);
-        server.arg("--dir").arg(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
-        nodes.push(Node(server.spawn().unwrap()));
-        let (address, begun) = (format!("{HOST}:{port}"), Instant::now());
+        let log = Log(logs.path().join(port.to_string()));
+        let mut node = Process::spawn(server.arg("--dir").arg(directory.path()), &log).unwrap();
+        let address = format!("{HOST}:{port}");
         let is_started = || {
             let reply = Connection::open(&address).and_then(|mut it| it.ask(&["GET", "a"]));
             format!("{reply:?}").contains("CLUSTERDOWN")
         };
-        while !is_started() {
-            assert!(begun.elapsed() < TIMEOUT, "{address} does not start");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        node.await_ready(&log, is_started);
+        nodes.push(node);
         addresses.push(address);
     }
     let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();

@@ -2,14 +2,15 @@
 
 use std::process::Stdio;
 
-use crate::client::{Client, Connection, Outcome};
-use crate::nodes::{Cluster, send_signal};
-use crate::replicated::{self, await_that, connect, expect, roles, shown};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, TestCluster, eventually, send_signal};
+
+use crate::replicated::{self, connect, expect, roles, shown};
 
 const KEYS: usize = 40;
 
 /// The reply of the node that has the key.
-fn reply(cluster: &Cluster, words: &[&str]) -> String {
+fn reply(cluster: &TestCluster, words: &[&str]) -> String {
     match Client::new(cluster.running()).ask(words) {
         Outcome::Answered(reply) => shown(&reply),
         other => format!("{other:?}"),
@@ -17,7 +18,7 @@ fn reply(cluster: &Cluster, words: &[&str]) -> String {
 }
 
 /// Begins a replacement at a node, and loads a generation of the data.
-fn stage(cluster: &Cluster, node: usize, generation: usize) -> Connection {
+fn stage(cluster: &TestCluster, node: usize, generation: usize) -> Connection {
     let mut commands = redis::pipe();
     for key in 0..KEYS {
         commands.set(format!("both:{key}"), generation).set(format!("{generation}:{key}"), 1);
@@ -35,14 +36,14 @@ fn stage(cluster: &Cluster, node: usize, generation: usize) -> Connection {
 
 /// Waits until clients can write. The cluster must then have this generation, and no key of its neighbours.
 #[track_caller]
-fn assert_has(cluster: &Cluster, generation: usize) {
+fn assert_has(cluster: &TestCluster, generation: usize) {
     for key in 0..KEYS {
         let missing = format!("missing:{key}");
-        await_that("clients cannot write", || reply(cluster, &["DEL", &missing]) == "0");
+        eventually("clients cannot write", || reply(cluster, &["DEL", &missing]) == "0");
     }
     let read = |words: &[&str]| {
         let mut found = String::new();
-        await_that("no node answers", || {
+        eventually("no node answers", || {
             found = reply(cluster, words);
             found.parse::<u64>().is_ok() || found == "nil"
         });
@@ -60,12 +61,12 @@ fn assert_has(cluster: &Cluster, generation: usize) {
     assert_eq!(read(&["FCALL", "f", "1", "large"]), Some(generation));
 }
 
-fn phases_logged(cluster: &Cluster, phase: &str) -> usize {
+fn phases_logged(cluster: &TestCluster, phase: &str) -> usize {
     (0..3).map(|node| cluster.has_said(node, &format!("phase=\"{phase}\""))).sum()
 }
 
 /// Kills the node that loads the new data: before the commit, and then in each of `phases`.
-fn survives(mut cluster: Cluster, loader: impl Fn(&Cluster) -> usize, phases: &[&str]) {
+fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, phases: &[&str]) {
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     assert_has(&cluster, 1);
 
@@ -82,7 +83,7 @@ fn survives(mut cluster: Cluster, loader: impl Fn(&Cluster) -> usize, phases: &[
         let (node, before) = (loader(&cluster), phases_logged(&cluster, phase));
         let mut connection = stage(&cluster, node, generation);
         connection.send(&["REPLACEDATA", "COMMIT"]).unwrap();
-        await_that("the phase does not begin", || phases_logged(&cluster, phase) > before);
+        eventually("the phase does not begin", || phases_logged(&cluster, phase) > before);
         cluster.kill(node);
         assert_has(&cluster, generation);
         cluster.run(node);
@@ -99,18 +100,18 @@ fn a_replicated_server_loses_its_leader() {
 fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
-    survives(Cluster::start(3, None), |_| next.replace(next.get() + 1) % 3, &phases);
+    survives(TestCluster::start(3, None), |_| next.replace(next.get() + 1) % 3, &phases);
 }
 
 #[test]
 fn a_backup_of_several_shards_fails_if_the_data_is_replaced_meanwhile() {
-    let (cluster, directory) = (Cluster::start(1, 8), tempfile::tempdir().unwrap());
+    let (cluster, directory) = (TestCluster::start(1, 8), tempfile::tempdir().unwrap());
     let value = "x".repeat(1 << 20);
     (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
     let target = directory.path().join("backup");
     let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
     let backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    await_that("no backup begins", || cluster.has_said(0, "backup of a shard started") > 0);
+    eventually("no backup begins", || cluster.has_said(0, "backup of a shard started") > 0);
     send_signal(&backup.id().to_string(), "-STOP");
     expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     send_signal(&backup.id().to_string(), "-CONT");

@@ -1,19 +1,19 @@
 //! A replica follows the replicated server by `PSYNC`. A single server takes the place of the Redis.
 
-use crate::client::Connection;
-use crate::nodes::{Cluster, Single};
-use crate::replicated::{ask, await_that, connect, expect, roles, shown, start};
+use aryavarth_testkit::{Connection, Process, TestCluster, eventually};
+
+use crate::replicated::{ask, connect, expect, roles, shown, start};
 
 const LIBRARY: &str = "#!lua name=numbers\nredis.register_function('one', function() return 1 end)";
 
 struct Replica {
-    process: Single,
-    site: Cluster,
+    process: Process,
+    site: TestCluster,
 }
 
 impl Replica {
-    fn of(cluster: &Cluster, node: usize) -> Replica {
-        let site = Cluster::plan(1, None);
+    fn of(cluster: &TestCluster, node: usize) -> Replica {
+        let site = TestCluster::plan(1, None);
         let replica = Replica { process: site.start_single(0, &[]), site };
         let source = cluster.address(node).replace(':', " ");
         expect(&mut replica.connect(), &[(&format!("REPLICAOF {source}"), "OK")]);
@@ -25,7 +25,7 @@ impl Replica {
     }
 
     fn await_reply(&self, line: &str, expected: &str) {
-        await_that(line, || ask(&mut self.connect(), line) == expected);
+        eventually(line, || ask(&mut self.connect(), line) == expected);
     }
 }
 
@@ -59,7 +59,7 @@ fn a_replica_of_any_node_gets_every_kind_of_change() {
 
     expect(&mut client, &[("CONFIG SET min-replicas-to-write 3", "OK"), ("SET a 1", "OK")]);
     drop(replica);
-    await_that("the replica still counts", || {
+    eventually("the replica still counts", || {
         ask(&mut client, "SET a 1").starts_with("NOREPLICAS")
     });
     expect(&mut client, &[("CONFIG SET min-replicas-to-write 2", "OK"), ("SET a 1", "OK")]);
@@ -82,7 +82,7 @@ fn a_replica_gets_the_writes_of_every_leader() {
     {
         let (code, said) = cluster.operate(node, &["transfer", cluster.address(node)]);
         assert_eq!(code, Some(0), "{said}");
-        await_that("it does not lead", || roles(&cluster)[0] == node);
+        eventually("it does not lead", || roles(&cluster)[0] == node);
         expect(&mut connect(&cluster, node), &[(push, length)]);
     }
     replica.process.signal("-CONT");

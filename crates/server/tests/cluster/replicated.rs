@@ -3,32 +3,32 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant};
 
-use crate::client::{Connection, Reply};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, eventually};
+
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 
 const REPLICATED: &[&str] = &["--replicated"];
 
-pub fn start() -> Cluster {
-    Cluster::plan(3, None).with(REPLICATED).begun()
+pub fn start() -> TestCluster {
+    TestCluster::plan(3, None).with(REPLICATED).begun()
 }
 
-pub fn connect(cluster: &Cluster, node: usize) -> Connection {
+pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
     Connection::open(cluster.address(node)).unwrap().patient(TIMEOUT).unwrap()
 }
 
 /// A reply in one line.
 pub fn shown(reply: &Reply) -> String {
     match reply {
-        Reply::Text(text) | Reply::Error(text) => text.clone(),
-        Reply::Number(number) => number.to_string(),
-        Reply::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Reply::None => "nil".to_owned(),
-        Reply::List(items) => {
+        Reply::Simple(text) | Reply::Error(text) => text.clone(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Null => "nil".to_owned(),
+        Reply::Array(items) => {
             format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" "))
         }
+        other => panic!("not RESP2: {other:?}"),
     }
 }
 
@@ -44,19 +44,11 @@ pub fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
     }
 }
 
-pub fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_true() {
-        assert!(begun.elapsed() < TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// The node whose `ROLE` is master, and the two others.
-pub fn roles(cluster: &Cluster) -> [usize; 3] {
+pub fn roles(cluster: &TestCluster) -> [usize; 3] {
     let leads = |node: &usize| ask(&mut connect(cluster, *node), "ROLE").starts_with("[master");
     let mut leader = None;
-    await_that("no node leads", || {
+    eventually("no node leads", || {
         leader = (0..3).find(leads);
         leader.is_some()
     });
@@ -178,9 +170,9 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     passed.send(&["BLPOP", "jobs", "0"]).unwrap();
     let mut are_blocked =
         |count| ask(&mut direct, "INFO clients").contains(&format!("blocked_clients:{count}"));
-    await_that("the client does not wait", || are_blocked(1));
+    eventually("the client does not wait", || are_blocked(1));
     drop(passed);
-    await_that("the client still waits", || are_blocked(0));
+    eventually("the client still waits", || are_blocked(0));
 
     expect(&mut direct, &[("CONFIG SET requirepass new", "OK")]);
     expect(&mut connect(&cluster, follower), &[("GET n", "NOAUTH Authentication required.")]);
@@ -225,7 +217,7 @@ fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
 #[test]
 fn a_follower_reads_its_own_copy_until_the_client_writes() {
     let settings = &["--replicated", "--replica-reads", "local", "--replica-max-staleness", "0s"];
-    let cluster = Cluster::plan(3, None).with(settings).begun();
+    let cluster = TestCluster::plan(3, None).with(settings).begun();
     let [leader, follower, _] = roles(&cluster);
     let (mut direct, mut local) = (connect(&cluster, leader), connect(&cluster, follower));
     expect(&mut direct, &[("MSET a 1 b 2", "OK")]);
@@ -259,7 +251,7 @@ fn scan(
 #[test]
 fn a_scan_returns_every_key_though_other_nodes_continue_it() {
     let cluster =
-        Cluster::plan(3, None).with(&["--replicated", "--replica-reads", "local"]).begun();
+        TestCluster::plan(3, None).with(&["--replicated", "--replica-reads", "local"]).begun();
     let [leader, follower, next] = roles(&cluster);
     let pairs: String = (0..500).map(|key| format!(" key:{key} 1")).collect();
     expect(&mut connect(&cluster, leader), &[(&format!("MSET{pairs}"), "OK")]);
@@ -306,7 +298,7 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
 
 #[test]
 fn a_single_server_becomes_replicated_and_then_sharded() {
-    let mut cluster = Cluster::plan(3, None).with(REPLICATED);
+    let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
     let single = cluster.start_single(0, &[]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     let mut connection = connect(&cluster, 0);
@@ -365,7 +357,7 @@ fn a_script_is_killed_through_the_follower_at_which_it_began() {
         let mut client = connect(&cluster, follower);
         expect(&mut client, &[("READONLY", "OK")]);
         client.send_all(&requests).unwrap();
-        await_that("no kill", || ask(&mut connect(&cluster, follower), "SCRIPT KILL") == "OK");
+        eventually("no kill", || ask(&mut connect(&cluster, follower), "SCRIPT KILL") == "OK");
         let replies: String = requests.iter().map(|_| shown(&client.reply().unwrap())).collect();
         assert!(replies.contains("killed by user"), "{replies}");
     }

@@ -1,22 +1,22 @@
 //! A replicated server has one set of users and settings, which plain `ACL` and `CONFIG SET` change.
 
-use crate::client::Connection;
+use aryavarth_testkit::{Connection, TestCluster, eventually};
+
 use crate::cluster_wide::{REFUSED, ask_node, change, first_connection, start};
-use crate::nodes::Cluster;
-use crate::replicated::{ask, await_that, connect, expect, roles};
+use crate::replicated::{ask, connect, expect, roles};
 
 /// The SHA-256 digest of the password `hunter2`.
 const DIGEST: &str = "f52fbd32b2b3b86ff88ef6c490628285f482af15ddcb29541f94bcf526a3f6c7";
 
 /// A connection that the node serves itself.
-pub fn pinned(cluster: &Cluster, node: usize, login: &str) -> Connection {
+pub fn pinned(cluster: &TestCluster, node: usize, login: &str) -> Connection {
     let mut connection = connect(cluster, node);
     expect(&mut connection, &[(&format!("AUTH {login}"), "OK"), ("READONLY", "OK")]);
     connection
 }
 
 #[track_caller]
-fn expect_at_each_node(cluster: &Cluster, line: &str, expected: &str) {
+fn expect_at_each_node(cluster: &TestCluster, line: &str, expected: &str) {
     for node in 0..3 {
         assert_eq!(ask_node(cluster, node, line), expected, "{line} at node {node}");
     }
@@ -63,7 +63,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
         ask(&mut connection, "AUTH hunter2");
         ask(&mut connection, "ROLE").starts_with("[master")
     };
-    await_that("no node leads", || leads(follower) || leads(other));
+    eventually("no node leads", || leads(follower) || leads(other));
     expect(&mut connect(&cluster, follower), &[("AUTH bob old", REFUSED)]);
     // Its file still has the old users.
     expect(&mut first_connection(&mut cluster, leader), &in_force);
@@ -74,7 +74,7 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
 fn settings_change_together_and_in_transactions_but_those_of_a_machine_stay_there() {
     let directory = tempfile::tempdir().unwrap();
     let file = |node: usize| directory.path().join(format!("{node}.toml"));
-    let mut cluster = Cluster::plan(3, None).with(&["--replicated"]);
+    let mut cluster = TestCluster::plan(3, None).with(&["--replicated"]);
     for node in 0..3 {
         std::fs::write(file(node), "timeout = 100\n").unwrap();
         cluster.configure(node, &["--config", file(node).to_str().unwrap()]);
@@ -106,7 +106,7 @@ fn settings_change_together_and_in_transactions_but_those_of_a_machine_stay_ther
     expect(&mut first_connection(&mut cluster, follower), &[("AUTH hunter2", "OK")]);
 }
 
-fn change_in_transactions(cluster: &Cluster, node: usize) {
+fn change_in_transactions(cluster: &TestCluster, node: usize) {
     let mut client = connect(cluster, node);
     expect(&mut client, &[("SET old 1", "OK")]);
     let lines = [
@@ -142,7 +142,7 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
     std::fs::write(file(leader), read(leader).replace("bob", "ann")).unwrap();
     assert_eq!(change(&cluster, leader, "ACL LOAD"), "OK");
     cluster.signal(follower, "-HUP");
-    await_that("the file is not read", || cluster.has_said(follower, "users reloaded") == 1);
+    eventually("the file is not read", || cluster.has_said(follower, "users reloaded") == 1);
     assert_eq!(ask_node(&cluster, follower, "ACL USERS"), "[ann default]");
     assert_eq!(change(&cluster, follower, "ACL SETUSER eve"), "OK");
     assert_eq!(change(&cluster, leader, "ACL SAVE"), "OK");
@@ -179,7 +179,7 @@ fn deleted_users_take_no_room_and_stay_deleted() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
-    let mut cluster = Cluster::plan(2, None).with(&["--replicated"]);
+    let mut cluster = TestCluster::plan(2, None).with(&["--replicated"]);
     cluster.run(0);
     cluster.await_whole();
     assert_eq!(change(&cluster, 0, "CONFIG SET requirepass hunter2 timeout 200"), "OK");
@@ -188,8 +188,8 @@ fn a_new_node_gets_the_users_and_closes_earlier_connections() {
     expect(&mut early, &[("READONLY", "OK")]);
     assert_ne!(ask(&mut early, "ACL SETUSER eve on nopass +@all"), "OK");
     cluster.signal(0, "-CONT");
-    await_that("an early connection stays open", || early.ask(&["PING"]).is_err());
-    await_that("the node does not join", || cluster.has_said(1, "the cluster overrides") == 1);
+    eventually("an early connection stays open", || early.ask(&["PING"]).is_err());
+    eventually("the node does not join", || cluster.has_said(1, "the cluster overrides") == 1);
     let steps = [("ACL USERS", "[default]"), ("CONFIG GET timeout", "[timeout 200]")];
     expect(&mut pinned(&cluster, 1, "hunter2"), &steps);
 }

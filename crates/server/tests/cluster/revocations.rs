@@ -4,11 +4,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::cluster::Network;
+use aryavarth_testkit::{TIMEOUT, TestCluster, eventually, free_port};
+
 use crate::cluster_wide::{REFUSED, ask_node, change};
-use crate::network::Network;
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::ports::free_port;
-use crate::replicated::{ask, await_that, connect, expect, roles};
+use crate::replicated::{ask, connect, expect, roles};
 use crate::replicated_users::pinned;
 
 const CREATE: &str = "ACL SETUSER bob reset on >pw ~* &* +@all";
@@ -39,7 +39,7 @@ fn open(address: &str, text: &str, awaited: &str) -> (TcpStream, String) {
 }
 
 fn await_end(mut stream: TcpStream, what: &str) {
-    await_that(what, || match stream.read(&mut [0; 1 << 14]) {
+    eventually(what, || match stream.read(&mut [0; 1 << 14]) {
         Ok(length) => length == 0,
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
     });
@@ -57,7 +57,7 @@ fn console(address: &str, method: &str, headers: &str, body: &str) -> String {
 
 #[test]
 fn a_revocation_ends_each_kind_of_connection_on_each_node() {
-    let mut cluster = Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]);
+    let mut cluster = TestCluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]);
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let admins = [0; 3].map(|_| format!("{host}:{}", free_port(&host)));
     let sentinels = [0; 3].map(|_| free_port(&host).to_string());
@@ -92,7 +92,7 @@ fn a_revocation_ends_each_kind_of_connection_on_each_node() {
     let [mut author, mut reader, mut passed] = [0; 3].map(|_| pinned(&cluster, follower, "bob pw"));
     expect(&mut passed, &[("DEL a", "0")]);
     expect(&mut author, &[("ACL SETUSER bob resetpass >new", "OK"), ("CONFIG SET hz 5", "OK")]);
-    await_that("the old password reads at a follower", || reader.ask(&["GET", "a"]).is_err());
+    eventually("the old password reads at a follower", || reader.ask(&["GET", "a"]).is_err());
     expect(&mut passed, &[("ACL DELUSER bob", "1")]);
     assert!(passed.ask(&["PING"]).is_err());
 
@@ -107,7 +107,7 @@ fn a_revocation_ends_each_kind_of_connection_on_each_node() {
 #[test]
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
-    let cluster = Cluster::plan(3, None).with(&["--replicated"]).on(Network::new(3)).begun();
+    let cluster = TestCluster::plan(3, None).with(&["--replicated"]).on(Network::new(3)).begun();
     let [leader, follower, other] = roles(&cluster);
     assert_eq!(change(&cluster, leader, CREATE), "OK");
     let pairs = [(follower, leader), (follower, other)];
@@ -123,7 +123,7 @@ fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
     // This one still waits when the node returns.
     stale.send(&["ACL", "SETUSER", "eve"]).unwrap();
     cluster.network().join(&pairs);
-    await_that("the old login stays", || stale.ask(&["PING"]).is_err());
+    eventually("the old login stays", || stale.ask(&["PING"]).is_err());
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(ask_node(&cluster, leader, "ACL USERS"), "[bob default]");
     expect(&mut connect(&cluster, follower), &[("AUTH bob pw", REFUSED)]);

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use aryavarth_testkit::TestCluster;
+
 use crate::load::Load;
-use crate::nodes::Cluster;
 
 /// The exit code of a node that may not run.
 const REFUSED: Option<i32> = Some(14);
@@ -16,7 +17,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Takes an image of a node's disk, has the cluster go on with the node, and puts the image back.
-fn put_back(cluster: &mut Cluster, node: usize, load: &Load) {
+fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
     let (store, image) = (cluster.store(node), cluster.store(node).with_extension("image"));
     load.await_more(300);
     cluster.kill(node);
@@ -34,7 +35,7 @@ fn put_back(cluster: &mut Cluster, node: usize, load: &Load) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_is_replaced() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     let before = cluster.id(2);
     put_back(&mut cluster, 2, &load);
@@ -49,7 +50,7 @@ fn a_node_whose_disk_was_put_back_is_replaced() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     put_back(&mut cluster, 1, &load);
     let mut serve = cluster.serve(&cluster.store(1), cluster.address(1), cluster.peer(1));
@@ -67,7 +68,7 @@ fn a_node_whose_disk_was_put_back_ends_if_it_is_not_to_be_replaced() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     put_back(&mut cluster, 2, &load);
     // They notice that it is silent, and remember how far it had come.
@@ -78,7 +79,7 @@ fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
     (0..2).rev().for_each(|node| cluster.start_process(node));
     let begun = std::time::Instant::now();
     while cluster.has_said(2, FOUND) == 0 {
-        assert!(begun.elapsed() < crate::nodes::TIMEOUT, "{}", cluster.said(2));
+        assert!(begun.elapsed() < aryavarth_testkit::TIMEOUT, "{}", cluster.said(2));
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.said(2));
@@ -92,8 +93,8 @@ fn a_disk_that_was_put_back_is_found_though_all_nodes_restart() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
-    let mut cluster = Cluster::start(3, 4);
-    let write = |cluster: &Cluster, name: &str| {
+    let mut cluster = TestCluster::start(3, 4);
+    let write = |cluster: &TestCluster, name: &str| {
         for number in 0..200 {
             let key = format!("{name}:{number}");
             let done = cluster.command(0, &["set", &key, name]).output().unwrap();
@@ -143,14 +144,14 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
         if get.stdout == b"value\n" {
             break;
         }
-        assert!(begun.elapsed() < crate::nodes::TIMEOUT, "the others do not go on: {get:?}");
+        assert!(begun.elapsed() < aryavarth_testkit::TIMEOUT, "the others do not go on: {get:?}");
     }
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_were_killed_are_not_taken_for_put_back() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     let ids: Vec<u64> = (0..3).map(|node| cluster.id(node)).collect();
     for round in 0..6 {

@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::client::{Client, Connection, Outcome, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
+use aryavarth_testkit::cluster::{Client, Outcome};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 
 const KEYS: usize = 60;
 
-fn filled() -> Cluster {
-    let cluster = Cluster::start(3, 2);
+fn filled() -> TestCluster {
+    let cluster = TestCluster::start(3, 2);
     let (mut client, begun) = (Client::new(cluster.addresses()), Instant::now());
     for key in (0..KEYS).map(|number| format!("key:{number}")) {
-        while !matches!(client.ask(&["SET", &key, "value"]), Outcome::Answered(Reply::Text(_))) {
+        while !matches!(client.ask(&["SET", &key, "value"]), Outcome::Answered(Reply::Simple(_))) {
             assert!(begun.elapsed() < TIMEOUT, "{key} is not written");
         }
     }
     cluster
 }
 
-fn transfer(cluster: &Cluster, shard: &str, node: usize) {
+fn transfer(cluster: &TestCluster, shard: &str, node: usize) {
     let (id, begun) = (cluster.id(node).to_string(), Instant::now());
     while cluster.operate(0, &["transfer", shard, &id]).0 != Some(0) {
         assert!(begun.elapsed() < TIMEOUT, "shard {shard} does not move");
@@ -29,14 +29,14 @@ fn transfer(cluster: &Cluster, shard: &str, node: usize) {
 /// Adds the keys of a page, and returns the next cursor. Waits for the end of a handover.
 fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Option<String> {
     let bytes = |reply: &Reply| match reply {
-        Reply::Bytes(bytes) => bytes.clone(),
+        Reply::Bulk(bytes) => bytes.clone(),
         other => panic!("{other:?}"),
     };
     let begun = Instant::now();
     loop {
         match node.ask(&["SCAN", cursor]).unwrap() {
-            Reply::List(parts) => {
-                let Reply::List(found) = &parts[1] else { panic!("{parts:?}") };
+            Reply::Array(parts) => {
+                let Reply::Array(found) = &parts[1] else { panic!("{parts:?}") };
                 keys.extend(found.iter().map(bytes));
                 return String::from_utf8(bytes(&parts[0])).ok();
             }

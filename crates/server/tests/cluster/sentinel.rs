@@ -1,24 +1,24 @@
 //! The Sentinel port: every node names the leader, and notifies its subscribers of a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
-use crate::client::{Connection, Reply};
-use crate::nodes::{Cluster, TIMEOUT};
-use crate::ports::free_port;
+use aryavarth_testkit::{
+    Connection, Reply, TIMEOUT, TestCluster, eventually, eventually_some, free_port,
+};
+
 use crate::replicated::{ask, connect, expect};
 
 type Fields = BTreeMap<String, String>;
 
 /// Nodes on one host, each with another Sentinel port.
 struct Watched {
-    cluster: Cluster,
+    cluster: TestCluster,
     sentinels: Vec<String>,
 }
 
 impl Watched {
     fn start(count: usize, settings: &'static [&'static str]) -> Watched {
-        let mut cluster = Cluster::plan(count, None).with(settings);
+        let mut cluster = TestCluster::plan(count, None).with(settings);
         let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
         let mut sentinels = Vec::new();
         for node in 0..count {
@@ -40,13 +40,13 @@ impl Watched {
     /// The leader that a node names.
     fn named_by(&self, node: usize) -> Option<usize> {
         let reply = self.ask(node, &["SENTINEL", "get-master-addr-by-name", "mymaster"]);
-        let address = (reply != Reply::None).then(|| texts(&reply).join(":"))?;
+        let address = (reply != Reply::Null).then(|| texts(&reply).join(":"))?;
         Some(self.cluster.addresses().iter().position(|it| *it == address).unwrap())
     }
 
     /// Waits until these nodes name the same one of them.
     fn await_leader(&self, nodes: &[usize]) -> usize {
-        await_some("the nodes name one leader", || {
+        eventually_some("the nodes name one leader", || {
             let leader = self.named_by(nodes[0]).filter(|leader| nodes.contains(leader))?;
             nodes.iter().all(|node| self.named_by(*node) == Some(leader)).then_some(leader)
         })
@@ -54,7 +54,7 @@ impl Watched {
 
     /// The addresses that `SENTINEL what mymaster` lists with exactly these flags.
     fn listed(&self, node: usize, what: &str, flags: &str) -> BTreeSet<String> {
-        let Reply::List(all) = self.ask(node, &["SENTINEL", what, "mymaster"]) else { panic!() };
+        let Reply::Array(all) = self.ask(node, &["SENTINEL", what, "mymaster"]) else { panic!() };
         let flagged = all.iter().map(fields).filter(|it| it["flags"] == flags);
         flagged.map(|it| format!("{}:{}", it["ip"], it["port"])).collect()
     }
@@ -65,25 +65,10 @@ impl Watched {
     }
 }
 
-fn await_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = find() {
-            return found;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
-    await_some(what, || holds().then_some(()));
-}
-
 fn texts(reply: &Reply) -> Vec<String> {
-    let Reply::List(items) = reply else { panic!("{reply:?}") };
+    let Reply::Array(items) = reply else { panic!("{reply:?}") };
     let text = |item: &Reply| match item {
-        Reply::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
+        Reply::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
         other => panic!("{other:?}"),
     };
     items.iter().map(text).collect()
@@ -128,15 +113,15 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
             await_message(by_pattern, |it| it.starts_with(&start));
         }
     }
-    await_that("the named leader takes a write", || {
+    eventually("the named leader takes a write", || {
         let leader = watched.cluster.address(watched.await_leader(&others));
         let reply = Connection::open(leader).unwrap().ask(&["SET", "key", "value"]);
-        reply.is_ok_and(|reply| reply == Reply::Text("OK".into()))
+        reply.is_ok_and(|reply| reply == Reply::Simple("OK".into()))
     });
 
     let lone = 3 - old - new;
     watched.cluster.signal(new, "-STOP");
-    await_that("the lone node finds no quorum", || {
+    eventually("the lone node finds no quorum", || {
         let reply = watched.ask(lone, &["SENTINEL", "ckquorum", "jobs"]);
         matches!(reply, Reply::Error(error) if error.starts_with("NOQUORUM 1 "))
     });
@@ -154,10 +139,10 @@ fn every_node_lists_the_others_also_one_without_a_replica() {
         addresses.iter().filter(|it| **it != addresses[node]).cloned().collect()
     };
     for node in 0..4 {
-        await_that("all other Sentinel ports are listed", || {
+        eventually("all other Sentinel ports are listed", || {
             watched.listed(node, "sentinels", "sentinel") == all_but(&watched.sentinels, node)
         });
-        await_that("all followers are listed", || {
+        eventually("all followers are listed", || {
             let followers =
                 all_but(&watched.cluster.addresses(), watched.await_leader(&[0, 1, 2, 3]));
             watched.listed(node, "replicas", "slave") == followers
@@ -177,7 +162,7 @@ fn idle_connections_make_room_and_the_password_is_checked() {
     for _ in 0..5 {
         assert!(is_error(known.ask(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
     }
-    assert_eq!(known.ask(&["AUTH", "secret"]).unwrap(), Reply::Text("OK".into()));
+    assert_eq!(known.ask(&["AUTH", "secret"]).unwrap(), Reply::Simple("OK".into()));
     let mut strangers = Vec::new();
     for _ in 0..3 {
         let mut stranger = watched.connect(0);
@@ -185,8 +170,8 @@ fn idle_connections_make_room_and_the_password_is_checked() {
         strangers.push(stranger);
     }
     assert_eq!(strangers[0].reply().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
-    assert_eq!(known.ask(&["PING"]).unwrap(), Reply::Text("PONG".into()));
-    assert_eq!(known.ask(&["QUIT"]).unwrap(), Reply::Text("OK".into()));
+    assert_eq!(known.ask(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
+    assert_eq!(known.ask(&["QUIT"]).unwrap(), Reply::Simple("OK".into()));
     known.reply().unwrap_err();
     assert_eq!(watched.cluster.stop(0), Some(0));
 }
@@ -198,11 +183,11 @@ fn a_user_with_the_permission_hands_the_leadership_over() {
     let hand_over = |client: &mut Connection| {
         let old = watched.await_leader(&[0, 1, 2]);
         expect(client, &[(FAILOVER, "OK")]);
-        await_that("another node leads", || watched.await_leader(&[0, 1, 2]) != old);
+        eventually("another node leads", || watched.await_leader(&[0, 1, 2]) != old);
     };
     let pin = format!("CLUSTER TRANSFER ALL {}", watched.cluster.id(0));
     expect(&mut connect(&watched.cluster, 0), &[(&pin, "OK")]);
-    await_that("the pinned node leads", || watched.await_leader(&[0, 1, 2]) == 0);
+    eventually("the pinned node leads", || watched.await_leader(&[0, 1, 2]) == 0);
     hand_over(&mut watched.connect(0));
     let mut admin = connect(&watched.cluster, 0);
     for line in [
@@ -245,7 +230,7 @@ fn a_lone_node_refuses_a_failover() {
 
 #[test]
 fn a_sharded_cluster_has_no_sentinel_port() {
-    let mut cluster = Cluster::plan(1, 1).with(&["--sentinel-port", "26379"]);
+    let mut cluster = TestCluster::plan(1, 1).with(&["--sentinel-port", "26379"]);
     cluster.start_process(0);
     assert_ne!(cluster.await_end(0), Some(0));
     assert_eq!(cluster.has_said(0, "only a node of a replicated server"), 1, "{}", cluster.said(0));
@@ -254,7 +239,7 @@ fn a_sharded_cluster_has_no_sentinel_port() {
 #[test]
 fn the_port_has_tls_if_clients_are_sent_to_tls() {
     let (mut cluster, directory) =
-        (Cluster::plan(1, None).with(&["--replicated"]), tempfile::tempdir().unwrap());
+        (TestCluster::plan(1, None).with(&["--replicated"]), tempfile::tempdir().unwrap());
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let identity = rcgen::generate_simple_self_signed([host.clone()]).unwrap();
     let files = [("cert", identity.cert.pem()), ("key", identity.signing_key.serialize_pem())];
@@ -272,7 +257,7 @@ fn the_port_has_tls_if_clients_are_sent_to_tls() {
     let certificates = redis::TlsCertificates { client_tls: None, root_cert };
     let client = redis::Client::build_with_tls(format!("rediss://{host}:{sentinel}"), certificates);
     let mut secure = client.unwrap().get_connection().unwrap();
-    let named: (String, String) = await_some("the leader is named", || {
+    let named: (String, String) = eventually_some("the leader is named", || {
         let mut request = redis::cmd("SENTINEL");
         request.arg(&["get-master-addr-by-name", "mymaster"]).query(&mut secure).unwrap()
     });

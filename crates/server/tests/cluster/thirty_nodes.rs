@@ -4,16 +4,15 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::cluster::{Client, Network};
+use aryavarth_testkit::{TIMEOUT, TestCluster};
 use aryavarth_topology::Slot;
 
 use crate::balance::{
     assert_filled, fill, imbalance_of_bytes, imbalance_of_led_slots, insist, is_measured,
     keys_before, status,
 };
-use crate::client::Client;
 use crate::load::Load;
-use crate::network::Network;
-use crate::nodes::{Cluster, TIMEOUT};
 use crate::report;
 
 const NODES: usize = 30;
@@ -35,7 +34,7 @@ const REST: Duration = Duration::from_secs(20);
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let mut cluster =
-        Cluster::plan(NODES, SHARDS).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
+        TestCluster::plan(NODES, SHARDS).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
     for node in 0..NODES {
         cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
     }
@@ -61,7 +60,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
             acknowledge.send((key, begun.elapsed())).unwrap();
         }
     });
-    let mut end_phase = |cluster: &Cluster, nodes: &[usize], begun| {
+    let mut end_phase = |cluster: &TestCluster, nodes: &[usize], begun| {
         await_rest(cluster, nodes, begun);
         let (written, mut took): (Vec<_>, Vec<_>) = acknowledged.try_iter().unzip();
         took.sort_unstable();
@@ -102,7 +101,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
 }
 
 /// Waits until the cluster has these nodes and rests, and checks its placement.
-fn await_rest(cluster: &Cluster, nodes: &[usize], begun: Instant) {
+fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
     let (mut last, mut since) = (None, Instant::now());
     let status = loop {
         std::thread::sleep(Duration::from_secs(4));
@@ -134,7 +133,7 @@ fn await_rest(cluster: &Cluster, nodes: &[usize], begun: Instant) {
     }
 }
 
-fn private_kibibytes(cluster: &Cluster, node: usize) -> u64 {
+fn private_kibibytes(cluster: &TestCluster, node: usize) -> u64 {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", cluster.process(node))).unwrap();
     status

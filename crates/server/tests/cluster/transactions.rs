@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::client::{Connection, Reply};
-use crate::nodes::Cluster;
+use aryavarth_testkit::{Connection, Reply, TestCluster};
 
 /// Keys that each transaction writes.
 const KEYS: usize = 32;
@@ -37,7 +36,7 @@ fn write(addresses: Vec<String>) {
                 Err(error) => panic!("{address}: transaction {number}, reply {at}: {error}"),
             });
             match replies.last().unwrap() {
-                Reply::List(done) => break assert_eq!(done.len(), KEYS),
+                Reply::Array(done) => break assert_eq!(done.len(), KEYS),
                 // Another node leads.
                 Reply::Error(_) => leader = None,
                 other => panic!("{other:?}"),
@@ -51,7 +50,7 @@ fn write(addresses: Vec<String>) {
 fn read(address: &str, stop: &AtomicBool) {
     let mut connection = Connection::open(address).unwrap();
     let begun = connection.ask(&["READONLY", "MAXSTALENESS", "60000"]).unwrap();
-    assert_eq!(begun, Reply::Text("OK".to_owned()));
+    assert_eq!(begun, Reply::Simple("OK".to_owned()));
     let keys: Vec<String> = (0..KEYS).chain((0..KEYS).rev()).map(key).collect();
     let reads: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
     let mut newest = 0;
@@ -59,7 +58,7 @@ fn read(address: &str, stop: &AtomicBool) {
         connection.send_all(&reads).unwrap();
         for key in &keys {
             let seen = match connection.reply().unwrap() {
-                Reply::None => 0,
+                Reply::Null => 0,
                 // The node does not know just now how old its replica is.
                 Reply::Error(_) => continue,
                 reply => reply.value().unwrap(),
@@ -74,7 +73,7 @@ fn read(address: &str, stop: &AtomicBool) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn reads_in_a_row_see_whole_transactions_at_each_node() {
-    let cluster = Cluster::start(3, 1);
+    let cluster = TestCluster::start(3, 1);
     let stop = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = cluster
         .addresses()
@@ -92,7 +91,7 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
-    let cluster = Cluster::start(3, 1);
+    let cluster = TestCluster::start(3, 1);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));

@@ -5,13 +5,12 @@
 
 use std::path::{Path, PathBuf};
 
+use aryavarth_testkit::cluster::Client;
+use aryavarth_testkit::{TIMEOUT, TestCluster, eventually};
 use aryavarth_topology::ClusterVersion;
 
-use crate::client::Client;
 use crate::load::Load;
-use crate::nodes::{Cluster, TIMEOUT};
 use crate::old_stores::{contents, copy_directory, fill, stores};
-use crate::replicated::await_that;
 
 /// The exit code of a refusal.
 const REFUSED: Option<i32> = Some(14);
@@ -22,7 +21,7 @@ fn previous_release() -> PathBuf {
 
 /// A cluster under load, with values of all types.
 struct Upgrade {
-    cluster: Cluster,
+    cluster: TestCluster,
     load: Load,
     /// The nodes that are members.
     nodes: [usize; 3],
@@ -96,7 +95,7 @@ impl Upgrade {
     }
 }
 
-fn upgrade_go_back_and_finalize(mut cluster: Cluster) {
+fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
     let old =
         std::env::var_os("PREVIOUS_CLUSTER_VERSION").expect("PREVIOUS_CLUSTER_VERSION is not set");
     let (old, new) = (PathBuf::from(old), crate::program());
@@ -144,13 +143,13 @@ fn upgrade_go_back_and_finalize(mut cluster: Cluster) {
 #[test]
 #[ignore = "needs the previous release; `.ci/run` builds it"]
 fn a_sharded_cluster_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(Cluster::plan(3, 3));
+    upgrade_go_back_and_finalize(TestCluster::plan(3, 3));
 }
 
 #[test]
 #[ignore = "needs the previous release; `.ci/run` builds it"]
 fn a_replicated_server_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(Cluster::plan(3, None).with(&[
+    upgrade_go_back_and_finalize(TestCluster::plan(3, None).with(&[
         "--replicated",
         "--changes-keep",
         "1h",
@@ -160,7 +159,7 @@ fn a_replicated_server_is_upgraded_under_load() {
 #[test]
 #[ignore = "needs the previous release; `.ci/run` builds it"]
 fn nodes_with_different_protocols_refuse_each_other_until_all_are_upgraded() {
-    let mut cluster = Cluster::plan(3, None);
+    let mut cluster = TestCluster::plan(3, None);
     cluster.set_program(&previous_release());
     let mut cluster = cluster.begun();
     let mut client = Client::new(cluster.running());
@@ -169,7 +168,7 @@ fn nodes_with_different_protocols_refuse_each_other_until_all_are_upgraded() {
     cluster.set_program(&crate::program());
     cluster.kill(0);
     cluster.run(0);
-    await_that("the refusal is not logged on both sides", || {
+    eventually("the refusal is not logged on both sides", || {
         cluster.has_said(0, "different protocol versions") > 0
             && (1..3).any(|node| cluster.has_said(node, "newer protocol version") > 0)
     });
@@ -183,7 +182,7 @@ fn nodes_with_different_protocols_refuse_each_other_until_all_are_upgraded() {
 #[ignore = "needs the previous release; `.ci/run` builds it"]
 fn a_single_server_is_upgraded_and_goes_back() {
     let (old, new) = (previous_release(), crate::program());
-    let (mut site, mut written) = (Cluster::plan(1, None), Vec::new());
+    let (mut site, mut written) = (TestCluster::plan(1, None), Vec::new());
     for (program, prefix) in [(&old, "old"), (&new, "new"), (&old, "back"), (&new, "again")] {
         site.set_program(program);
         let server = site.start_single(0, &[]);

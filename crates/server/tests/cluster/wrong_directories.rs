@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::client::{Connection, Reply};
+use aryavarth_testkit::{Connection, Process, Reply, TIMEOUT, TestCluster};
+
 use crate::load::Load;
-use crate::nodes::{Cluster, Single, TIMEOUT};
 use crate::replicated::{ask, connect};
 
 /// The exit code of a node that may not run.
@@ -41,7 +41,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     load.await_more(300);
     cluster.kill(1);
@@ -62,7 +62,7 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
     let begun = Instant::now();
     loop {
         match Connection::open(cluster.address(0)).unwrap().ask(&words).unwrap() {
-            Reply::Text(_) => break,
+            Reply::Simple(_) => break,
             // Its last heartbeat came a moment ago.
             Reply::Error(error) => assert!(error.contains("so it is not lost"), "{error}"),
             other => panic!("{other:?}"),
@@ -80,7 +80,7 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
 
 #[test]
 fn two_processes_are_not_one_node() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     let load = Load::start(&cluster);
     load.await_more(300);
     assert_eq!(cluster.stop(2), Some(0), "{}", cluster.said(2));
@@ -89,7 +89,7 @@ fn two_processes_are_not_one_node() {
     cluster.run(2);
     load.await_more(300);
     // Elsewhere, under the same id, with a log that ends before.
-    let elsewhere = Cluster::plan(1, 4);
+    let elsewhere = TestCluster::plan(1, 4);
     let mut command = cluster.serve(&twin, elsewhere.address(0), elsewhere.peer(0));
     assert_refused(&mut command, &["runs at", "copied"]);
     load.await_more(300);
@@ -98,20 +98,21 @@ fn two_processes_are_not_one_node() {
 
 #[test]
 fn a_node_of_another_cluster_is_ignored() {
-    let mut cluster = Cluster::start(3, 4);
-    let mut other = Cluster::start(1, 4);
+    let mut cluster = TestCluster::start(3, 4);
+    let mut other = TestCluster::start(1, 4);
     let load = Load::start(&cluster);
     load.await_more(300);
     // One of another cluster comes to be where others look for one of this cluster.
     cluster.kill(2);
     assert_eq!(other.stop(0), Some(0), "{}", other.said(0));
     // Without any keys it looks like a node whose disk was lost, and which founded a cluster rather than to join.
-    let serve = |other: &Cluster| cluster.serve(&other.store(0), other.address(0), cluster.peer(2));
+    let serve =
+        |other: &TestCluster| cluster.serve(&other.store(0), other.address(0), cluster.peer(2));
     assert_refused(&mut serve(&other), &["has a node", "--join"]);
     other.run(0);
     let begun = Instant::now();
     let set = || Connection::open(other.address(0))?.ask(&["SET", "k", "v"]);
-    while !matches!(set(), Ok(Reply::Text(_))) {
+    while !matches!(set(), Ok(Reply::Simple(_))) {
         assert!(begun.elapsed() < TIMEOUT, "{}", other.said(0));
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -131,7 +132,7 @@ fn a_node_of_another_cluster_is_ignored() {
 }
 
 /// A node of no cluster, at a place of `elsewhere`, whose secret no other node has.
-fn without_the_secret(elsewhere: &Cluster) -> Command {
+fn without_the_secret(elsewhere: &TestCluster) -> Command {
     let store = elsewhere.store(0);
     let secret = store.with_extension("secret");
     std::fs::write(&secret, "open barley, which no other node has").unwrap();
@@ -142,8 +143,8 @@ fn without_the_secret(elsewhere: &Cluster) -> Command {
 
 #[test]
 fn a_node_without_the_secret_gets_nowhere() {
-    let cluster = Cluster::start(1, 4);
-    let elsewhere = Cluster::plan(1, 4);
+    let cluster = TestCluster::start(1, 4);
+    let elsewhere = TestCluster::plan(1, 4);
     let mut command = without_the_secret(&elsewhere);
     command.args(["--join", cluster.peer(0)]);
     assert_refused(&mut command, &["secrets differ"]);
@@ -151,8 +152,8 @@ fn a_node_without_the_secret_gets_nowhere() {
 
 #[test]
 fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
-    let cluster = Cluster::start(1, 4);
-    let elsewhere = Cluster::plan(1, 4);
+    let cluster = TestCluster::start(1, 4);
+    let elsewhere = TestCluster::plan(1, 4);
     let address = elsewhere.address(0);
     let waiting = without_the_secret(&elsewhere).stderr(Stdio::piped()).spawn().unwrap();
     let begun = Instant::now();
@@ -174,10 +175,10 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
 
 #[test]
 fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_later() {
-    let mut cluster = Cluster::start(3, 4);
+    let mut cluster = TestCluster::start(3, 4);
     // No node can admit another.
     (1..3).for_each(|node| cluster.kill(node));
-    let elsewhere = Cluster::plan(1, 4);
+    let elsewhere = TestCluster::plan(1, 4);
     let address = elsewhere.address(0);
     let mut command = elsewhere.serve(&elsewhere.store(0), address, elsewhere.peer(0));
     let mut waiting = command.stderr(Stdio::null()).spawn().unwrap();
@@ -200,7 +201,7 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
 
 #[test]
 fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
-    let places = Cluster::plan(4, None);
+    let places = TestCluster::plan(4, None);
     let node = |at: usize, words: &[&str]| {
         let mut command = places.serve(&places.store(at), places.address(at), places.peer(at));
         command.env_remove("ARYAVARTH_CLUSTER_SECRET_FILE").args(words).stderr(Stdio::null());
@@ -219,7 +220,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     assert!(code == Some(2) && said.contains("cluster-secret-file"), "{said}");
 
     for (at, mode) in [(0, &["--init"][..]), (1, &["--init", "--replicated"])] {
-        let _open = Single(node(at, mode).spawn().unwrap());
+        let _open = Process(node(at, mode).spawn().unwrap());
         await_ok(at, "SET key value");
         for line in [
             "CONFIG SET requirepass secret",
@@ -238,7 +239,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
 
     // The cluster has stored a password, and its node restarts without the secret.
     let mut closed = places.serve(&places.store(0), places.address(0), places.peer(0));
-    let closed = Single(closed.stderr(Stdio::null()).spawn().unwrap());
+    let closed = Process(closed.stderr(Stdio::null()).spawn().unwrap());
     await_ok(0, "ACL CLUSTER-SETUSER default >secret");
     drop(closed);
     let (code, said) = end(&mut node(0, &[]));
@@ -247,7 +248,7 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     let mut as_redis = node(2, &["--init"]);
     as_redis.env("ARYAVARTH_IMAGE_VARIABLES", "all");
     as_redis.env("REDIS_ARGS", "--requirepass secret --masterauth secret");
-    let _as_redis = Single(as_redis.spawn().unwrap());
+    let _as_redis = Process(as_redis.spawn().unwrap());
     await_ok(2, "AUTH secret");
     assert_refused(&mut node(3, &["--join", places.peer(2)]), &["secrets differ"]);
 }

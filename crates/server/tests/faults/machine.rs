@@ -1,23 +1,22 @@
 //! A server on a simulated disk, and clients of it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::{Running, start_on};
-use aryavarth_settings::{Bytes, Config, Sources};
+use aryavarth_server::{Server, start_on};
+use aryavarth_settings::Config;
+use aryavarth_testkit::TestServer;
 use redis::{Connection, ErrorKind, RedisError, RedisResult, Value};
+
+use crate::embedded::Embedded;
 
 /// Where the store is on the simulated disk.
 pub const DIRECTORY: &str = "/store";
 
 /// A server on a simulated disk; its socket is in a real directory.
-pub struct Machine {
-    pub running: Option<Running>,
-    socket: PathBuf,
-    _directory: tempfile::TempDir,
-}
+pub struct Machine(Embedded);
 
 impl Machine {
     pub fn start(disk: &SimDisk, durability: Durability) -> Machine {
@@ -25,33 +24,28 @@ impl Machine {
     }
 
     pub fn start_with(disk: &SimDisk, configure: impl FnOnce(&mut Config)) -> Machine {
-        let directory = tempfile::tempdir().unwrap();
-        let socket = directory.path().join("socket");
-        let mut config = Config::default();
-        config.port = 0;
-        config.unixsocket = Some(socket.clone());
-        config.dir = PathBuf::from(DIRECTORY);
-        config.segment_size = Bytes(64 << 10);
-        config.admin_address = None;
-        configure(&mut config);
-        let running = start_on(Arc::new(disk.clone()), config, &Sources::default()).unwrap();
-        Machine { running: Some(running), socket, _directory: directory }
+        let setup = TestServer::new().set("dir", DIRECTORY).set("segment-size", 64 << 10);
+        Machine(Embedded::start_by(setup, |mut config, sources| {
+            configure(&mut config);
+            start_on(Arc::new(disk.clone()), config, sources)
+        }))
+    }
+
+    pub fn server(&self) -> &Arc<Server> {
+        self.0.server()
     }
 
     pub fn client(&self) -> Connection {
-        connect(&self.socket)
+        connect(self.0.socket())
     }
 
     pub fn socket(&self) -> &Path {
-        &self.socket
+        self.0.socket()
     }
 
     /// Ends the server, however well that goes on a broken machine.
     pub fn stop(&mut self) {
-        if let Some(running) = self.running.take() {
-            running.server().end();
-            let _ = running.wait();
-        }
+        let _ = self.0.stop();
     }
 }
 

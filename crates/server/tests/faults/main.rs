@@ -6,6 +6,8 @@
 mod changes;
 mod crash;
 mod damage;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod full_disk;
 mod machine;
 mod replacement;

@@ -42,7 +42,7 @@ fn contents(machine: &Machine) -> String {
 fn filled(disk: &SimDisk, durability: Durability, data: &Pipeline) -> Machine {
     let machine = Machine::start(disk, durability);
     data.exec(&mut machine.client()).unwrap();
-    machine.running.as_ref().unwrap().server().data.store.sync().unwrap();
+    machine.server().data.store.sync().unwrap();
     machine
 }
 
@@ -62,8 +62,7 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
 
 /// Waits until the server has no staged key, and clients can remove keys.
 fn await_clean(machine: &Machine) {
-    let (store, mut client) =
-        (&machine.running.as_ref().unwrap().server().data.store, machine.client());
+    let (store, mut client) = (&machine.server().data.store, machine.client());
     for _ in 0..3000 {
         let is_staged =
             store.keyspaces().iter().any(|it| it.name.starts_with("staged") && it.len > 0);

@@ -1,16 +1,11 @@
 //! A command that reads several keys sees them at one moment, while others write.
 
-use aryavarth_script::Reply;
+use aryavarth_testkit::{Connection, Reply};
 
-use crate::client::Client;
 use crate::host::Host;
 
 fn words(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
-}
-
-fn call(client: &mut Client, request: &[&[u8]]) -> Reply {
-    client.call(&words(request))
 }
 
 fn host(durability: &str) -> Host {
@@ -25,17 +20,17 @@ fn while_both_change(
     durability: &str,
     rounds: u32,
     length: usize,
-    mut read: impl FnMut(&mut Client),
+    mut read: impl FnMut(&mut Connection),
 ) {
     let mut host = host(durability);
     let socket = host.socket();
-    let mut reader = Client::connect(&socket);
+    let mut reader = Connection::at_socket(&socket).unwrap();
     // Connections go to the workers in turn.
     let writer = std::thread::spawn(move || {
-        let mut writer = Client::connect(&socket);
+        let mut writer = Connection::at_socket(&socket).unwrap();
         for round in 0..rounds {
             let value = round.to_string().repeat(length);
-            call(&mut writer, &[b"MSET", b"a", value.as_bytes(), b"b", value.as_bytes()]);
+            writer.call(&[b"MSET", b"a", value.as_bytes(), b"b", value.as_bytes()]);
         }
     });
     while !writer.is_finished() {
@@ -53,36 +48,36 @@ const KEYS: usize = 32;
 /// pipeline. A client that has seen the new value of one key sees that of all others from then on.
 fn reads_in_a_row(mut host: Host, rounds: u64) {
     let socket = host.socket();
-    let mut reader = Client::connect(&socket);
+    let mut reader = Connection::at_socket(&socket).unwrap();
     let key = |number: usize| format!("{{tag}}{number}").into_bytes();
     let writer = std::thread::spawn(move || {
-        let mut writer = Client::connect(&socket);
+        let mut writer = Connection::at_socket(&socket).unwrap();
         for round in 1..=rounds {
             let value = round.to_string().into_bytes();
-            let mut transaction = aryavarth_script::request(&words(&[b"MULTI"]));
+            let mut transaction = aryavarth_testkit::request(&words(&[b"MULTI"]));
             for number in 0..KEYS {
-                transaction.extend(aryavarth_script::request(&words(&[
+                transaction.extend(aryavarth_testkit::request(&words(&[
                     b"SET",
                     &key(number),
                     &value,
                 ])));
             }
-            transaction.extend(aryavarth_script::request(&words(&[b"EXEC"])));
-            writer.send(&transaction);
-            let replies: Vec<Reply> = (0..KEYS + 2).map(|_| writer.reply()).collect();
+            transaction.extend(aryavarth_testkit::request(&words(&[b"EXEC"])));
+            writer.send_bytes(&transaction).unwrap();
+            let replies: Vec<Reply> = (0..KEYS + 2).map(|_| writer.reply().unwrap()).collect();
             assert!(matches!(replies.last(), Some(Reply::Array(done)) if done.len() == KEYS));
         }
     });
     let order: Vec<usize> = (0..KEYS).chain((0..KEYS).rev()).collect();
     let pipeline: Vec<u8> = order
         .iter()
-        .flat_map(|number| aryavarth_script::request(&words(&[b"GET", &key(*number)])))
+        .flat_map(|number| aryavarth_testkit::request(&words(&[b"GET", &key(*number)])))
         .collect();
     let mut newest = 0;
     while !writer.is_finished() {
-        reader.send(&pipeline);
+        reader.send_bytes(&pipeline).unwrap();
         for number in &order {
-            let seen = match reader.reply() {
+            let seen = match reader.reply().unwrap() {
                 Reply::Null => 0,
                 Reply::Bulk(value) => std::str::from_utf8(&value).unwrap().parse().unwrap(),
                 other => panic!("{other:?}"),
@@ -116,30 +111,30 @@ fn reads_in_a_row_see_whole_transactions_of_a_cluster() {
 fn dbsize_counts_whole_transactions() {
     let mut host = host("always");
     let socket = host.socket();
-    let mut reader = Client::connect(&socket);
-    call(&mut reader, &[b"SET", b"a", b"x"]);
+    let mut reader = Connection::at_socket(&socket).unwrap();
+    reader.call(&[b"SET", b"a", b"x"]);
     let writer = std::thread::spawn(move || {
-        let mut writer = Client::connect(&socket);
+        let mut writer = Connection::at_socket(&socket).unwrap();
         for round in 0..2_000 {
             let (from, to) = if round % 2 == 0 { (b"a", b"b") } else { (b"b", b"a") };
-            call(&mut writer, &[b"RENAME", from, to]);
+            writer.call(&[b"RENAME", from, to]);
         }
     });
-    let request = |request: &[&[u8]]| aryavarth_script::request(&words(request));
+    let request = |request: &[&[u8]]| aryavarth_testkit::request(&words(request));
     let pipeline = [request(&[b"SET", b"own", b"x"]), request(&[b"DBSIZE"])].concat();
     while !writer.is_finished() {
-        reader.send(&pipeline);
-        assert_eq!(reader.reply(), Reply::Simple("OK".to_owned()));
-        assert_eq!(reader.reply(), Reply::Integer(2));
-        assert_eq!(call(&mut reader, &[b"DBSIZE"]), Reply::Integer(2));
+        reader.send_bytes(&pipeline).unwrap();
+        assert_eq!(reader.reply().unwrap(), Reply::Simple("OK".to_owned()));
+        assert_eq!(reader.reply().unwrap(), Reply::Integer(2));
+        assert_eq!(reader.call(&[b"DBSIZE"]), Reply::Integer(2));
     }
     writer.join().unwrap();
     drop(reader);
     host.stop();
 }
 
-fn both_are_the_same(reader: &mut Client) {
-    let Reply::Array(values) = call(reader, &[b"MGET", b"a", b"b"]) else { panic!("no array") };
+fn both_are_the_same(reader: &mut Connection) {
+    let Reply::Array(values) = reader.call(&[b"MGET", b"a", b"b"]) else { panic!("no array") };
     let [one, other] = &values[..] else { panic!("not two: {values:?}") };
     assert_eq!(format!("{one:?}"), format!("{other:?}"));
 }
@@ -159,8 +154,8 @@ fn long_combinations_see_one_moment() {
             let mut request: Vec<&[u8]> = vec![b"BITOP", b"XOR", b"d"];
             request.extend([b"a".as_slice(); 5]);
             request.extend([b"b".as_slice(); 5]);
-            call(reader, &request);
-            let Reply::Integer(bits) = call(reader, &[b"BITCOUNT", b"d"]) else {
+            reader.call(&request);
+            let Reply::Integer(bits) = reader.call(&[b"BITCOUNT", b"d"]) else {
                 panic!("no number")
             };
             assert_eq!(bits, 0);

@@ -34,10 +34,9 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod atomic;
-mod client;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod host;
-#[path = "../support/ports.rs"]
-mod ports;
 mod script;
 
 use std::path::Path;
@@ -45,5 +44,5 @@ use std::path::Path;
 #[test]
 fn scripts_are_answered_as_they_say() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_script::check(&scripts, script::run);
+    aryavarth_testkit::golden::check(&scripts, script::run);
 }

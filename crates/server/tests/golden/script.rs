@@ -3,17 +3,19 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use aryavarth_script::{merged, show, steps, unescaped, words};
+use aryavarth_testkit::golden::{merged, show, steps, unescaped, words};
+use aryavarth_testkit::{Connection, Reply, request};
 
-use crate::client::Client;
 use crate::host::Host;
 
 /// The connection that a script begins with.
 const FIRST: &str = "";
+/// After this pause, `!raw` expects no more bytes.
+const QUIET: Duration = Duration::from_millis(250);
 
 struct Session {
     host: Host,
-    clients: HashMap<String, Client>,
+    clients: HashMap<String, Connection>,
     current: String,
 }
 
@@ -39,7 +41,8 @@ impl Session {
         }
         if let Some(command) = line.strip_prefix("> ") {
             let words = words(command).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
-            return show::reply(&self.client().call(&words));
+            self.send(&request(&words));
+            return show::reply(&self.client().reply_or_end());
         }
         let (directive, rest) = line.split_once(' ').unwrap_or((line, ""));
         match directive {
@@ -57,30 +60,34 @@ impl Session {
             }
             "!sleep" => std::thread::sleep(span(rest)),
             "!raw" => {
-                let client = self.client();
-                client.send(&unescaped(rest));
-                let (bytes, closed) = client.raw();
-                let end = if closed { "(closed)\n" } else { "" };
+                self.send(&unescaped(rest));
+                let (bytes, end) = self.client().bytes_until(QUIET);
+                let end = if end == Reply::Closed { "(closed)\n" } else { "" };
                 return show::raw(&bytes) + end;
             }
-            "!send" => self.client().send(&unescaped(rest)),
+            "!send" => self.send(&unescaped(rest)),
             "!block" => {
                 let blocked = self.host.blocked();
-                self.client().send(&unescaped(rest));
+                self.send(&unescaped(rest));
                 self.host.await_other_than(&blocked);
             }
             "!saved" => self.host.await_saved(),
-            "!read" => return show::reply(&self.client().reply()),
+            "!read" => return show::reply(&self.client().reply_or_end()),
             "!close" => drop(self.clients.remove(&self.current)),
             _ => panic!("not a line of a script: {line:?}"),
         }
         String::new()
     }
 
-    fn client(&mut self) -> &mut Client {
+    /// If the connection is closed, the next reply says so.
+    fn send(&mut self, bytes: &[u8]) {
+        let _ = self.client().send_bytes(bytes);
+    }
+
+    fn client(&mut self) -> &mut Connection {
         let socket = self.host.socket();
         let client = self.clients.entry(self.current.clone());
-        client.or_insert_with(|| Client::connect(&socket))
+        client.or_insert_with(|| Connection::at_socket(&socket).unwrap())
     }
 }
 

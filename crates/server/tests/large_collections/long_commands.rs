@@ -1,25 +1,29 @@
 //! Commands that read many elements do not delay other clients, and see one moment.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use aryavarth_script::{Reply, request};
+use aryavarth_testkit::{Connection, Reply};
 
-use super::{Client, Test, connect};
+use super::Test;
 
 /// Time after which the server has begun to run a command.
 const HEAD_START: Duration = Duration::from_millis(5);
 
+struct Client(Connection);
+
 impl Client {
     fn new(test: &Test) -> Client {
-        connect(test.directory.path())
+        Client(test.server.client())
     }
 
     fn send(&mut self, line: &str) {
-        let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-        self.stream.write_all(&request(&words)).unwrap();
+        self.0.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+
+    fn reply(&mut self) -> Reply {
+        self.0.reply().unwrap()
     }
 
     fn call(&mut self, line: &str) -> Reply {

@@ -11,6 +11,8 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod field_expiry;
 mod import;
 mod keys;
@@ -22,70 +24,30 @@ mod step;
 mod streams;
 mod strings;
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_script::{Reply, request, take};
-use aryavarth_server::Running;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_testkit::{Connection, Reply, TestServer, request};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
-use tempfile::TempDir;
 
+use self::embedded::Embedded;
 use self::step::{Model, Step};
 
 /// Longer than the time between two sweeps for elements of deleted collections.
 const SWEPT: Duration = Duration::from_millis(1500);
 
-fn start(directory: &Path, durability: &str) -> Running {
-    let flag = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let flags = vec![
-        flag("port", "0"),
-        flag("unixsocket", &directory.join("socket").display().to_string()),
-        flag("dir", &directory.display().to_string()),
-        flag("durability", durability),
-        flag("admin-address", ""),
-    ];
-    let sources = Sources { flags, ..Sources::default() };
-    aryavarth_server::start(Config::load(&sources).unwrap(), &sources).unwrap()
-}
-
-struct Client {
-    stream: UnixStream,
-    input: Vec<u8>,
-}
-
-impl Client {
-    fn reply(&mut self) -> Reply {
-        let mut buffer = vec![0; 64 << 10];
-        loop {
-            if let Some(reply) = take(&mut self.input) {
-                return reply;
-            }
-            let length = self.stream.read(&mut buffer).unwrap();
-            assert!(length > 0, "the server has closed the connection");
-            self.input.extend_from_slice(&buffer[..length]);
-        }
-    }
-}
-
 /// A server, a client, and the models of what it stores.
 struct Test {
-    directory: TempDir,
-    durability: &'static str,
-    running: Option<Running>,
-    client: Client,
+    server: Embedded,
+    client: Connection,
     models: Vec<Box<dyn Model>>,
 }
 
 impl Test {
     fn new(durability: &'static str) -> Test {
-        let directory = TempDir::new().unwrap();
-        let running = Some(start(directory.path(), durability));
-        let client = connect(directory.path());
+        let server = Embedded::start(TestServer::new().set("durability", durability));
+        let client = server.client();
         let models: Vec<Box<dyn Model>> = vec![
             Box::new(lists::Lists::default()),
             Box::new(names::Hashes::default()),
@@ -93,23 +55,21 @@ impl Test {
             Box::new(sorted_sets::SortedSets::default()),
             Box::new(strings::Strings::default()),
         ];
-        Test { directory, durability, running, client, models }
+        Test { server, client, models }
     }
 
     fn stop(&mut self) {
-        let running = self.running.take().unwrap();
-        running.server().end();
-        running.wait().unwrap();
+        self.server.stop().unwrap();
     }
 
     fn start(&mut self) {
-        self.running = Some(start(self.directory.path(), self.durability));
-        self.client = connect(self.directory.path());
+        self.server.restart();
+        self.client = self.server.client();
     }
 
     /// Number of elements of all large collections. The server must have stopped.
     fn count_elements(&self) -> u64 {
-        let store = KvStore::open(self.directory.path()).unwrap();
+        let store = KvStore::open(self.server.store()).unwrap();
         let elements = store.keyspaces().into_iter().find(|it| it.name == ELEMENTS.name).unwrap();
         store.close().unwrap();
         elements.len
@@ -129,19 +89,10 @@ impl Test {
         panic!("removed elements remain in the store");
     }
 
-    /// Sends requests while it receives their replies: neither fits into the buffers of a socket.
-    fn exchange(&mut self, requests: Vec<u8>, replies: usize) -> Vec<Reply> {
-        let mut writer = self.client.stream.try_clone().unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(move || writer.write_all(&requests).unwrap());
-            (0..replies).map(|_| self.client.reply()).collect()
-        })
-    }
-
     /// Runs commands as one pipeline, and checks the replies.
     fn run(&mut self, steps: &[Step], context: &str) {
-        let requests = steps.iter().flat_map(|step| request(&step.words())).collect();
-        let replies = self.exchange(requests, steps.len());
+        let requests: Vec<u8> = steps.iter().flat_map(|step| request(&step.words())).collect();
+        let replies = self.client.exchange(&requests, steps.len());
         check(steps, &replies, context);
     }
 
@@ -150,7 +101,7 @@ impl Test {
         let mut requests = word("MULTI");
         requests.extend(steps.iter().flat_map(|step| request(&step.words())));
         requests.extend(word("EXEC"));
-        let mut replies = self.exchange(requests, steps.len() + 2);
+        let mut replies = self.client.exchange(&requests, steps.len() + 2);
         let Some(Reply::Array(replies)) = replies.pop() else { panic!("{context}: no replies") };
         check(steps, &replies, context);
     }
@@ -171,12 +122,6 @@ fn check(steps: &[Step], replies: &[Reply], context: &str) {
             panic!("{context}, after {before:#?}: {shown}\nnot {reply:?}, but {expected:?}");
         }
     }
-}
-
-fn connect(directory: &Path) -> Client {
-    let client = UnixStream::connect(directory.join("socket")).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    Client { stream: client, input: Vec::new() }
 }
 
 fn run(durability: &'static str, seed: u64, rounds: usize) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
 use super::keys::{self, Value, key};

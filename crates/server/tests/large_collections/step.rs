@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
 /// Number of keys of each type.

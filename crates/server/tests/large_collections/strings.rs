@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
 use super::keys::{self, Value, key};

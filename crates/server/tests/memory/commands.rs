@@ -2,15 +2,16 @@
 //!
 //! `ONLY=SORT,XADD` runs the cases with one of these texts, and prints their measurements.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_testkit::eventually;
 
 use super::allocator::{self, Peaks};
 use super::cases::{self, Case, Shape};
-use super::host::{Client, Host, eventually, words};
+use super::host::{Client, Host, words};
 
 /// Bytes that a command may allocate without a count.
 const UNCOUNTED: isize = 12 << 20;
@@ -43,10 +44,10 @@ impl Observed {
         let patterns = (0..PATTERNS).map(|it| format!("__keyspace@0__:k[:{it}][1-4]??"));
         let patterns = patterns.fold(cmd("PSUBSCRIBE").arg("*"), Command::arg);
         subscriber.run(&[words("HELLO 3"), words("CLIENT TRACKING ON BCAST"), patterns]);
-        monitor.stream.write_all(b"MONITOR\r\n").unwrap();
+        monitor.connection.send(b"MONITOR\r\n").unwrap();
         let (sender, markers) = channel();
-        for mut stream in [subscriber.stream, monitor.stream] {
-            stream.set_read_timeout(None).unwrap();
+        for mut stream in [subscriber.connection, monitor.connection] {
+            stream.get_ref().set_read_timeout(None).unwrap();
             let sender = sender.clone();
             std::thread::spawn(move || {
                 allocator::ignore_thread();

@@ -1,15 +1,14 @@
 //! What is counted is also limited: attacks on a server with `maxmemory-clients`.
 
-use std::io::Write;
-
 use aryavarth_resp::{Command, Protocol, Value, cmd};
 use aryavarth_server::net::Message;
 use aryavarth_server::net::PeerRequests;
+use aryavarth_testkit::eventually;
 use aryavarth_topology::{Database, NodeId};
 
 use super::allocator;
 use super::cases::{LONG, Shape};
-use super::host::{Client, Host, eventually, words};
+use super::host::{Client, Host, words};
 
 const LIMIT: (&str, &str) = ("maxmemory-clients", "8mb");
 const EVENTS: (&str, &str) = ("notify-keyspace-events", "AKEm");
@@ -179,8 +178,8 @@ fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
     let request = [&b"*100000\r\n"[..], &b"$0\r\n\r\n".repeat(100_000), b"*"].concat();
     let (before, mut clients) = (allocator::allocated(), [(); 6].map(|()| host.client()));
     for client in &mut clients {
-        client.stream.write_all(&request).unwrap();
-        std::io::Read::read_exact(&mut client.stream, &mut [0]).unwrap();
+        client.connection.send(&request).unwrap();
+        std::io::Read::read_exact(client.connection.get_mut(), &mut [0]).unwrap();
     }
     let kept = || allocator::allocated() - before - host.server().data.memory.total() as isize;
     eventually("the memory is freed", || kept() < 3 << 20);

@@ -7,8 +7,8 @@
 mod allocator;
 mod cases;
 mod commands;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod host;
 mod limits;
-#[path = "../support/ports.rs"]
-mod ports;
 mod strangers;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_node::Start;
+use aryavarth_testkit::{eventually, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::allocator::{self, Peaks};
-use super::host::{Host, eventually, words};
-use super::ports::free_port;
+use super::host::{Host, words};
 
 /// The figures of docs/security.md, in bytes for each connection.
 const PLAIN: isize = 64 << 10;
@@ -68,7 +68,7 @@ fn a_stranger_holds_little_memory_on_a_plain_port() {
     let host = Host::start(&[("requirepass", "secret"), ("port", &port)]);
     check_all(&host, PLAIN, || connect(&port));
     check_all(&host, PLAIN, || {
-        let stream = host.client().stream;
+        let stream = host.client().connection.into_inner();
         stream.set_write_timeout(Some(STALL)).unwrap();
         stream
     });

@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::sync::atomic::Ordering;
 
-use super::service::{Service, ask, eventually, is_closed};
+use aryavarth_testkit::eventually;
+
+use super::service::{Service, ask, is_closed};
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
 const PONG: &str = "+PONG\r\n";

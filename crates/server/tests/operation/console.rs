@@ -4,11 +4,12 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use aryavarth_testkit::eventually;
 use serde_json::{Value, json};
 
 use super::admin::request;
 use super::certificates::{Authority, Files};
-use super::service::{Service, ask, eventually};
+use super::service::{Service, ask};
 
 const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
 const JSON: &str = "Content-Type: application/json\r\n";

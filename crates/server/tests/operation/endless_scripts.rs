@@ -1,10 +1,11 @@
 //! Scripts in `MULTI` leave the only worker free for the commands that end them.
 
-use std::io::{BufReader, Read, Write};
+use std::io::Read;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use aryavarth_resp::{ReplyDecoder, Value};
+use aryavarth_client::Connection;
+use aryavarth_resp::Value;
 
 use super::service::{Service, TIMEOUT};
 
@@ -12,21 +13,19 @@ const ENDLESS: &str = "EVAL 'redis.call(\"INCR\", \"half\") while true do end' 0
 /// More instructions than a worker runs.
 const SLOW: &str = "EVAL 'for i = 1, 2000000 do end return redis.call(\"INCR\", \"n\")' 0";
 
-struct Client(BufReader<TcpStream>);
+struct Client(Connection<TcpStream>);
 
 impl Client {
     fn of(service: &Service) -> Client {
-        let stream = TcpStream::connect(("127.0.0.1", service.port)).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Client(BufReader::new(stream))
+        Client(Connection::new(service.connect()))
     }
 
     fn send(&mut self, line: &str) {
-        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+        self.0.send(format!("{line}\r\n").as_bytes()).unwrap();
     }
 
     fn reply(&mut self) -> Value {
-        ReplyDecoder::default().read(&mut self.0).unwrap()
+        self.0.receive().unwrap()
     }
 
     fn ask(&mut self, line: &str) -> Value {

@@ -2,8 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_testkit::eventually;
+
 use super::admin;
-use super::service::{Service, ask, eventually, write};
+use super::service::{Service, ask, write};
 
 const SEGMENT: u64 = 4 << 20;
 const LIMIT: u64 = 16 << 20;

@@ -5,9 +5,10 @@ mod generated;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
+use aryavarth_testkit::eventually;
 use redis::{Connection, FromRedisValue};
 
-use super::service::{Service, TIMEOUT, eventually, is_closed};
+use super::service::{Service, TIMEOUT, is_closed};
 
 fn client(service: &Service) -> Connection {
     let url = format!("redis://127.0.0.1:{}/", service.port);

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::service::{Service, ask, eventually};
+use aryavarth_testkit::eventually;
+
+use super::service::{Service, ask};
 
 const SECRET: &str = "hidden-value";
 /// Commands that would end the test, or remove what it looks for.

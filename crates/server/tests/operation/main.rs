@@ -6,8 +6,8 @@ mod admin;
 mod certificates;
 mod clients;
 mod console;
-#[path = "../support/delay.rs"]
-mod delay;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod endless_scripts;
 mod eviction;
 mod file_names;
@@ -15,8 +15,6 @@ mod followed;
 mod key_permissions;
 mod maxmemory;
 mod old_data;
-#[path = "../support/ports.rs"]
-mod ports;
 mod releases;
 mod replay_limits;
 mod replica;

@@ -3,10 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use aryavarth_testkit::eventually;
 use redis::{Connection, FromRedisValue};
 
 use super::eviction::used;
-use super::service::{Service, TIMEOUT, eventually};
+use super::service::{Service, TIMEOUT};
 
 fn client(service: &Service) -> Connection {
     let url = format!("redis://127.0.0.1:{}/", service.port);

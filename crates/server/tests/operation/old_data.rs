@@ -9,9 +9,10 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use aryavarth_testkit::eventually;
 use redis::{Commands, Connection};
 
-use super::service::{Service, eventually};
+use super::service::Service;
 
 /// Copies files of Redis into a new directory.
 pub fn directory(names: &[&str]) -> tempfile::TempDir {

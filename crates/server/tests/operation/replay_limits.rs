@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use aryavarth_testkit::eventually;
 use redis::{Commands, Connection, Pipeline};
 
-use super::service::{Service, TIMEOUT, eventually};
+use super::service::{Service, TIMEOUT};
 
 /// Each limit as lines of a `redis.conf`.
 const LIMITS: &[&[&str]] = &[

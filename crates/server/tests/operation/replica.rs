@@ -4,10 +4,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, SystemTime};
 
+use aryavarth_testkit::eventually;
 use redis::{Commands, Connection};
 
 use super::old_data::fixture;
-use super::service::{Service, eventually};
+use super::service::Service;
 
 const ID: &str = "8de1787ba490483314a4d30f1c628bc5025eb761";
 const SET_A: &str = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";

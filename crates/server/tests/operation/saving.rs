@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use aryavarth_testkit::eventually;
 use redis::{Commands, Connection};
 
 use super::old_data::{APPEND_ONLY, DUMP, client, directory, fixture};
-use super::service::{Service, eventually};
+use super::service::Service;
 
 const MANIFEST: &str = APPEND_ONLY[0];
 

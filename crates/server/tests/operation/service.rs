@@ -7,22 +7,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_server::{Error, Running, Server, start};
-use aryavarth_settings::{Config, RedisArguments, SetError, Sources};
-use tempfile::TempDir;
+use aryavarth_server::{Error, Server, start};
+use aryavarth_settings::{RedisArguments, SetError, Sources};
+use aryavarth_testkit::{TestServer, free_port};
 
-use super::ports::free_port;
+use crate::embedded::Embedded;
 
 /// How long a test waits for what should come at once.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running server; it ends with its test.
 pub struct Service {
-    running: Option<Running>,
+    embedded: Embedded,
     pub port: u16,
     pub tls_port: u16,
-    /// Removed at the end.
-    directory: Option<TempDir>,
 }
 
 impl Service {
@@ -55,46 +53,44 @@ impl Service {
     }
 
     fn open(file: Option<PathBuf>, settings: &[(&str, &str)]) -> Result<Service, Error> {
-        let directory = tempfile::tempdir().unwrap();
-        let sources = Sources { file, ..Sources::default() };
-        let mut service = Service::open_in(directory.path(), sources, settings)?;
-        service.directory = Some(directory);
-        Ok(service)
+        let setup = TestServer::new();
+        std::fs::create_dir(setup.store()).unwrap();
+        Service::launch(setup, Sources { file, ..Sources::default() }, settings)
     }
 
     pub fn open_in(
         directory: &Path,
-        mut sources: Sources,
+        sources: Sources,
+        settings: &[(&str, &str)],
+    ) -> Result<Service, Error> {
+        Service::launch(TestServer::new().set("dir", directory.display()), sources, settings)
+    }
+
+    fn launch(
+        setup: TestServer,
+        sources: Sources,
         settings: &[(&str, &str)],
     ) -> Result<Service, Error> {
         let with_tls = settings.iter().any(|(name, _)| *name == "tls-cert-file");
-        let port = free_port("127.0.0.1");
         let tls_port = if with_tls { free_port("127.0.0.1") } else { 0 };
-        let own = [
-            ("bind", "127.0.0.1".to_owned()),
-            ("port", port.to_string()),
-            ("tls-port", tls_port.to_string()),
-            ("dir", directory.display().to_string()),
-            ("admin-address", "127.0.0.1:0".to_owned()),
-        ];
-        let given = settings.iter().map(|(name, value)| (*name, (*value).to_owned()));
-        let flags = own.into_iter().chain(given);
-        sources.flags = flags.map(|(name, value)| (name.to_owned(), value)).collect();
-        let running = start(Config::load(&sources).unwrap(), &sources)?;
-        Ok(Service { running: Some(running), port, tls_port, directory: None })
+        let setup = setup.unset("unixsocket").with_port().set("tls-port", tls_port);
+        let setup = setup.set("bind", "127.0.0.1").set("admin-address", "127.0.0.1:0");
+        let (port, mut embedded) = (setup.port(), Embedded::new(setup.set_all(settings)));
+        embedded.launch(sources, start)?;
+        Ok(Service { embedded, port, tls_port })
     }
 
     pub fn server(&self) -> &Arc<Server> {
-        self.running.as_ref().unwrap().server()
+        self.embedded.server()
     }
 
     pub fn admin(&self) -> SocketAddr {
-        self.running.as_ref().unwrap().admin_address().unwrap()
+        self.embedded.running().unwrap().admin_address().unwrap()
     }
 
     /// The space that its files take on the disk, in bytes.
     pub fn disk_use(&self) -> u64 {
-        let mut folders = vec![self.directory.as_ref().unwrap().path().to_owned()];
+        let mut folders = vec![self.embedded.store()];
         let mut bytes = 0;
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
@@ -121,25 +117,10 @@ impl Service {
     pub fn connect(&self) -> TcpStream {
         connect(self.port)
     }
-}
 
-impl Service {
     /// Stops the server, and returns why it could not go on.
     pub fn end(mut self) -> Result<(), Error> {
-        let running = self.running.take().unwrap();
-        running.server().end();
-        running.wait()
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let Some(running) = self.running.take() else { return };
-        running.server().end();
-        let ended = running.wait();
-        if !std::thread::panicking() {
-            ended.unwrap();
-        }
+        self.embedded.stop()
     }
 }
 
@@ -168,17 +149,6 @@ pub fn is_closed(stream: &mut impl Read) -> bool {
             Ok(_) => {}
             Err(error) => return error.kind() != std::io::ErrorKind::WouldBlock,
         }
-    }
-}
-
-/// Waits until something is so.
-pub fn eventually(what: &str, mut so: impl FnMut() -> bool) {
-    let mut waited = Duration::ZERO;
-    let step = Duration::from_millis(10);
-    while !so() {
-        assert!(waited < TIMEOUT, "{what}");
-        std::thread::sleep(step);
-        waited += step;
     }
 }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_server::signals::Signal;
+use aryavarth_testkit::eventually;
 use redis::{ClientTlsConfig, Commands, TlsCertificates};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ALL_VERSIONS, ClientConfig, ClientConnection, StreamOwned};
 
 use super::certificates::{Authority, Files, Identity, client};
-use super::service::{Service, ask, connect, eventually, is_closed, write};
+use super::service::{Service, ask, connect, is_closed, write};
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
 const PONG: &str = "+PONG\r\n";

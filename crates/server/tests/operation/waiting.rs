@@ -4,8 +4,9 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use super::delay::assert_undisturbed;
-use super::service::{Service, TIMEOUT, ask, eventually};
+use aryavarth_testkit::{assert_undisturbed, eventually};
+
+use super::service::{Service, TIMEOUT, ask};
 
 /// A wait that is too long even for an unoptimised build on a busy machine.
 const STALL: Duration = Duration::from_secs(10);

@@ -2,55 +2,31 @@
 
 use std::collections::{HashMap, HashSet};
 
-use aryavarth_server::Running;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_testkit::TestServer;
 use redis::{
     Commands, Connection, ErrorKind, ExistenceCheck, RedisResult, SetExpiry, SetOptions, Value,
 };
-use tempfile::TempDir;
+
+use crate::embedded::Embedded;
 
 const PROTOCOLS: [&str; 2] = ["resp2", "resp3"];
 
 /// A server of its own, on a Unix socket.
-struct Served {
-    running: Option<Running>,
-    directory: TempDir,
-}
+struct Served(Embedded);
 
 impl Served {
     fn start() -> Served {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path();
-        let flags = [
-            ("port", "0".to_owned()),
-            ("unixsocket", path.join("socket").display().to_string()),
-            ("dir", path.display().to_string()),
-            ("durability", "interval:1s".to_owned()),
-            ("admin-address", String::new()),
-        ];
-        let flags = flags.map(|(name, value)| (name.to_owned(), value)).to_vec();
-        let sources = Sources { flags, ..Sources::default() };
-        let running = aryavarth_server::start(Config::load(&sources).unwrap(), &sources).unwrap();
-        Served { running: Some(running), directory }
+        Served(Embedded::start(TestServer::new().set("durability", "interval:1s")))
     }
 
     fn login(&self, protocol: &str, login: &str) -> RedisResult<Connection> {
-        let socket = self.directory.path().join("socket");
+        let socket = self.0.socket();
         let url = format!("redis+unix://{}?protocol={protocol}{login}", socket.display());
         redis::Client::open(url).unwrap().get_connection()
     }
 
     fn connect(&self, protocol: &str) -> Connection {
         self.login(protocol, "").unwrap()
-    }
-}
-
-impl Drop for Served {
-    fn drop(&mut self) {
-        if let Some(running) = self.running.take() {
-            running.server().end();
-            let _ = running.wait();
-        }
     }
 }
 

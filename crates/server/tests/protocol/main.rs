@@ -4,5 +4,7 @@
 
 mod clients;
 mod decoders;
+#[path = "../support/embedded.rs"]
+mod embedded;
 mod keys;
 mod malformed_values;

@@ -2,16 +2,12 @@
 //! could write them. No client may get a reply to another request than its own.
 
 use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::time::Duration;
 
 use aryavarth::{Effect, KvStore, WriteBatch};
-use aryavarth_resp::{ReplyDecoder, Value, cmd};
-use aryavarth_server::Running;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_testkit::{Reply, TestServer, request, take};
 use aryavarth_topology::ValueType;
-use tempfile::TempDir;
+
+use crate::embedded::Embedded;
 
 /// Each collection states more elements than it has, or fewer.
 fn planted() -> Vec<(&'static str, ValueType, &'static [u8])> {
@@ -24,8 +20,9 @@ fn planted() -> Vec<(&'static str, ValueType, &'static [u8])> {
     ]
 }
 
-fn start(directory: &Path) -> Running {
-    let store = KvStore::open(directory).unwrap();
+fn start() -> Embedded {
+    let setup = TestServer::new().set("durability", "os");
+    let store = KvStore::open(setup.store()).unwrap();
     let mut batch = WriteBatch::new();
     for (key, value_type, value) in planted() {
         let tag = value_type.tag();
@@ -33,49 +30,31 @@ fn start(directory: &Path) -> Running {
     }
     store.write(&batch).unwrap();
     store.close().unwrap();
-    let flag = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let flags = vec![
-        flag("port", "0"),
-        flag("unixsocket", &directory.join("socket").display().to_string()),
-        flag("dir", &directory.display().to_string()),
-        flag("durability", "os"),
-        flag("admin-address", ""),
-    ];
-    let sources = Sources { flags, ..Sources::default() };
-    aryavarth_server::start(Config::load(&sources).unwrap(), &sources).unwrap()
+    Embedded::start(setup)
 }
 
 /// Sends requests, and returns all replies until the server closes the connection.
-fn replies(directory: &Path, requests: &[Vec<&str>]) -> Vec<Value> {
-    let mut client = UnixStream::connect(directory.join("socket")).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+fn replies(server: &TestServer, requests: &[Vec<&str>]) -> Vec<Reply> {
+    let mut client = server.stream();
     let mut bytes = Vec::new();
     for words in requests.iter().chain([&vec!["ECHO", "end"], &vec!["QUIT"]]) {
-        let mut request = cmd(words[0]);
-        for word in &words[1..] {
-            request = request.arg(word);
-        }
-        request.pack_into(&mut bytes);
+        bytes.extend(request(words));
     }
     client.write_all(&bytes).unwrap();
     let mut received = Vec::new();
     client.read_to_end(&mut received).unwrap();
-    let (mut decoder, mut rest, mut found) = (ReplyDecoder::default(), &received[..], Vec::new());
-    while let Some(reply) = decoder.decode(&mut rest).unwrap() {
-        found.push(reply);
-    }
-    assert!(rest.is_empty());
+    let found = std::iter::from_fn(|| take(&mut received)).collect();
+    assert!(received.is_empty());
     found
 }
 
-fn is_error(reply: &Value) -> bool {
-    matches!(reply, Value::Error(_))
+fn is_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(_))
 }
 
 #[test]
 fn the_connection_is_closed_instead_of_a_reply_of_another_length_than_it_states() {
-    let directory = TempDir::new().unwrap();
-    let running = start(directory.path());
+    let server = start();
     let mut closed = 0;
     for words in [
         &["LRANGE", "list", "0", "-1"][..],
@@ -101,23 +80,21 @@ fn the_connection_is_closed_instead_of_a_reply_of_another_length_than_it_states(
                 vec![hello.clone(), vec!["EVAL", &script, "0"]],
             ] {
                 let count = requests.len();
-                let found = replies(directory.path(), &requests);
+                let found = replies(&server, &requests);
                 // The end of the connection, or the replies to all requests.
                 if found.len() == count {
                     closed += 1;
                     let are_errors = match &found[count - 1] {
-                        Value::Array(replies) => replies.iter().all(is_error),
+                        Reply::Array(replies) => replies.iter().all(is_error),
                         reply => is_error(reply),
                     };
                     assert!(are_errors, "{requests:?}: {found:?}");
                 } else {
                     assert_eq!(found.len(), count + 2, "{requests:?}: {found:?}");
-                    assert_eq!(found[count], Value::Bulk(b"end".to_vec()), "{requests:?}");
+                    assert_eq!(found[count], Reply::Bulk(b"end".to_vec()), "{requests:?}");
                 }
             }
         }
     }
     assert!(closed >= 12, "only {closed} connections were closed");
-    running.server().end();
-    running.wait().unwrap();
 }

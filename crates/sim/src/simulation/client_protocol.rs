@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth_check::{Answer, Request};
 use aryavarth_replication::ShardId;
-use aryavarth_script::{self as script, Reply};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::{Answer, Request};
 use aryavarth_topology::{ShardCount, Slot};
 use parking_lot::Mutex;
 
@@ -171,11 +171,15 @@ impl Connection {
 
     /// Sends commands, and waits for all replies.
     async fn ask(&mut self, commands: &[Command]) -> Result<Vec<Reply>, Closed> {
-        self.end
-            .send(&commands.iter().flat_map(|words| script::request(words)).collect::<Vec<_>>());
+        self.end.send(
+            &commands
+                .iter()
+                .flat_map(|words| aryavarth_testkit::request(words))
+                .collect::<Vec<_>>(),
+        );
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            match script::take(&mut self.received) {
+            match aryavarth_testkit::take(&mut self.received) {
                 Some(reply) => replies.push(reply),
                 None => {
                     let more = self.end.receive().await.ok_or(Closed)?;

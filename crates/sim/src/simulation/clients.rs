@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth_check::Request;
 use aryavarth_replication::simulation::Host;
 use aryavarth_replication::{Group, ShardId};
 use aryavarth_server::simulation::SimServer;
+use aryavarth_testkit::linearizability::Request;
 use aryavarth_topology::{ShardCount, Topology};
 use parking_lot::Mutex;
 

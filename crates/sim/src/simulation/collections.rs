@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth_check::{Answer, Request};
 use aryavarth_replication::ShardId;
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::{Answer, Request};
 
 use super::client_protocol::{Command, Refused, Style, Subject, command, in_one_transaction};
 use super::clients::Client;

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 use aryavarth::UnixMillis;
 use aryavarth::disk::sim::Random;
-use aryavarth_check::{Answer, Request};
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::{Answer, Request};
 
 use super::client_protocol::{Command, Refused, command};
 use super::history::Call;

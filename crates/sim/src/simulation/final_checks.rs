@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aryavarth_check::Request;
 use aryavarth_replication::ShardId;
+use aryavarth_testkit::linearizability::Request;
 use tokio::time::Instant;
 
 use super::background_work::limit_data;
@@ -59,7 +59,7 @@ impl World {
             &self.cluster.clocks,
             self.background_work.evicts(),
         )?);
-        aryavarth_check::check(&calls)
+        aryavarth_testkit::linearizability::check(&calls)
     }
 
     /// All keys with a deadline have expired once all clocks are past it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_check::{Answer, Request};
+use aryavarth_testkit::linearizability::{Answer, Request};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::expiry::{Deadline, Deadlines};
@@ -11,7 +11,7 @@ use super::expiry::{Deadline, Deadlines};
 const FIRST: u64 = 1 << 40;
 
 /// A request of a key, as it is checked. Times are in microseconds.
-pub type Call = aryavarth_check::Call<Vec<u8>>;
+pub type Call = aryavarth_testkit::linearizability::Call<Vec<u8>>;
 
 /// A request without an answer.
 pub fn begin(client: u64, key: &[u8], request: Request, now: u64) -> Call {

@@ -1,8 +1,8 @@
 //! The client of the final checks. It asks the leaders until it gets an answer.
 
-use aryavarth_check::{Answer, Request};
 use aryavarth_replication::ShardId;
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
 use super::client_protocol::{

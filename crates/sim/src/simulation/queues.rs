@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth_check::Request;
 use aryavarth_replication::ShardId;
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::Request;
 use aryavarth_topology::ShardCount;
 use parking_lot::Mutex;
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
 use aryavarth_replication::ShardId;
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
 use aryavarth_topology::ShardCount;
 
 use super::client_protocol::{Command, Refused, command, in_one_transaction, refusal, tag_of};

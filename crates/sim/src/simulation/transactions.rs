@@ -14,10 +14,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth_check::Request;
-use aryavarth_check::transactions::{self, Outcome, Transaction};
 use aryavarth_replication::ShardId;
-use aryavarth_script::Reply;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::Request;
+use aryavarth_testkit::linearizability::transactions::{self, Outcome, Transaction};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 

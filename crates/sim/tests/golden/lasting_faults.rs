@@ -6,10 +6,11 @@ use std::time::Duration;
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_node::AdminRequest;
 use aryavarth_replication::{ShardId, Timing};
-use aryavarth_script::{request, show, take};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{LinkFault, LinkFaults, MachineId, NoReply, Plan, ScriptedCluster};
+use aryavarth_testkit::golden::show;
+use aryavarth_testkit::{request, take};
 use aryavarth_topology::status::Condition;
 use aryavarth_topology::{META_GROUP, Mode, ReplicationFactor, ShardCount, Sharding};
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_node::AdminRequest;
-use aryavarth_script::{Reply, merged, request, show, steps, take, words};
 use aryavarth_server::simulation::ClientEnd;
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};
+use aryavarth_testkit::golden::{merged, show, steps, words};
+use aryavarth_testkit::{Reply, request, take};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 /// How often what is asked again and again is asked at most, and how long it waits in between.

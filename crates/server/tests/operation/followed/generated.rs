@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_testkit::eventually;
 use redis::{Connection, Value};
 
 use super::{client, info, run};
-use crate::service::{Service, eventually};
+use crate::service::Service;
 
 const WRITES: &str = include_str!("writes.txt");
 /// Commands that write and are not in [`WRITES`], as they would leave little to compare.

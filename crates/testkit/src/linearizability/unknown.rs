@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use crate::call::Request;
+use crate::linearizability::call::Request;
 
 /// What a call needs before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,5 @@
 //! Runs all scripts of a directory, and compares or updates them.
 
-// The scripts are real files, not those of a simulated disk.
-#![allow(clippy::disallowed_methods)]
-
 use std::env;
 use std::fs;
 use std::io::{self, Write};

@@ -6,25 +6,21 @@
 //!            └────────────────── the same? ──────────────────────────────┘
 //! ```
 //!
-//! Each crate defines its commands and runs them. This crate has the common parts: [`check`] runs
+//! Each crate defines its commands and runs them. This module has the common parts: [`check`] runs
 //! and compares the files, [`steps`] iterates over commands and their output, [`words`] splits a
-//! line like `redis-cli`, [`take`] and [`show`] parse and print replies, and [`merged`] preserves
+//! line like `redis-cli`, [`show`] prints replies, and [`merged`] preserves
 //! patterns that still match.
 //!
 //! `UPDATE=1 cargo test` writes the present output into the scripts: review the diff. `ONLY=name`
 //! runs only scripts whose names contain `name`.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it")]
-
 mod files;
 mod pattern;
-mod reply;
 pub mod show;
 mod steps;
 mod words;
 
 pub use files::check;
 pub use pattern::merged;
-pub use reply::{Reply, request, take};
 pub use steps::steps;
 pub use words::{unescaped, words};

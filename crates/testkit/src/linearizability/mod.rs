@@ -13,8 +13,6 @@
 //!
 //! [`transactions`] checks transactions over several keys.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it")]
-
 mod call;
 mod search;
 #[cfg(test)]

@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result as Formatted, Write};
 use std::rc::Rc;
 
-use crate::call::{Answer, Call, Request};
-use crate::unknown::{Needs, Unknown};
+use crate::linearizability::call::{Answer, Call, Request};
+use crate::linearizability::unknown::{Needs, Unknown};
 
 struct Answered {
     client: u64,

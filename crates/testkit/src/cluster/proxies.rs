@@ -11,14 +11,12 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
-use crate::network::{Namespace, Network};
-use crate::nodes::PEER_PORT;
+use super::PEER_PORT;
+use super::network::{Namespace, Network};
 
 /// How often a proxy looks whether something has changed.
 const TICK: Duration = Duration::from_millis(10);
@@ -94,12 +92,12 @@ impl Lines {
 
     /// From now on the line on which one dials the other is so.
     pub fn set(&self, from: usize, to: usize, weather: Weather) {
-        *self.lines[&(from, to)].weather.lock() = weather;
+        *self.lines[&(from, to)].weather.lock().unwrap() = weather;
     }
 
     /// All lines are so.
     pub fn set_all(&self, weather: Weather) {
-        self.lines.values().for_each(|line| *line.weather.lock() = weather);
+        self.lines.values().for_each(|line| *line.weather.lock().unwrap() = weather);
     }
 
     /// How many bits were turned.
@@ -155,7 +153,7 @@ fn accept(
 
 impl Line {
     fn weather(&self) -> Weather {
-        *self.weather.lock()
+        *self.weather.lock().unwrap()
     }
 
     /// Waits until it is not dead any more.

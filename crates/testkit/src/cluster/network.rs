@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::proxies::Lines;
+use super::proxies::Lines;
 
 const PREFIX: &str = "aryavarth-test";
 

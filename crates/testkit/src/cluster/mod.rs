@@ -1,22 +1,23 @@
-//! Nodes as processes of their own.
+//! A cluster whose nodes are processes on this machine.
 
-use std::fs::File;
-use std::os::unix::process::CommandExt;
+mod client;
+mod network;
+mod proxies;
+mod status;
+
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
-use rustix::process::{Signal, set_parent_process_death_signal};
 use tempfile::TempDir;
 
-use crate::client::{Connection, Reply};
-use crate::network::Network;
+pub use self::client::{Client, Outcome};
+pub use self::network::{Namespace, Network};
+pub use self::proxies::{Lines, Weather};
+use crate::connection::Connection;
 use crate::ports::free_port;
-
-/// How long anything may take before a test fails.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::process::{Log, Process, end_with_thread, isolated, program, send_signal};
 
 /// The ports of nodes that have a machine of their own.
 pub const CLIENT_PORT: u16 = 6379;
@@ -28,41 +29,17 @@ struct Site {
     peer: String,
     /// Arguments that only this node has.
     settings: Vec<String>,
-    process: Option<Child>,
-}
-
-/// The process of a single server. It is killed when this is dropped.
-pub struct Single(pub Child);
-
-impl Single {
-    pub fn signal(&self, signal: &str) {
-        send_signal(&self.0.id().to_string(), signal);
-    }
-}
-
-impl Drop for Single {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-pub fn send_signal(process: &str, signal: &str) {
-    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
+    process: Option<Process>,
 }
 
 fn command_of(program: &Path, addresses: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    command
-        .args(["--addr", addresses])
-        .args(words)
-        .env_remove("ARYAVARTH_ADDR")
-        .env_remove("ARYAVARTH_DIR")
-        .stdin(Stdio::null());
+    let mut command = isolated(program);
+    command.args(["--addr", addresses]).args(words);
     command
 }
 
 /// A cluster, whose nodes are numbered from 0.
-pub struct Cluster {
+pub struct TestCluster {
     sites: Vec<Site>,
     /// From the beginning; none if it is to grow.
     shards: Option<u16>,
@@ -79,25 +56,25 @@ pub struct Cluster {
     directory: TempDir,
 }
 
-impl Cluster {
+impl TestCluster {
     /// So many nodes on this machine, once all have their replicas. None is taken for dead.
-    pub fn start(count: usize, shards: impl Into<Option<u16>>) -> Cluster {
-        Cluster::plan(count, shards).begun()
+    pub fn start(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
+        TestCluster::plan(count, shards).begun()
     }
 
     /// The same, before any of them has started.
-    pub fn plan(count: usize, shards: impl Into<Option<u16>>) -> Cluster {
+    pub fn plan(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
         // An address for each cluster: the ports of one cannot be taken by another's connections.
         static NEXT: AtomicU16 = AtomicU16::new(0);
         let number = NEXT.fetch_add(1, Ordering::SeqCst);
         let host = format!("127.0.{}.{}", 77 + std::process::id() % 100, 10 + number);
-        let mut cluster = Cluster {
+        let mut cluster = TestCluster {
             sites: Vec::new(),
             shards: shards.into(),
             lost_after: "0s",
             settings: &[],
             join: None,
-            program: crate::program(),
+            program: program("aryavarth"),
             host,
             network: None,
             certificates: None,
@@ -109,13 +86,13 @@ impl Cluster {
     }
 
     /// Who is silent for so long is dead for good.
-    pub fn losing_after(mut self, lost_after: &'static str) -> Cluster {
+    pub fn losing_after(mut self, lost_after: &'static str) -> TestCluster {
         self.lost_after = lost_after;
         self
     }
 
     /// Nodes have these arguments, too.
-    pub fn with(mut self, settings: &'static [&'static str]) -> Cluster {
+    pub fn with(mut self, settings: &'static [&'static str]) -> TestCluster {
         self.settings = settings;
         self
     }
@@ -136,13 +113,13 @@ impl Cluster {
     }
 
     /// Nodes talk over TLS. In the directory are, of node 0, `0.pem`, `0.key` and `0.ca`.
-    pub fn secured_by(mut self, directory: &Path) -> Cluster {
+    pub fn secured_by(mut self, directory: &Path) -> TestCluster {
         self.certificates = Some(directory.to_owned());
         self
     }
 
     /// Each node is on a machine of its own, while this thread is outside of them.
-    pub fn on(mut self, network: Network) -> Cluster {
+    pub fn on(mut self, network: Network) -> TestCluster {
         for (node, site) in self.sites.iter_mut().enumerate() {
             let host = network.address(node);
             site.client = format!("{host}:{CLIENT_PORT}");
@@ -153,7 +130,7 @@ impl Cluster {
     }
 
     /// All of its nodes have started and have their replicas.
-    pub fn begun(mut self) -> Cluster {
+    pub fn begun(mut self) -> TestCluster {
         (0..self.sites.len()).for_each(|node| self.run(node));
         self.await_whole();
         self
@@ -191,7 +168,7 @@ impl Cluster {
 
     /// What starts a node in a directory, at these addresses of clients and of other nodes.
     pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = isolated(&self.program);
         command
             .args(["serve", "--cluster"])
             // A variable, so that an option of one node can override it.
@@ -203,19 +180,11 @@ impl Cluster {
             .arg(store)
             .args(["--addr", client, "--peer-addr", peer])
             .env("ARYAVARTH_CLUSTER_SECRET_FILE", self.directory.path().join("secret"))
-            .env_remove("ARYAVARTH_ADDR")
-            .env_remove("ARYAVARTH_DIR")
-            // What is ours to read is no setting of theirs.
-            .env_remove("ARYAVARTH_FAULTS")
-            .env_remove("ARYAVARTH_EXHAUSTIVE")
-            .stdin(Stdio::null())
             .stdout(Stdio::null());
         if self.network.is_some() {
             command.args(["--protected-mode", "no"]);
         }
-        let die_with_test = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
-        // SAFETY: between fork and exec there is one system call, and nothing is allocated.
-        unsafe { command.pre_exec(die_with_test) };
+        end_with_thread(&mut command);
         command
     }
 
@@ -224,19 +193,12 @@ impl Cluster {
     pub fn run(&mut self, node: usize) {
         let before = self.has_said(node, "serving version");
         self.start_process(node);
-        let begun = Instant::now();
-        while self.has_said(node, "serving version") == before {
-            let ended = self.sites[node].process.as_mut().unwrap().try_wait().unwrap();
-            assert_eq!(ended, None, "node {node} ended: {}", self.said(node));
-            assert!(begun.elapsed() < TIMEOUT, "node {node} does not serve: {}", self.said(node));
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        while Connection::open(self.address(node)).is_err() {
-            let ended = self.sites[node].process.as_mut().unwrap().try_wait().unwrap();
-            assert_eq!(ended, None, "node {node} ended: {}", self.said(node));
-            assert!(begun.elapsed() < TIMEOUT, "node {node} does not listen: {}", self.said(node));
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let mut process = self.sites[node].process.take().unwrap();
+        process.await_ready(&self.log(node), || {
+            self.has_said(node, "serving version") > before
+                && Connection::open(self.address(node)).is_ok()
+        });
+        self.sites[node].process = Some(process);
     }
 
     /// The same, and returns at once.
@@ -244,7 +206,6 @@ impl Cluster {
         let site = &self.sites[node];
         let mut command = self.serve(&self.store(node), &site.client, &site.peer);
         command.args(&site.settings);
-        command.stderr(File::options().create(true).append(true).open(self.log(node)).unwrap());
         match (&self.join, node) {
             (Some(join), _) => command.env("ARYAVARTH_JOIN", join),
             (None, 0) => {
@@ -260,24 +221,22 @@ impl Cluster {
             }
         }
         let process = match &self.network {
-            None => command.spawn(),
-            Some(network) => network.inside(&network.host(node), || command.spawn()),
+            None => Process::spawn(&mut command, &self.log(node)),
+            Some(network) => network
+                .inside(&network.host(node), || Process::spawn(&mut command, &self.log(node))),
         };
         self.sites[node].process = Some(process.unwrap());
     }
 
     /// Starts a single server with the directory and the address of a node. Returns once it listens.
-    pub fn start_single(&self, node: usize, settings: &[&str]) -> Single {
+    pub fn start_single(&self, node: usize, settings: &[&str]) -> Process {
         let words = ["serve", "--admin-address", "", "--dir"];
         let mut command = command_of(&self.program, self.address(node), &words);
-        let child =
-            command.arg(self.store(node)).args(settings).stderr(Stdio::null()).spawn().unwrap();
-        let begun = Instant::now();
-        while Connection::open(self.address(node)).is_err() {
-            assert!(begun.elapsed() < TIMEOUT, "the server does not listen");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Single(child)
+        let log = Log(self.directory.path().join(format!("single-{node}.log")));
+        let mut process =
+            Process::spawn(command.arg(self.store(node)).args(settings), &log).unwrap();
+        process.await_ready(&log, || Connection::open(self.address(node)).is_ok());
+        process
     }
 
     /// Starts one more node on this machine; its number.
@@ -291,13 +250,13 @@ impl Cluster {
         self.directory.path().join(format!("node-{node}"))
     }
 
-    fn log(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node-{node}.log"))
+    fn log(&self, node: usize) -> Log {
+        Log(self.directory.path().join(format!("node-{node}.log")))
     }
 
     /// What a node has logged.
     pub fn said(&self, node: usize) -> String {
-        std::fs::read_to_string(self.log(node)).unwrap_or_default()
+        self.log(node).text()
     }
 
     /// How often a node has logged this.
@@ -337,9 +296,7 @@ impl Cluster {
 
     /// Ends a node without a word.
     pub fn kill(&mut self, node: usize) {
-        let mut child = self.sites[node].process.take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(self.sites[node].process.take().unwrap());
     }
 
     /// Asks a node to end; its exit code.
@@ -351,46 +308,23 @@ impl Cluster {
     /// Whether a node that was started has ended by itself.
     pub fn has_ended(&mut self, node: usize) -> bool {
         let process = self.sites[node].process.as_mut();
-        process.is_some_and(|process| process.try_wait().unwrap().is_some())
+        process.is_some_and(|process| process.status().is_some())
     }
 
     /// Waits until a node has ended by itself; its exit code.
     pub fn await_end(&mut self, node: usize) -> Option<i32> {
-        let mut child = self.sites[node].process.take().unwrap();
-        let begun = Instant::now();
-        loop {
-            if let Some(status) = child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(begun.elapsed() < TIMEOUT, "node {node} does not end: {}", self.said(node));
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-
-    /// The status, as a node reports it.
-    pub fn status(&self, node: usize) -> Option<serde_json::Value> {
-        let reply = Connection::open(self.address(node)).ok()?.ask(&["CLUSTER", "STATUS"]).ok()?;
-        match reply {
-            Reply::Bytes(bytes) => serde_json::from_slice(&bytes).ok(),
-            _ => None,
-        }
-    }
-
-    /// A node's id.
-    pub fn id(&self, node: usize) -> u64 {
-        let status = self.status(node).unwrap();
-        let nodes = status["nodes"].as_array().unwrap();
-        nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
+        let status = self.sites[node].process.take().unwrap().await_end();
+        status.unwrap_or_else(|| panic!("node {node} does not end: {}", self.said(node))).code()
     }
 
     /// `aryavarth …` with the address of a node.
     pub fn command(&self, node: usize, words: &[&str]) -> Command {
-        Cluster::command_at(self.address(node), words)
+        TestCluster::command_at(self.address(node), words)
     }
 
     /// `aryavarth …` with these addresses, separated by commas.
     pub fn command_at(addresses: &str, words: &[&str]) -> Command {
-        command_of(&crate::program(), addresses, words)
+        command_of(&program("aryavarth"), addresses, words)
     }
 
     /// Runs `aryavarth cluster …` as an operator, by way of a node: its exit code, and what it said.
@@ -399,110 +333,19 @@ impl Cluster {
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
     }
-
-    /// Waits until a node's status is as it should be.
-    pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
-        let begun = Instant::now();
-        loop {
-            let status = self.status(node);
-            if status.as_ref().is_some_and(&is) {
-                return;
-            }
-            let said = || self.said(node);
-            assert!(begun.elapsed() < TIMEOUT, "{what}: {status:?}\n{}", said());
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Waits until every node that runs is in and every shard has all its replicas.
-    pub fn await_whole(&self) {
-        let running: Vec<usize> = self.live().collect();
-        for node in &running {
-            self.await_status(*node, "the cluster does not become whole", |status| {
-                let active = status["nodes"].as_array().unwrap().iter();
-                let active =
-                    active.filter(|node| node["state"] == "active" && node["sight"] == "reachable");
-                has_all_copies(status) && active.count() >= running.len()
-            });
-        }
-    }
-
-    /// Waits until all shards are led, and of two nodes none leads two more than the other. Clients that know the leaders need not learn
-    /// of new ones then.
-    pub fn await_spread(&self) {
-        self.await_status(0, "the leaders are not spread", |status| {
-            let shards = status["shards"].as_array().unwrap().iter();
-            let shards: Vec<_> = shards.filter(|shard| !shard["slots"].is_null()).collect();
-            let nodes = status["nodes"].as_array().unwrap().iter();
-            let led = nodes.map(|node| {
-                let is_led = |shard: &&&serde_json::Value| shard["leader"] == node["id"];
-                shards.iter().filter(is_led).count()
-            });
-            let led: Vec<usize> = led.collect();
-            let is_even = led.iter().max() <= led.iter().min().map(|least| least + 1).as_ref();
-            is_even && led.iter().sum::<usize>() == shards.len()
-        });
-    }
-
-    /// Which node leads most shards.
-    pub fn chief(&self) -> usize {
-        let status = self.live().find_map(|node| self.status(node)).unwrap();
-        let nodes = status["nodes"].as_array().unwrap();
-        let chief = nodes.iter().max_by_key(|node| node["leads"].as_u64()).unwrap();
-        let client = chief["client"].as_str().unwrap();
-        (0..self.sites.len()).find(|node| self.address(*node) == client).unwrap()
-    }
 }
 
-/// Whether every shard serves and nothing moves, and there are as many copies as the active nodes can hold.
-fn has_all_copies(status: &serde_json::Value) -> bool {
-    let nodes = status["nodes"].as_array().unwrap().iter();
-    let active = nodes.filter(|node| node["state"] == "active").count();
-    let most = if active.is_multiple_of(2) { active.saturating_sub(1) } else { active };
-    let is_whole = |shard: &serde_json::Value| {
-        let copies = &shard["copies"];
-        let wanted = copies["wanted"].as_u64().unwrap() as usize;
-        let live = copies["live"].as_array().unwrap().len();
-        live >= wanted.min(most) && copies["missing"].as_array().unwrap().is_empty()
-    };
-    let shards = status["shards"].as_array().unwrap();
-    status["state"] != "down" && status["moves"] == 0 && shards.iter().all(is_whole)
-}
-
-impl Cluster {
-    /// Which node leads each shard, in which term, and how far its log is, as a node knows it.
-    /// Shard 0 is the meta group.
-    fn leaders(&self, node: usize) -> String {
-        let status = self.status(node).unwrap_or_default();
-        let shards = status["shards"].as_array().cloned().unwrap_or_default();
-        let leader = |shard: &serde_json::Value| {
-            let log = ["last", "committed", "applied", "lag"];
-            let log = log.map(|name| format!("{name} {}", shard[name])).join(", ");
-            format!("{}: {} in term {} ({log})", shard["shard"], shard["leader"], shard["term"])
-        };
-        shards.iter().map(leader).collect::<Vec<_>>().join(", ")
-    }
-}
-
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in self.live() {
                 eprintln!("--- the leaders, as node {node} knows them: {}", self.leaders(node));
             }
         }
-        for child in self.sites.iter_mut().filter_map(|site| site.process.as_mut()) {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.sites.iter_mut().for_each(|site| site.process = None);
         if std::thread::panicking() {
             for node in 0..self.sites.len() {
-                let said = self.said(node);
-                let last: Vec<&str> = said.lines().rev().take(15).collect();
-                eprintln!(
-                    "--- node {node}, the end of its log, last line first:\n{}",
-                    last.join("\n")
-                );
+                eprintln!("--- node {node}, the end of its log:\n{}", self.log(node).end());
             }
         }
     }

@@ -1,6 +1,8 @@
 //! Encodes requests and parses replies of the Redis protocol (RESP2 and RESP3). To test the
 //! server's own code, this module does not use it.
 
+use std::io::{self, BufRead, ErrorKind, Read};
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Simple(String),
@@ -25,10 +27,29 @@ pub enum Reply {
     Silence,
 }
 
+impl Reply {
+    /// The number in an integer or in a string.
+    pub fn value(&self) -> Option<u64> {
+        match self {
+            Reply::Integer(number) => u64::try_from(*number).ok(),
+            Reply::Bulk(bytes) => str::from_utf8(bytes).ok()?.parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// Whether it is an error, or an array that contains one.
+    pub fn has_error(&self) -> bool {
+        match self {
+            Reply::Array(replies) => replies.iter().any(Reply::has_error),
+            reply => matches!(reply, Reply::Error(_)),
+        }
+    }
+}
+
 /// Encodes a request.
-pub fn request(words: &[Vec<u8>]) -> Vec<u8> {
+pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
+    for word in words.iter().map(AsRef::as_ref) {
         request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
         request.extend_from_slice(word);
         request.extend_from_slice(b"\r\n");
@@ -39,17 +60,18 @@ pub fn request(words: &[Vec<u8>]) -> Vec<u8> {
 /// Removes the first reply from `bytes`. `None` if it is incomplete. Panics if it is invalid.
 pub fn take(bytes: &mut Vec<u8>) -> Option<Reply> {
     let mut rest = &bytes[..];
-    let reply = parse(&mut rest)?;
+    let reply = parse(&mut rest).ok()?;
     let used = bytes.len() - rest.len();
     bytes.drain(..used);
     Some(reply)
 }
 
-fn parse(rest: &mut &[u8]) -> Option<Reply> {
+/// Fails if the input ends or fails before the reply does. Panics if the reply is invalid.
+pub(crate) fn parse(rest: &mut impl BufRead) -> io::Result<Reply> {
     let line = line(rest)?;
     let text = line.get(1..).unwrap_or_else(|| panic!("no reply: {line:?}"));
     let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("no number: {line:?}"));
-    Some(match &line[..1] {
+    Ok(match &line[..1] {
         "+" => Reply::Simple(text.to_owned()),
         "-" => Reply::Error(text.to_owned()),
         ":" => Reply::Integer(number()),
@@ -67,21 +89,25 @@ fn parse(rest: &mut &[u8]) -> Option<Reply> {
     })
 }
 
-fn line(rest: &mut &[u8]) -> Option<String> {
-    let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-    let line = String::from_utf8_lossy(&rest[..end]).into_owned();
-    *rest = &rest[end + 2..];
-    Some(line)
+fn line(rest: &mut impl BufRead) -> io::Result<String> {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\r\n") {
+        if rest.read_until(b'\n', &mut line)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(String::from_utf8_lossy(&line[..line.len() - 2]).into_owned())
 }
 
-fn bulk(rest: &mut &[u8], length: i64) -> Option<Vec<u8>> {
+fn bulk(rest: &mut impl Read, length: i64) -> io::Result<Vec<u8>> {
     let length = usize::try_from(length).unwrap_or_else(|_| panic!("no length: {length}"));
-    let bytes = rest.get(..length + 2)?[..length].to_vec();
-    *rest = &rest[length + 2..];
-    Some(bytes)
+    let mut bytes = vec![0; length + 2];
+    rest.read_exact(&mut bytes)?;
+    assert_eq!(bytes.split_off(length), b"\r\n", "a string is longer than announced");
+    Ok(bytes)
 }
 
-fn several(rest: &mut &[u8], count: i64) -> Option<Vec<Reply>> {
+fn several(rest: &mut impl BufRead, count: i64) -> io::Result<Vec<Reply>> {
     (0..count).map(|_| parse(rest)).collect()
 }
 

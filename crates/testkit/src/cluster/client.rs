@@ -1,0 +1,101 @@
+//! A client of a cluster that knows, of each request, whether it was done, was not, or may have been.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::connection::Connection;
+use crate::reply::Reply;
+
+/// How long somebody is looked for who answers.
+const SEARCH: Duration = Duration::from_secs(15);
+
+/// Where a client looks for an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Habit {
+    /// It follows redirects, and tries other nodes until one answers.
+    Follows,
+    /// It asks one node only, so that it sees what that one says of itself, however wrong.
+    Stays,
+}
+
+/// What became of a request.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Answered(Reply),
+    /// It was certainly not done.
+    NotDone,
+    /// It may have been done.
+    Unknown,
+}
+
+/// A client that finds who answers.
+pub struct Client {
+    habit: Habit,
+    addresses: Vec<String>,
+    next: usize,
+    connection: Option<(String, Connection)>,
+}
+
+impl Client {
+    pub fn new(addresses: Vec<String>) -> Client {
+        Client { habit: Habit::Follows, addresses, next: 0, connection: None }
+    }
+
+    /// A client of one node.
+    pub fn of(address: String) -> Client {
+        Client { habit: Habit::Stays, ..Client::new(vec![address]) }
+    }
+
+    fn connect(&mut self, address: &str) -> io::Result<&mut Connection> {
+        if self.connection.as_ref().is_none_or(|(known, _)| known != address) {
+            self.connection = Some((address.to_owned(), Connection::open(address)?));
+        }
+        Ok(&mut self.connection.as_mut().unwrap().1)
+    }
+
+    /// Asks until a node does it, or until it is certain that it is not done, or unknown.
+    pub fn ask(&mut self, words: &[&str]) -> Outcome {
+        let since = Instant::now();
+        let mut address = match &self.connection {
+            Some((address, _)) => address.clone(),
+            None => self.another(),
+        };
+        while since.elapsed() < SEARCH {
+            match self.connect(&address).map(|connection| connection.ask(words)) {
+                // It was not even sent.
+                Err(_) => {
+                    self.connection = None;
+                    address = self.another();
+                }
+                Ok(Ok(Reply::Error(error))) => match error.split(' ').next().unwrap() {
+                    "MOVED" if self.habit == Habit::Follows => {
+                        address = error.rsplit(' ').next().unwrap().to_owned();
+                        continue;
+                    }
+                    "MASTERDOWN" => (self.connection, address) = (None, self.another()),
+                    "MOVED" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "MISCONF" | "IOERR" => {
+                        address = self.another();
+                    }
+                    "READONLY" => return Outcome::NotDone,
+                    "UNKNOWN" => return Outcome::Unknown,
+                    _ => panic!("{words:?}: {error}"),
+                },
+                Ok(Ok(reply)) => return Outcome::Answered(reply),
+                Ok(Err(_)) => {
+                    self.connection = None;
+                    return Outcome::Unknown;
+                }
+            }
+            std::thread::sleep(Duration::from_millis(20));
+            if self.habit == Habit::Stays {
+                break;
+            }
+        }
+        Outcome::NotDone
+    }
+
+    fn another(&mut self) -> String {
+        self.next += 1;
+        self.addresses[self.next % self.addresses.len()].clone()
+    }
+}

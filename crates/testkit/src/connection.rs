@@ -1,0 +1,118 @@
+//! A connection whose replies are read by the independent parser.
+
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use socket2::Socket;
+
+use crate::reply::{Reply, parse, request};
+use crate::wait::TIMEOUT;
+
+/// Timeouts for a node, which may be frozen or cut off.
+const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub struct Connection {
+    input: BufReader<Socket>,
+}
+
+impl Connection {
+    /// Connects to `IP:PORT`. Replies must arrive within a few seconds.
+    pub fn open(address: &str) -> io::Result<Connection> {
+        let address = address.parse().map_err(io::Error::other)?;
+        let stream = TcpStream::connect_timeout(&address, NODE_CONNECT_TIMEOUT)?;
+        stream.set_nodelay(true)?;
+        stream.set_write_timeout(Some(NODE_TIMEOUT))?;
+        Connection { input: BufReader::new(stream.into()) }.patient(NODE_TIMEOUT)
+    }
+
+    /// Connects to a Unix socket. Replies must arrive within [`TIMEOUT`].
+    pub fn at_socket(path: &Path) -> io::Result<Connection> {
+        Connection { input: BufReader::new(UnixStream::connect(path)?.into()) }.patient(TIMEOUT)
+    }
+
+    /// Changes the timeout for replies.
+    pub fn patient(self, timeout: Duration) -> io::Result<Connection> {
+        self.input.get_ref().set_read_timeout(Some(timeout))?;
+        Ok(self)
+    }
+
+    /// Sends a request and returns its reply, which may be an error reply.
+    pub fn ask(&mut self, words: &[&str]) -> io::Result<Reply> {
+        self.send(words)?;
+        self.reply()
+    }
+
+    /// Sends a request that must succeed, and returns its reply.
+    #[track_caller]
+    pub fn call(&mut self, words: &[&[u8]]) -> Reply {
+        self.send_bytes(&request(words)).unwrap();
+        let reply = self.reply().unwrap();
+        assert!(!reply.has_error(), "{}: {reply:?}", words[0].escape_ascii());
+        reply
+    }
+
+    /// A field of `INFO`. Empty if it is missing.
+    pub fn info(&mut self, field: &str) -> String {
+        let Reply::Bulk(info) = self.call(&[b"INFO"]) else { panic!("INFO is no string") };
+        let info = String::from_utf8_lossy(&info);
+        let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        value.unwrap_or_default().to_owned()
+    }
+
+    pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
+        self.send_bytes(&request(words))
+    }
+
+    /// Sends requests in one piece.
+    pub fn send_all(&mut self, requests: &[Vec<&str>]) -> io::Result<()> {
+        self.send_bytes(&requests.iter().map(|words| request(words)).collect::<Vec<_>>().concat())
+    }
+
+    pub fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.input.get_mut().write_all(bytes)
+    }
+
+    /// Sends encoded requests while it receives `replies` replies, as both may exceed the buffers.
+    pub fn exchange(&mut self, requests: &[u8], replies: usize) -> Vec<Reply> {
+        let mut writer = self.input.get_ref().try_clone().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(move || writer.write_all(requests).unwrap());
+            (0..replies).map(|_| self.reply().unwrap()).collect()
+        })
+    }
+
+    /// The next reply or push message.
+    pub fn reply(&mut self) -> io::Result<Reply> {
+        parse(&mut self.input)
+    }
+
+    /// The next reply, or else [`Reply::Silence`] or [`Reply::Closed`].
+    pub fn reply_or_end(&mut self) -> Reply {
+        self.reply().unwrap_or_else(|error| end(&error))
+    }
+
+    /// All bytes up to a pause, and then [`Reply::Silence`] or [`Reply::Closed`]. The first byte may
+    /// take twice as long.
+    pub fn bytes_until(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
+        let usual = self.input.get_ref().read_timeout().unwrap();
+        let mut bytes = Vec::new();
+        let read =
+            [(2 * pause, 1), (pause, u64::MAX)].into_iter().try_for_each(|(timeout, most)| {
+                self.input.get_ref().set_read_timeout(Some(timeout))?;
+                (&mut self.input).take(most).read_to_end(&mut bytes).map(drop)
+            });
+        self.input.get_ref().set_read_timeout(usual).unwrap();
+        (bytes, read.map_or_else(|error| end(&error), |()| Reply::Closed))
+    }
+}
+
+fn end(error: &io::Error) -> Reply {
+    match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => Reply::Silence,
+        _ => Reply::Closed,
+    }
+}

@@ -1,0 +1,37 @@
+//! What tests share. It uses no other crate of the workspace, so it does not share their faults.
+//!
+//! ```no_run
+//! use aryavarth_testkit::{TestServer, eventually};
+//!
+//! let server = TestServer::new().set("durability", "os").start();
+//! server.client().call(&[b"SET", b"key", b"value", b"PX", b"1"]);
+//! eventually("the key expires", || server.client().info("expired_keys") == "1");
+//! ```
+//!
+//! [`TestCluster`] starts several nodes, [`golden`] runs files of commands and their output, and
+//! [`linearizability`] checks what clients saw. Scripts in Python use `python/resp.py`.
+
+#![allow(missing_docs, reason = "only crates of this workspace use it")]
+#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
+#![allow(clippy::disallowed_methods, reason = "tests look at files and clocks from outside")]
+
+pub mod cluster;
+pub mod golden;
+pub mod linearizability;
+
+mod connection;
+mod delay;
+mod ports;
+mod process;
+mod reply;
+mod server;
+mod wait;
+
+pub use cluster::TestCluster;
+pub use connection::Connection;
+pub use delay::assert_undisturbed;
+pub use ports::free_port;
+pub use process::{Log, Process, program, send_signal};
+pub use reply::{Reply, request, take};
+pub use server::TestServer;
+pub use wait::{TIMEOUT, eventually, eventually_some, poll};

@@ -1,0 +1,106 @@
+//! The processes that a test starts, and their logs.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use crate::wait::{TIMEOUT, poll};
+
+/// A program of this workspace, from the same build as the test. Panics with advice if it is missing.
+pub fn program(name: &str) -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let found = test.ancestors().map(|folder| folder.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is not built: run `cargo test --workspace`"))
+}
+
+/// A command without input, and without the variables that are meant for the test or its user.
+pub(crate) fn isolated(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for name in ["ADDR", "DIR", "FAULTS", "EXHAUSTIVE"] {
+        command.env_remove(format!("ARYAVARTH_{name}"));
+    }
+    command.stdin(Stdio::null());
+    command
+}
+
+/// Kills the process when the thread that starts it ends, even if the test is killed.
+pub(crate) fn end_with_thread(command: &mut Command) {
+    let arrange = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: between fork and exec there is one system call, and nothing is allocated.
+    unsafe { command.pre_exec(arrange) };
+}
+
+/// `signal` is an option of `kill`, such as `-STOP`.
+pub fn send_signal(process: &str, signal: &str) {
+    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
+}
+
+/// The file to which processes append their output.
+pub struct Log(pub PathBuf);
+
+impl Log {
+    /// Empty before the first start.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.0).unwrap_or_default()).into_owned()
+    }
+
+    /// The last lines, for the message of a failure.
+    pub fn end(&self) -> String {
+        let text = self.text();
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(15)..].join("\n")
+    }
+}
+
+/// A process that is killed when this is dropped.
+pub struct Process(pub Child);
+
+impl Process {
+    pub fn spawn(command: &mut Command, log: &Log) -> io::Result<Process> {
+        let log = File::options().create(true).append(true).open(&log.0)?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn().map(Process)
+    }
+
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    pub fn signal(&self, signal: &str) {
+        send_signal(&self.id().to_string(), signal);
+    }
+
+    /// `None` while it runs.
+    pub fn status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().unwrap()
+    }
+
+    /// Waits until a server is ready. Panics with its log if it ends, or after [`TIMEOUT`].
+    pub fn await_ready(&mut self, log: &Log, mut is_ready: impl FnMut() -> bool) {
+        let ready =
+            poll(TIMEOUT, || if is_ready() { Some(Ok(())) } else { self.status().map(Err) });
+        assert_eq!(ready, Some(Ok(())), "the server does not start: {}", log.text());
+    }
+
+    /// `None` if it still runs after [`TIMEOUT`].
+    pub fn await_end(&mut self) -> Option<ExitStatus> {
+        poll(TIMEOUT, || self.status())
+    }
+
+    /// A graceful shutdown. `None` if it still runs after [`TIMEOUT`].
+    pub fn terminate(&mut self) -> Option<ExitStatus> {
+        self.status().or_else(|| {
+            self.signal("-TERM");
+            self.await_end()
+        })
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}

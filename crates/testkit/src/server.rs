@@ -1,0 +1,173 @@
+//! A single server: its temporary directory, its settings, and its process.
+
+use std::fmt::Display;
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::connection::Connection;
+use crate::ports::free_port;
+use crate::process::{Log, Process, end_with_thread, isolated, program};
+use crate::wait::TIMEOUT;
+
+/// By default, it listens only on a Unix socket. It is killed when this is dropped.
+///
+/// A test that looks into the server runs it in its own process, with [`flags`](TestServer::flags).
+pub struct TestServer {
+    /// Dropped before the directory.
+    process: Option<Process>,
+    flags: Vec<(String, String)>,
+    directory: TempDir,
+}
+
+impl Default for TestServer {
+    fn default() -> TestServer {
+        TestServer::new()
+    }
+}
+
+impl TestServer {
+    /// A server that is not started yet.
+    pub fn new() -> TestServer {
+        let directory = tempfile::tempdir().unwrap();
+        let [socket, store] = ["socket", "store"].map(|name| directory.path().join(name));
+        TestServer { process: None, flags: Vec::new(), directory }
+            .set_all(&[("port", "0"), ("admin-address", "")])
+            .set("unixsocket", socket.display())
+            .set("dir", store.display())
+    }
+
+    pub fn set(mut self, name: &str, value: impl Display) -> TestServer {
+        self.configure(name, value);
+        self
+    }
+
+    pub fn set_all(self, settings: &[(&str, &str)]) -> TestServer {
+        settings.iter().fold(self, |server, (name, value)| server.set(name, value))
+    }
+
+    /// Leaves a setting to the server, or to its file of settings.
+    pub fn unset(mut self, name: &str) -> TestServer {
+        self.flags.retain(|(known, _)| known != name);
+        self
+    }
+
+    /// Changes a setting for the next start.
+    pub fn configure(&mut self, name: &str, value: impl Display) {
+        self.flags.retain(|(known, _)| known != name);
+        self.flags.push((name.to_owned(), value.to_string()));
+    }
+
+    /// Also listens on a free TCP port.
+    pub fn with_port(self) -> TestServer {
+        self.set("port", free_port("127.0.0.1"))
+    }
+
+    /// Starts `aryavarth serve`, and waits until it listens.
+    pub fn start(self) -> TestServer {
+        self.start_with(&[])
+    }
+
+    /// As `start`, with more arguments.
+    pub fn start_with(self, arguments: &[&str]) -> TestServer {
+        program("aryavarth-server");
+        self.spawn(isolated(&program("aryavarth")).arg("serve").args(arguments))
+    }
+
+    /// Starts `aryavarth-server` from a shell that has run `prelude`, such as `ulimit -v 1000`.
+    pub fn start_after(self, prelude: &str, arguments: &[&str]) -> TestServer {
+        let mut shell = isolated(Path::new("sh"));
+        shell.args(["-c", &format!("{prelude}; exec \"$0\" \"$@\"")]);
+        self.spawn(shell.arg(program("aryavarth-server")).args(arguments))
+    }
+
+    fn spawn(mut self, command: &mut Command) -> TestServer {
+        for (name, value) in &self.flags {
+            let option = format!("--{name}");
+            if command.get_args().all(|given| *given != *option) {
+                command.arg(option).arg(value);
+            }
+        }
+        end_with_thread(command);
+        let mut process = Process::spawn(command, &self.log()).unwrap();
+        process.await_ready(&self.log(), || self.is_listening());
+        self.process = Some(process);
+        self
+    }
+
+    fn is_listening(&self) -> bool {
+        UnixStream::connect(self.socket()).is_ok()
+            && (self.port() == 0 || TcpStream::connect(("127.0.0.1", self.port())).is_ok())
+    }
+
+    /// The names and values of the settings.
+    pub fn flags(&self) -> &[(String, String)] {
+        &self.flags
+    }
+
+    fn get(&self, name: &str) -> &str {
+        let flag = self.flags.iter().find(|(known, _)| known == name);
+        &flag.unwrap_or_else(|| panic!("{name} is not set")).1
+    }
+
+    pub fn port(&self) -> u16 {
+        self.get("port").parse().unwrap()
+    }
+
+    pub fn socket(&self) -> &Path {
+        Path::new(self.get("unixsocket"))
+    }
+
+    pub fn store(&self) -> PathBuf {
+        self.get("dir").into()
+    }
+
+    /// The temporary directory. By default, it has the store, the socket and the log.
+    pub fn path(&self) -> &Path {
+        self.directory.path()
+    }
+
+    pub fn log(&self) -> Log {
+        Log(self.path().join("log"))
+    }
+
+    pub fn client(&self) -> Connection {
+        Connection::at_socket(self.socket()).unwrap()
+    }
+
+    /// A connection for a test that sends and reads bytes.
+    pub fn stream(&self) -> UnixStream {
+        let stream = UnixStream::connect(self.socket()).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream
+    }
+
+    pub fn process_id(&self) -> u32 {
+        self.process.as_ref().unwrap().id()
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| process.status().is_none())
+    }
+
+    /// Ends the server as a crash does.
+    pub fn kill(self) {
+        drop(self);
+    }
+
+    /// A graceful shutdown. Returns the exit code.
+    pub fn terminate(mut self) -> Option<i32> {
+        self.process.as_mut().unwrap().terminate().expect("the server does not end").code()
+    }
+}
+
+impl Drop for TestServer {
+    fn drop(&mut self) {
+        if self.process.is_some() && std::thread::panicking() {
+            eprintln!("--- the end of the server's log:\n{}", self.log().end());
+        }
+    }
+}

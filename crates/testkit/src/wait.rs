@@ -1,0 +1,33 @@
+//! Waits for a condition.
+
+use std::time::{Duration, Instant};
+
+/// How long anything may take before a test fails. A busy machine must cause no false alarm.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two attempts grows with the wait, within these limits.
+const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
+
+/// Calls `find` until it returns a value. `None` after the timeout.
+pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option<T> {
+    let begun = Instant::now();
+    loop {
+        let found = find();
+        if found.is_some() || begun.elapsed() >= timeout {
+            return found;
+        }
+        std::thread::sleep((begun.elapsed() / 10).clamp(PAUSES[0], PAUSES[1]));
+    }
+}
+
+/// Waits until `find` returns a value. Panics with `what` after [`TIMEOUT`].
+#[track_caller]
+pub fn eventually_some<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = poll(TIMEOUT, find) else { panic!("timeout: {what}") };
+    found
+}
+
+/// Waits until a condition holds. Panics with `what` after [`TIMEOUT`].
+#[track_caller]
+pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually_some(what, || holds().then_some(()));
+}
