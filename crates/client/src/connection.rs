@@ -57,6 +57,11 @@ impl<S: Read + Write> Connection<S> {
         self.input.get_mut()
     }
 
+    /// The bytes that were received and not read.
+    pub fn buffer(&self) -> &[u8] {
+        self.input.buffer()
+    }
+
     /// Drops the bytes that were received and not read.
     pub fn into_inner(self) -> S {
         self.input.into_inner()

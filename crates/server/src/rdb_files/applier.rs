@@ -8,7 +8,7 @@ use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_values::rdb::{self, Entry, Item};
 
-use super::own_connection::OwnConnection;
+use super::own_connection::{OwnConnection, connect_to_self};
 use crate::server::Server;
 
 /// Number of bytes of commands that are sent before their replies are read.
@@ -62,14 +62,14 @@ struct ThisServer {
 impl Destination for ThisServer {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
         self.sent.push_back(offsets);
-        self.connection.send(batch)
+        Ok(self.connection.send(batch)?)
     }
 
     fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
         let mut refused = Vec::new();
         while self.sent.len() > in_flight {
             for offset in self.sent.pop_front().unwrap_or_default() {
-                let error = first_error(&self.connection.reply()?);
+                let error = first_error(&self.connection.receive()?);
                 refused.extend(error.map(|error| Refused { offset, error }));
             }
         }
@@ -95,7 +95,7 @@ impl<'d> Applier<'d> {
 
     /// As [`open`](Applier::open), beginning in another database.
     pub fn open_in(server: &Arc<Server>, database: Database) -> io::Result<Applier<'d>> {
-        let connection = OwnConnection::open(server, database)?;
+        let connection = connect_to_self(server, database)?;
         Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
     }
 

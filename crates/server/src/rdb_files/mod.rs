@@ -31,7 +31,7 @@ pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, f
 pub(crate) use dump::{Basis, Dump, has_snapshot_ended};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load};
-pub(crate) use own_connection::OwnConnection;
+pub(crate) use own_connection::{OwnConnection, connect_to_self};
 pub(crate) use save::{AtShutdown, Content, save};
 pub(crate) use store_copy::remove_store_copy;
 pub(crate) use transfer::{Pieces, send, start_transfer};

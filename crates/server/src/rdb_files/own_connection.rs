@@ -1,11 +1,11 @@
 //! A connection of the server to itself.
 
-use std::io::{self, BufReader, Write};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_resp::{ReplyDecoder, Value};
+use aryavarth_client::Connection;
 use aryavarth_topology::Database;
 
 use crate::clients::Origin;
@@ -14,41 +14,20 @@ use crate::net::socket::Socket;
 use crate::server::Server;
 
 /// Sends commands that need no permission, and waits for their replies.
-pub struct OwnConnection {
-    stream: BufReader<UnixStream>,
-    decoder: ReplyDecoder,
-}
+pub type OwnConnection = Connection<UnixStream>;
 
-impl OwnConnection {
-    /// Connects to the worker with the fewest connections.
-    ///
-    /// # Errors
-    /// If there are too many open files.
-    pub fn open(server: &Arc<Server>, database: Database) -> io::Result<OwnConnection> {
-        let (ours, theirs) = UnixStream::pair()?;
-        theirs.set_nonblocking(true)?;
-        let workers = server.workers.all().iter();
-        let worker = workers.min_by_key(|worker| worker.connections().load(Ordering::Relaxed));
-        let worker = worker.ok_or(io::ErrorKind::NotConnected)?;
-        worker.connections().fetch_add(1, Ordering::Relaxed);
-        let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
-        worker.send(Message::Connection(socket, Origin::Server(database)));
-        Ok(OwnConnection { stream: BufReader::new(ours), decoder: ReplyDecoder::default() })
-    }
-
-    /// Sends encoded commands.
-    ///
-    /// # Errors
-    /// If the server stops.
-    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.get_mut().write_all(bytes)
-    }
-
-    /// The next reply, which may be an error.
-    ///
-    /// # Errors
-    /// If the server stops.
-    pub fn reply(&mut self) -> io::Result<Value> {
-        Ok(self.decoder.read(&mut self.stream)?)
-    }
+/// Connects to the worker with the fewest connections.
+///
+/// # Errors
+/// If there are too many open files.
+pub fn connect_to_self(server: &Arc<Server>, database: Database) -> io::Result<OwnConnection> {
+    let (ours, theirs) = UnixStream::pair()?;
+    theirs.set_nonblocking(true)?;
+    let workers = server.workers.all().iter();
+    let worker = workers.min_by_key(|worker| worker.connections().load(Ordering::Relaxed));
+    let worker = worker.ok_or(io::ErrorKind::NotConnected)?;
+    worker.connections().fetch_add(1, Ordering::Relaxed);
+    let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
+    worker.send(Message::Connection(socket, Origin::Server(database)));
+    Ok(Connection::new(ours))
 }

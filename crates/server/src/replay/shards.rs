@@ -15,7 +15,9 @@ use aryavarth_write_path::Commands;
 
 use super::leaders::{Leaders, TIMEOUT, own_requests};
 use crate::proxy::leader_client::{ForwardedRequests, forward};
-use crate::rdb_files::{Destination, OwnConnection, Refused, cause_of, first_error};
+use crate::rdb_files::{
+    Destination, OwnConnection, Refused, cause_of, connect_to_self, first_error,
+};
 use crate::server::Server;
 
 /// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.
@@ -66,7 +68,7 @@ impl<'s> Shards<'s> {
         leaders: Leaders<'s>,
         database: Database,
     ) -> io::Result<Shards<'s>> {
-        let own = OwnConnection::open(server, database)?;
+        let own = connect_to_self(server, database)?;
         Ok(Shards { server, leaders, own, database, refused: Vec::new() })
     }
 
@@ -123,7 +125,7 @@ impl<'s> Shards<'s> {
             }
             (_, None) => {
                 self.own.send(packed)?;
-                let error = first_error(&self.own.reply()?);
+                let error = first_error(&self.own.receive()?);
                 self.refused.extend(error.map(|error| Refused { offset, error }));
             }
         }

@@ -1,10 +1,10 @@
 //! Finds the masters of a source: the Redis itself, the master that a Sentinel names, or those of a cluster.
 
 use std::collections::BTreeMap;
-use std::io::{BufReader, Read, Write};
 use std::time::Duration;
 
-use aryavarth_resp::{Command, ReplyDecoder, Value, cmd};
+use aryavarth_client::{Connection, Info, NodeAddress, SlotRange};
+use aryavarth_resp::{Value, cmd};
 use aryavarth_settings::Config;
 use aryavarth_topology::Slot;
 
@@ -36,8 +36,8 @@ pub(super) struct Discovery {
 }
 
 pub(super) struct Contact {
-    pub stream: BufReader<Box<dyn Transport>>,
-    pub host: String,
+    connection: Connection<Box<dyn Transport>>,
+    host: String,
 }
 
 impl Discovery {
@@ -65,7 +65,7 @@ impl Discovery {
         let asked = self.contacts[0].clone();
         let found = contact.and_then(|mut contact| {
             let info = contact.info(config)?;
-            let mode = field(&info, "redis_mode").or_else(|| field(&info, "server_mode"));
+            let mode = info.mode();
             match mode {
                 Some("sentinel") => self.of_sentinel(&mut contact, &info),
                 Some("cluster") => contact.masters_of_cluster(),
@@ -91,9 +91,9 @@ impl Discovery {
     fn of_sentinel(
         &mut self,
         contact: &mut Contact,
-        info: &str,
+        info: &Info,
     ) -> Result<(Masters, Vec<Source>), Failure> {
-        let names = info.lines().filter_map(|line| line.split_once(":name=")?.1.split(',').next());
+        let names = info.sentinel_masters().map(|(name, _)| name);
         let name = match (&self.name, &names.collect::<Vec<_>>()[..]) {
             (Some(name), _) => name.clone(),
             (None, [only]) => (*only).to_owned(),
@@ -103,16 +103,10 @@ impl Discovery {
                 return Err(Failure::Broken(why));
             }
         };
-        let ask = |what| cmd("SENTINEL").arg(what).arg(&name);
-        let master = contact.ask(&ask("GET-MASTER-ADDR-BY-NAME"))?;
-        let master = contact.address(master.elements());
+        let master = contact.connection.sentinel_master(&name)?.and_then(|it| contact.address(&it));
         let master = master.ok_or(Failure::Broken(format!("the Sentinel has no master {name}")))?;
-        let others = contact.ask(&ask("SENTINELS"))?;
-        let others = others.elements().iter().filter_map(|other| {
-            other.field("ip").text()?;
-            contact.address(&[other.field("ip").clone(), other.field("port").clone()])
-        });
-        let others = others.collect();
+        let others = contact.connection.other_sentinels(&name)?;
+        let others = others.iter().filter_map(|other| contact.address(other)).collect();
         self.name = Some(name);
         Ok((Masters::from([(String::new(), master)]), others))
     }
@@ -121,67 +115,56 @@ impl Discovery {
 /// Whether the server at this address answers, and is one of ours.
 pub(super) fn is_aryavarth(address: &Source, config: &Config) -> bool {
     let info = Contact::open(address, config).and_then(|mut contact| contact.info(config));
-    info.is_ok_and(|info| field(&info, "aryavarth_version").is_some())
+    info.is_ok_and(|info| info.get("aryavarth_version").is_some())
 }
 
 impl Contact {
     fn open(address: &Source, config: &Config) -> Result<Contact, Failure> {
         let stream = transport::connect(address, config, PATIENCE, drop)?;
-        Ok(Contact { stream: BufReader::new(stream), host: address.host.clone() })
+        Ok(Contact::over(stream, address.host.clone()))
     }
 
-    fn ask(&mut self, command: &Command) -> Result<Value, Failure> {
-        self.stream.get_mut().write_all(&command.packed())?;
-        let answer = ReplyDecoder::default().read(&mut self.stream.by_ref().take(MAX_ANSWER));
-        Ok(answer.map_err(std::io::Error::from)?)
+    pub fn over(stream: Box<dyn Transport>, host: String) -> Contact {
+        Contact { connection: Connection::new(stream).with_max_reply(MAX_ANSWER), host }
     }
 
     /// The reply to `INFO`. Empty if the user may only replicate.
-    fn info(&mut self, config: &Config) -> Result<String, Failure> {
+    fn info(&mut self, config: &Config) -> Result<Info, Failure> {
         // A Sentinel may need no password, although its master does.
-        let login = link::login(config).map(|login| self.ask(&login)).transpose()?;
-        match (self.ask(&cmd("INFO"))?, login) {
+        let login = link::login(config).map(|login| self.connection.ask(&login)).transpose()?;
+        match (self.connection.ask(&cmd("INFO"))?, login) {
             (Value::Error(error), Some(Value::Error(refusal))) if error.code() == "NOAUTH" => {
                 Err(link::refused(&refusal.to_string()))
             }
             (Value::Error(error), _) if error.code() == "NOAUTH" => Err(link::needs_password()),
             (Value::Error(error), _) if matches!(error.code(), "NOPERM" | "ERR") => {
                 tracing::warn!(%error, "the source refuses INFO: it is followed as a single Redis");
-                Ok(String::new())
+                Ok(Info::default())
             }
             (Value::Error(error), _) => Err(link::refused(&error.to_string())),
-            (info, _) => Ok(info.text().unwrap_or_default().to_owned()),
+            (info, _) => Ok(Info::from_reply(&info).unwrap_or_default()),
         }
     }
 
     /// The masters, and all nodes.
     fn masters_of_cluster(&mut self) -> Result<(Masters, Vec<Source>), Failure> {
-        let reply = self.ask(&cmd("CLUSTER").arg("SLOTS"))?;
+        let reply = self.connection.ask(&cmd("CLUSTER").arg("SLOTS"))?;
         if let Value::Error(error) = &reply {
             return Err(link::refused(&error.to_string()));
         }
         let (mut ranges, mut nodes) = (Vec::new(), Vec::new());
-        for range in reply.elements() {
-            let [Value::Integer(first), Value::Integer(last), serving @ ..] = range.elements()
-            else {
-                continue;
-            };
-            let address = |node: &Value| self.address(node.elements());
-            ranges.extend(serving.first().and_then(address).map(|it| (*first, *last, it)));
-            nodes.extend(serving.iter().filter_map(address));
+        for SlotRange { first, last, leader, replicas } in SlotRange::all(&reply) {
+            ranges.extend(self.address(&leader).map(|it| (first, last, it)));
+            nodes.extend([leader].iter().chain(&replicas).filter_map(|node| self.address(node)));
         }
         Ok((by_slots(ranges).map_err(|why| Failure::Broken(why.to_owned()))?, nodes))
     }
 
-    /// The address in a host and a port. A node that names no host has that of the contact.
-    fn address(&self, values: &[Value]) -> Option<Source> {
-        let port = match values.get(1)? {
-            Value::Integer(port) => u16::try_from(*port).ok()?,
-            port => port.text()?.parse().ok()?,
-        };
-        let host = values[0].text().filter(|host| !host.is_empty()).unwrap_or(&self.host);
+    /// `None` if the host cannot be shown in `INFO`. A node that names none has that of the contact.
+    fn address(&self, node: &NodeAddress) -> Option<Source> {
+        let host = if node.host.is_empty() { &self.host } else { &node.host };
         let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
-        is_plain.then(|| Source { host: host.to_owned(), port })
+        is_plain.then(|| Source { host: host.clone(), port: node.port })
     }
 }
 
@@ -208,10 +191,6 @@ fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str
         return Err("some slots of its cluster have no master");
     }
     Ok(masters.into_iter().map(|(address, ranges)| (ranges.join(" "), address)).collect())
-}
-
-fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 #[cfg(test)]

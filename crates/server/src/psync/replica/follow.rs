@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_client::{ConnectionError, RdbLength};
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
@@ -15,7 +16,7 @@ use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::SnapshotError;
 
 use super::expiry::Pace;
-use super::link::{Answer, Beat, Conversation, Input, Length, Link};
+use super::link::{Answer, Beat, Conversation, Input, Link};
 use super::round::Round;
 use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::os::process::memory_for_input;
@@ -49,6 +50,12 @@ impl From<io::Error> for Failure {
             io::ErrorKind::UnexpectedEof => "it has closed the connection".to_owned(),
             _ => error.to_string(),
         })
+    }
+}
+
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Failure {
+        io::Error::from(error).into()
     }
 }
 
@@ -212,7 +219,7 @@ impl<'r> Follower<'r> {
         let (server, master) = (self.round.server, self.master);
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
-        let bytes = if let Length::Bytes(bytes) = length { Some(bytes) } else { None };
+        let bytes = if let RdbLength::Bytes(bytes) = length { Some(bytes) } else { None };
         tracing::info!(source = %master.address(), bytes, "receiving the snapshot of a Redis");
         input.get_mut().set_beat(Beat::Line);
         self.has_had_snapshot = true;

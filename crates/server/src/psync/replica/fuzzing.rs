@@ -1,6 +1,6 @@
 //! A source whose answers a fuzzer chooses.
 
-use std::io::{self, BufReader, Cursor, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
 
 use aryavarth_values::append_only::Commands;
@@ -39,7 +39,7 @@ fn source() -> Source {
 /// The number of masters that a source with these answers names.
 pub(crate) fn discover(server: &Server, answers: &[u8]) -> usize {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
-    let contact = Contact { stream: BufReader::new(stream), host: source().host };
+    let contact = Contact::over(stream, source().host);
     let masters = Discovery::new(&source()).masters_by(Ok(contact), &server.config.current());
     masters.map_or(0, |masters| masters.len())
 }

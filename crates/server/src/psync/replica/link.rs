@@ -8,10 +8,11 @@
 //!  REPLCONF ACK offset       ─▶  each second, and when the source asks
 //! ```
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_client::{Connection, Login, RdbLength};
 use aryavarth_node::clock;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::Config;
@@ -27,8 +28,6 @@ const BEAT: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// After this time without a byte, the expiry clock stops: the network may hold back commands.
 const LONGEST_SILENCE: Duration = Duration::from_secs(60);
-/// Longest line before a snapshot, in bytes.
-const MAX_LINE: u64 = 4096;
 const BUFFER: usize = 256 << 10;
 
 /// What the link sends each second.
@@ -41,7 +40,7 @@ pub(super) enum Beat {
     Offset(u64),
 }
 
-pub(super) type Input = BufReader<Link>;
+pub(super) type Input = Connection<Link>;
 
 pub(super) struct Link {
     stream: Box<dyn Transport>,
@@ -63,14 +62,6 @@ pub(super) enum Answer {
     Snapshot { id: String, offset: u64 },
     /// The rest of the stream. The source may have a new id.
     Rest { id: Option<String> },
-}
-
-/// The length of a snapshot.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Length {
-    Bytes(u64),
-    /// These bytes follow it.
-    Until(Vec<u8>),
 }
 
 impl Link {
@@ -105,13 +96,13 @@ impl Link {
             pace,
             is_applied: false,
         };
-        let mut input = BufReader::with_capacity(BUFFER, link);
+        let mut input = Connection::with_capacity(BUFFER, link);
         let port = if config.port == 0 { config.tls_port } else { config.port };
         let announced = option("replica-announce-port").parse().ok().filter(|port| *port > 0);
         input.greet(login(config), announced.unwrap_or(port))?;
         let host = option("replica-announce-ip");
         if !host.is_empty() {
-            ask(&mut input, &cmd("REPLCONF").arg("ip-address").arg(host))?;
+            input.ask_line(&cmd("REPLCONF").arg("ip-address").arg(host))?;
         }
         Ok(input)
     }
@@ -135,6 +126,16 @@ impl Link {
                 self.stream.write_all(&cmd("REPLCONF").arg("ACK").number(offset).packed())
             }
         }
+    }
+}
+
+impl Write for Link {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
     }
 }
 
@@ -182,17 +183,17 @@ pub(super) trait Conversation {
     fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
 
     /// The header of a snapshot.
-    fn snapshot_length(&mut self) -> Result<Length, Failure>;
+    fn snapshot_length(&mut self) -> Result<RdbLength, Failure>;
 
     /// Reads what follows a snapshot with this header.
-    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure>;
+    fn snapshot_end(&mut self, length: RdbLength) -> Result<(), Failure>;
 }
 
 impl Conversation for Input {
     fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure> {
-        let pong = ask(self, &cmd("PING"))?;
+        let pong = self.ask_line(&cmd("PING"))?;
         if let Some(login) = login {
-            let reply = ask(self, &login)?;
+            let reply = self.ask_line(&login)?;
             if reply.starts_with('-') {
                 return Err(refused(&reply));
             }
@@ -202,10 +203,10 @@ impl Conversation for Input {
             return Err(refused(&pong));
         }
         // Old releases may not know these.
-        ask(self, &cmd("REPLCONF").arg("listening-port").number(port.into()))?;
-        ask(self, &cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
+        self.ask_line(&cmd("REPLCONF").arg("listening-port").number(port.into()))?;
+        self.ask_line(&cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
         // Valkey sends deadlines of hash fields only to a replica that reads its format.
-        ask(self, &cmd("REPLCONF").arg("version").arg("9.0.0"))?;
+        self.ask_line(&cmd("REPLCONF").arg("version").arg("9.0.0"))?;
         Ok(())
     }
 
@@ -214,17 +215,17 @@ impl Conversation for Input {
             Some((id, offset)) => cmd("PSYNC").arg(id).number(offset + 1),
             None => cmd("PSYNC").arg("?").arg("-1"),
         };
-        let reply = ask(self, &psync)?;
+        let reply = self.ask_line(&psync)?;
         answer(&reply).ok_or_else(|| refused(&reply))
     }
 
-    fn snapshot_length(&mut self) -> Result<Length, Failure> {
-        let header = line(self)?;
-        length(&header).ok_or_else(|| refused(&header))
+    fn snapshot_length(&mut self) -> Result<RdbLength, Failure> {
+        let header = self.line()?;
+        RdbLength::parse(&header).ok_or_else(|| refused(&header))
     }
 
-    fn snapshot_end(&mut self, length: Length) -> Result<(), Failure> {
-        let Length::Until(end) = length else { return Ok(()) };
+    fn snapshot_end(&mut self, length: RdbLength) -> Result<(), Failure> {
+        let RdbLength::Until(end) = length else { return Ok(()) };
         let mut found = vec![0; end.len()];
         self.read_exact(&mut found)?;
         if found != end {
@@ -248,19 +249,11 @@ fn answer(reply: &str) -> Option<Answer> {
     }
 }
 
-fn length(header: &str) -> Option<Length> {
-    let header = header.strip_prefix('$')?;
-    match header.strip_prefix("EOF:") {
-        Some(end) => Some(Length::Until(end.as_bytes().to_vec())),
-        None => header.parse().ok().map(Length::Bytes),
-    }
-}
-
 /// The command that logs in at the source, if there is a password.
 pub(super) fn login(config: &Config) -> Option<Command> {
     let [user, password] = ["masteruser", "masterauth"].map(|name| config.redis.named(name));
-    let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
-    (!password.is_empty()).then(|| login.arg(password))
+    let user = (!user.is_empty()).then(|| user.to_owned());
+    (!password.is_empty()).then(|| Login { user, password: password.into() }.command())
 }
 
 pub(super) fn needs_password() -> Failure {
@@ -269,25 +262,6 @@ pub(super) fn needs_password() -> Failure {
 
 pub(super) fn refused(reply: &str) -> Failure {
     Failure::Broken(format!("it answers: {}", reply.trim_start_matches('-')))
-}
-
-fn ask(input: &mut Input, command: &Command) -> Result<String, Failure> {
-    input.get_mut().stream.write_all(&command.packed())?;
-    Ok(line(input)?)
-}
-
-/// The next line that is not empty. Empty ones are signs of life.
-fn line(input: &mut Input) -> io::Result<String> {
-    loop {
-        let mut line = Vec::new();
-        if input.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        let line = line.trim_ascii();
-        if !line.is_empty() {
-            return Ok(String::from_utf8_lossy(line).into_owned());
-        }
-    }
 }
 
 #[cfg(test)]
@@ -303,8 +277,5 @@ mod tests {
         for other in ["-NOMASTERLINK Can't SYNC", "-LOADING …", "+FULLRESYNC ab", "+OK"] {
             assert_eq!(answer(other), None);
         }
-        assert_eq!(length("$12"), Some(Length::Bytes(12)));
-        assert_eq!(length("$EOF:abc"), Some(Length::Until(b"abc".to_vec())));
-        assert_eq!(length("-ERR"), None);
     }
 }

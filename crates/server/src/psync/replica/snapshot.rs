@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
+use aryavarth_client::RdbLength;
 use aryavarth_data::error::CommandError;
 use aryavarth_topology::Database;
 use aryavarth_values::rdb::{Item, Snapshot};
 
 use super::follow::{Failure, check, check_flush};
-use super::link::{Conversation, Input, Length};
+use super::link::{Conversation, Input};
 use crate::os::process::memory_for_input;
 use crate::rdb_files::{Refused, command_for};
 use crate::replacement::Loader;
@@ -23,9 +24,9 @@ use crate::session::staging::Staging;
 pub(super) fn stage(
     server: &Arc<Server>,
     staging: &Staging,
-    (input, length): (&mut Input, Length),
+    (input, length): (&mut Input, RdbLength),
 ) -> Result<u64, Failure> {
-    if let Length::Bytes(bytes) = length {
+    if let RdbLength::Bytes(bytes) = length {
         server.loading.add_total(bytes);
     }
     let refused =

@@ -1,12 +1,11 @@
 //! The socket to the source, with or without TLS.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
+use aryavarth_client::{ConnectError, Stream, Tls, connect_tcp};
 use aryavarth_settings::Config;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, StreamOwned};
 
 use super::Source;
 use crate::tls;
@@ -30,35 +29,24 @@ pub(super) fn connect(
 ) -> io::Result<Box<dyn Transport>> {
     let tls = tls::source::load(config);
     let tls = tls.map_err(|problem| io::Error::other(format!("{}: {problem}", problem.setting)))?;
-    let mut socket = connect_socket(address)?;
-    socket.set_nodelay(true)?;
+    let socket = connect_tcp(&address.host, address.port, CONNECT_TIMEOUT)?;
     keep(socket.try_clone()?);
-    let Some(tls) = tls else {
-        socket.set_read_timeout(Some(read_timeout))?;
-        return Ok(Box::new(socket));
-    };
-    let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
-    let mut connection = ClientConnection::new(tls, name).map_err(io::Error::other)?;
     socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
-    while connection.is_handshaking() {
-        connection.complete_io(&mut socket).map_err(|error| handshake_failure(&error))?;
-    }
-    socket.set_read_timeout(Some(read_timeout))?;
-    Ok(Box::new(StreamOwned::new(connection, socket)))
-}
-
-fn connect_socket(source: &Source) -> io::Result<TcpStream> {
-    let mut connected = Err(io::Error::new(ErrorKind::NotFound, "the host has no address"));
-    for address in (source.host.as_str(), source.port).to_socket_addrs()? {
-        connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-        if connected.is_ok() {
-            break;
+    let stream = match tls {
+        Some(config) => {
+            Tls { config, name: None }.handshake(&address.host, socket).map_err(explained)?
         }
-    }
-    connected
+        None => Stream::Plain(socket),
+    };
+    stream.set_read_timeout(Some(read_timeout))?;
+    Ok(Box::new(stream))
 }
 
-fn handshake_failure(error: &io::Error) -> io::Error {
+fn explained(error: ConnectError) -> io::Error {
+    let error = match error {
+        ConnectError::Handshake(error) => error,
+        ConnectError::Tcp(error) => return error,
+    };
     let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let advice = match cause {
         Some(rustls::Error::InvalidCertificate(_)) => {
