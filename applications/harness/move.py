@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from . import applications
-from .protocol import ErrorReply, ask
+from .protocol import ask
 from .servers import free_port, wait_for
 
 LAST_STAGE = 2
@@ -64,7 +64,7 @@ def run(application, command, options, target):
         ours.symlink_to(options.program)
         try:
             outcome, detail = "passed", move(queue, volume, [options.move, ours, options.move])
-        except (Failure, RuntimeError, OSError, ErrorReply, subprocess.SubprocessError) as error:
+        except (Failure, RuntimeError, OSError, subprocess.SubprocessError) as error:
             outcome, detail = "failed", f"stage {queue.stage}: {error}; see {os.path.relpath(log)}"
     return applications.Result(outcome, f"{time.monotonic() - start:6.1f} s  {detail}")
 

@@ -4,7 +4,7 @@ import json
 import signal
 import subprocess
 
-from .protocol import ErrorReply, ask
+from .protocol import ask
 from .servers import free_port, wait_for
 
 
@@ -39,7 +39,7 @@ class Machine:
         """The port of the master that its Sentinel names, or None."""
         try:
             address = ask(self.sentinel_url, "SENTINEL", "get-master-addr-by-name", "mymaster", timeout=1)
-        except (OSError, ErrorReply):
+        except OSError:
             return None
         return int(address[1]) if address else None
 

@@ -12,7 +12,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from .protocol import ErrorReply, ask
+from .protocol import ask
 
 START_TIMEOUT = 60
 # In a random order, so that no port is chosen again before its server listens.
@@ -33,7 +33,7 @@ def refuse_keys(url):
     """Each application begins with FLUSHALL, which must not remove data of users."""
     try:
         keys = ask(url, "INFO", "keyspace")
-    except (OSError, ErrorReply) as error:
+    except OSError as error:
         sys.exit(f"{url}: {error}")
     if "keys=" in keys:
         sys.exit(f"{url} has keys, which the applications would remove: name an empty server")
@@ -116,7 +116,7 @@ def wait_for(what, condition, process):
         try:
             if condition():
                 return
-        except (OSError, ErrorReply):
+        except OSError:
             pass
         time.sleep(0.05)
     raise RuntimeError(f"waited in vain for {what}")

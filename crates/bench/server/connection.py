@@ -1,6 +1,11 @@
-"""A client of either server, which knows as much of the protocol as the comparison needs."""
+"""A connection to either server, which sends loads without parsing their replies."""
 
-import socket
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
+import resp  # noqa: E402
+from resp import request  # noqa: E402
 
 
 class Failed(Exception):
@@ -11,37 +16,18 @@ def fail(text):
     raise Failed(text)
 
 
-def request(*words):
-    parts = [b"*%d\r\n" % len(words)]
-    parts += [b"$%d\r\n%s\r\n" % (len(word), word) for word in words]
-    return b"".join(parts)
-
-
-class Connection:
+class Connection(resp.Connection):
     def __init__(self, port, timeout=60):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout)
-        self.file = self.socket.makefile("rb")
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.file.close()
-        self.socket.close()
+        super().__init__(("127.0.0.1", port), timeout)
 
     def call(self, *words):
-        self.socket.sendall(request(*(str(word).encode() for word in words)))
-        line = self.file.readline()
-        if not line:
-            fail("the server closed the connection")
-        kind, rest = line[:1], line[1:].rstrip()
-        if kind == b"$":
-            return self.file.read(int(rest) + 2)[:-2].decode()
-        return rest.decode()
-
-    def info(self):
-        pairs = (line.split(":", 1) for line in self.call("INFO").splitlines() if ":" in line)
-        return {name: value.strip() for name, value in pairs}
+        """The text of the reply, also of an error."""
+        try:
+            return str(self.ask(*words))
+        except resp.ErrorReply as error:
+            return str(error)
+        except ConnectionError as error:
+            return fail(str(error))
 
     def send_all(self, commands):
         """Sends them in chunks. The server executes one chunk while the next one is sent."""

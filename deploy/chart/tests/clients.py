@@ -1,10 +1,15 @@
 """Clients that hide as little as possible, and a writer that records what they see."""
 import os
-import socket
 import ssl
+import sys
 import time
+from pathlib import Path
 
 from support import spawn, until
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
+import resp  # noqa: E402
+from resp import ErrorReply  # noqa: E402
 
 TIMEOUT = 30
 
@@ -13,46 +18,20 @@ class Closed(OSError):
     """The server has closed a connection. It does so when its leader changes, and when it stops."""
 
 
-class ErrorReply(OSError):
-    pass
-
-
 def is_overloaded():
     """Whether nodes may wait so long for a processor that shards lose their leaders."""
     return os.getloadavg()[0] > 8 * os.cpu_count()
 
 
-class Connection:
+class Connection(resp.Connection):
     def __init__(self, address, login=(), tls=None):
-        self.socket = socket.create_connection(address, 3)
-        self.socket.settimeout(TIMEOUT)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if tls:
-            self.socket = tls.wrap_socket(self.socket, server_hostname=address[0])
-        self.replies = self.socket.makefile("rb")
-        if login:
-            self.ask("AUTH", *login)
+        super().__init__(address, TIMEOUT, login, tls, connect_timeout=3)
 
     def ask(self, *words):
-        words = [str(word).encode() for word in words]
         try:
-            self.socket.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
-            return self.read()
+            return super().ask(*words)
         except (ConnectionError, ssl.SSLEOFError) as error:
             raise Closed(error) from error
-
-    def read(self):
-        line = self.replies.readline().decode()
-        if not line:
-            raise Closed
-        kind, rest = line[0], line[1:-2]
-        if kind == "-":
-            raise ErrorReply(rest)
-        if kind in "$*" and rest == "-1":
-            return None
-        if kind == "$":
-            return self.replies.read(int(rest) + 2)[:-2].decode()
-        return [self.read() for _ in range(int(rest))] if kind == "*" else rest
 
 
 class Client:

@@ -1,11 +1,17 @@
 """Server processes for the test of the console, and a client for them."""
 
+import contextlib
 import json
 import random
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
+from resp import Connection, value  # noqa: E402
 
 PASSWORD = "open-sesame"
 # How long the test waits for anything, in seconds. A loaded machine is slow.
@@ -37,18 +43,6 @@ def eventually(what, holds):
         time.sleep(0.1)
 
 
-def read_reply(replies):
-    line = replies.readline()
-    kind, rest = line[:1], line[1:-2]
-    if kind == b"*":
-        return [read_reply(replies) for _ in range(int(rest))]
-    if kind == b"$":
-        return None if rest == b"-1" else replies.read(int(rest) + 2)[:-2]
-    if kind not in (b"+", b":"):
-        raise OSError(f"the server answers: {line}")
-    return int(rest) if kind == b":" else rest
-
-
 class Server:
     def __init__(self, program, directory, options, password=PASSWORD):
         self.port, self.peer, admin = free_port(), free_port(), free_port()
@@ -75,16 +69,13 @@ class Server:
         return json.loads(self.get("api/cluster"))
 
     def connect(self):
-        return socket.create_connection(("127.0.0.1", self.port), timeout=PATIENCE)
+        return Connection(("127.0.0.1", self.port), PATIENCE, ("default", self.password or ""))
 
     def pipeline(self, commands, connection=None):
-        commands = [("AUTH", "default", self.password or ""), *commands]
-        encode = lambda word: word if isinstance(word, bytes) else str(word).encode()  # noqa: E731
-        bulk = lambda word: b"$%d\r\n%s\r\n" % (len(word), word)  # noqa: E731
-        request = b"".join(b"*%d\r\n" % len(words) + b"".join(bulk(encode(it)) for it in words) for words in commands)
-        with connection.dup() if connection else self.connect() as client, client.makefile("rb") as replies:
-            client.sendall(request)
-            return [read_reply(replies) for _ in commands][1:]
+        commands = list(commands)
+        with contextlib.nullcontext(connection) if connection else self.connect() as client:
+            client.send(*commands)
+            return [value(client.read(), bytes) for _ in commands]
 
     def run(self, *words):
         return self.pipeline([words])[0]

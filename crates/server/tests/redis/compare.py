@@ -30,6 +30,9 @@ import tempfile
 import time
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
+from resp import Connection  # noqa: E402
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[3]
 KEYS = 3  # of each type
@@ -494,8 +497,7 @@ class Server:
             if self.process.poll() is not None:
                 raise Failed(f"{self.arguments[0]} ended:\n{self.log.read_text(errors='replace')[-2000:]}")
             with contextlib.suppress(OSError):
-                self.socket = socket.create_connection(("127.0.0.1", self.port), REPLY_TIMEOUT)
-                self.file = self.socket.makefile("rb")
+                self.connection = Connection(("127.0.0.1", self.port), REPLY_TIMEOUT)
                 if self.call([b"PING"]) == ("+", b"PONG"):
                     return
             time.sleep(0.05)
@@ -511,32 +513,14 @@ class Server:
 
     def call(self, *commands):
         """The replies, or that of a single command."""
-        requests = []
-        for command in commands:
-            requests.append(b"*%d\r\n" % len(command))
-            requests += [b"$%d\r\n%s\r\n" % (len(word), word) for word in command]
         replies = []
         try:
-            self.socket.sendall(b"".join(requests))
+            self.connection.send(*commands)
             for _ in commands:
-                replies.append(self.read())
+                replies.append(self.connection.read())
         except OSError as error:
             replies += [("no reply", str(error).encode())] * (len(commands) - len(replies))
         return replies if len(commands) > 1 else replies[0]
-
-    def read(self):
-        line = self.file.readline()
-        if not line.endswith(b"\r\n"):
-            raise ConnectionError("the server closed the connection")
-        kind, rest = chr(line[0]), line[1:-2]
-        if kind in "+-:,#(_":
-            return kind, rest
-        size = int(rest)
-        if size < 0:
-            return kind, None
-        if kind in "$=":
-            return kind, self.file.read(size + 2)[:-2]
-        return kind, tuple(self.read() for _ in range(size * 2 if kind == "%" else size))
 
 
 class Pair:
@@ -553,7 +537,7 @@ class Pair:
 
     def reconnect(self):
         for server in (self.ours, self.theirs):
-            server.socket.close()
+            server.connection.close()
             if server.process.poll() is None:
                 server.connect()
             else:
