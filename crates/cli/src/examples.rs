@@ -93,7 +93,7 @@ Examples:
   aryavarth --dir store import --from redis://127.0.0.1:6379
   aryavarth --dir store import --from redis://127.0.0.1:6379/2 --match 'session:*'
 
-From a dump file of Redis or Valkey, or from a running server with --from, keys of all types are
+From an RDB file of Redis or Valkey, or from a running server with --from, keys of all types are
 copied with their times of expiry, and libraries of functions. Databases keep their numbers. Keys
 of types that modules add, and keys that the target refuses, are skipped with a warning, or with
 exit code 9 if --strict is given. The variable ARYAVARTH_FROM_PASSWORD can contain the password of

@@ -424,7 +424,7 @@ pub struct Backups {
 
 #[derive(Debug, Args)]
 pub struct Import {
-    /// The file, which may be a dump file of Redis or Valkey (dump.rdb); - for standard input
+    /// The file, which may be an RDB file of Redis or Valkey (dump.rdb); - for standard input
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub file: Option<Place>,
     /// Copy the keys of a Redis server with their times of expiry:
@@ -441,7 +441,7 @@ pub struct Import {
     /// From Redis: exit code 9 if some keys cannot be copied
     #[arg(long)]
     pub strict: bool,
-    /// Format of the file [default: dump files of Redis are recognised by their first bytes, and
+    /// Format of the file [default: RDB files of Redis are recognised by their first bytes, and
     /// others by their names: jsonl for .jsonl, .ndjson, .json and -; tsv for .tsv; lines for .txt]
     #[arg(long)]
     pub format: Option<Format>,

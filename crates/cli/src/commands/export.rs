@@ -1,8 +1,8 @@
 //! `export`: writes all databases and functions to a file, or fails and names what the file cannot keep. The
 //! records of a directory are in the order in which they were stored, those of a server in no particular order.
 
-mod dump_file;
 pub(super) mod losses;
+mod rdb;
 pub(super) mod source;
 
 use aryavarth::{Error, ValueTag};
@@ -37,8 +37,8 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
         skipped.iter().for_each(|error| damage.leave_out(error));
     }
     let written = match format {
-        ExportFormat::DumpFile(newest) => {
-            dump_file::write(&mut source, &mut target, newest, &mut damage, &mut lost)?
+        ExportFormat::Rdb(newest) => {
+            rdb::write(&mut source, &mut target, newest, &mut damage, &mut lost)?
         }
         ExportFormat::Records(format) => {
             write_lines(&mut source, &mut target, format, &mut damage, &mut lost)?

@@ -1,7 +1,9 @@
 //! `import`: loads the records of a file in batches. `import --from` is in [`copy`](super::copy),
-//! and that of dump files of Redis in [`snapshot`](super::snapshot).
+//! and that of RDB files of Redis in [`rdb`].
 //!
 //! If a line is invalid, all records before it are stored, and the message contains their number.
+
+mod rdb;
 
 use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
@@ -9,8 +11,8 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_values::rdb::is_snapshot;
 use serde_json::json;
 
+use self::rdb::Databases;
 use super::fill::{Acknowledge, Filler, Unfit};
-use super::snapshot::{self, Databases};
 use super::{Context, copy};
 use crate::arguments::Import;
 use crate::command_line::CommandLine;
@@ -48,7 +50,7 @@ fn from_file(
         None => {
             let start = source.start(Foreign::START)?;
             if is_snapshot(&start) {
-                return snapshot::run(source, &place.input_name(), arguments, context, output);
+                return rdb::run(source, &place.input_name(), arguments, context, output);
             }
             let format = Format::of(place);
             if source.length.is_some() {
@@ -104,7 +106,7 @@ fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
     {
         return Ok(());
     }
-    let text = "--match, --db and --strict are for --from, and for dump files of Redis";
+    let text = "--match, --db and --strict are for --from, and for RDB files of Redis";
     Err(Failure::new(Exit::Usage, text))
 }
 

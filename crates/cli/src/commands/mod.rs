@@ -25,7 +25,6 @@ mod rm;
 mod serve;
 mod set;
 mod skipped;
-mod snapshot;
 mod stats;
 mod verify;
 

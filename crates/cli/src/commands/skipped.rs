@@ -23,13 +23,13 @@ pub struct Skipped {
     pub refused: u64,
     /// Keys that were removed before their values were read.
     pub vanished: u64,
-    /// Expired keys of a dump file.
+    /// Expired keys of an RDB file.
     pub expired: u64,
     /// Libraries of functions.
     pub libraries: u64,
     /// Whether the source did not show its libraries.
     pub libraries_unknown: bool,
-    /// What a dump file has besides keys and libraries, such as search indexes.
+    /// What an RDB file has besides keys and libraries, such as search indexes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_data: Vec<String>,
 }

@@ -48,8 +48,8 @@ pub enum Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
     Records(Format),
-    /// A dump file, with this format if hash fields have deadlines.
-    DumpFile(rdb::Format),
+    /// An RDB file, with this format if hash fields have deadlines.
+    Rdb(rdb::Format),
 }
 
 impl ValueEnum for ExportFormat {
@@ -58,20 +58,20 @@ impl ValueEnum for ExportFormat {
             ExportFormat::Records(Format::Jsonl),
             ExportFormat::Records(Format::Tsv),
             ExportFormat::Records(Format::Lines),
-            ExportFormat::DumpFile(rdb::Format::Redis7_4),
-            ExportFormat::DumpFile(rdb::Format::Valkey9),
-            ExportFormat::DumpFile(rdb::Format::Redis7),
+            ExportFormat::Rdb(rdb::Format::Redis7_4),
+            ExportFormat::Rdb(rdb::Format::Valkey9),
+            ExportFormat::Rdb(rdb::Format::Redis7),
         ]
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
         match self {
             ExportFormat::Records(format) => format.to_possible_value(),
-            ExportFormat::DumpFile(newest) => {
+            ExportFormat::Rdb(newest) => {
                 let (name, help) = match newest {
                     rdb::Format::Redis7_4 => (
                         "rdb",
-                        "Dump file for Redis 7.0; for Redis 7.4 if hash fields have deadlines",
+                        "RDB file for Redis 7.0; for Redis 7.4 if hash fields have deadlines",
                     ),
                     rdb::Format::Valkey9 => {
                         ("rdb-valkey", "The same, with such deadlines for Valkey 9")
@@ -91,7 +91,7 @@ impl ExportFormat {
             Place::File(path)
                 if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
             {
-                Ok(ExportFormat::DumpFile(rdb::Format::Redis7_4))
+                Ok(ExportFormat::Rdb(rdb::Format::Redis7_4))
             }
             _ => Format::of(place).map(ExportFormat::Records),
         }

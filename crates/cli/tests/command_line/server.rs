@@ -582,7 +582,7 @@ fn a_source_that_is_none_is_reported() {
     place.run(&["import", "a.txt", "--from", "redis://h"]).code(2);
     place.run(&["import"]).code(2);
     place.write("a.txt", "a\n");
-    place.run(&["import", "a.txt", "--strict"]).code(2).stderr(contains("dump files"));
+    place.run(&["import", "a.txt", "--strict"]).code(2).stderr(contains("RDB files"));
 }
 
 // --- the console ---

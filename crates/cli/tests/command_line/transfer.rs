@@ -55,7 +55,7 @@ fn collections_are_named_and_not_shown() {
     place.run(&["export", "h.tsv"]).failure();
 }
 
-/// A store with the dump file that a test of the crate `aryavarth-values` has, too.
+/// A store with the RDB file that a test of the crate `aryavarth-values` has, too.
 #[test]
 fn a_dump_file_is_loaded() {
     let place = Place::new();
@@ -83,7 +83,7 @@ fn a_dump_file_is_loaded() {
     assert_eq!(stream["entries"][0], json!(["1-1", ["a", "1", "b", "2"]]));
     assert_eq!(stream["groups"][0]["consumers"][0]["pending"], json!([["1-1", 1000, 3]]));
     assert_eq!(place.text(&["--keyspace", "db3", "get", "third"]), "3\n");
-    // A dump file has all databases and the large collections.
+    // An RDB file has all databases and the large collections.
     assert_eq!(place.text(&["export", "dump.rdb"]), "exported 15 records\n");
     let copy = Place::new();
     copy.write("dump.rdb", place.read("dump.rdb"));

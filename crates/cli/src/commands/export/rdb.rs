@@ -1,4 +1,4 @@
-//! `export FILE.rdb`: all databases as a dump file, which Redis or Valkey load at their start.
+//! `export FILE.rdb`: all databases as an RDB file, which Redis or Valkey load at their start.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! `import dump.rdb`: loads the keys of a dump file of Redis or Valkey with their expiry.
+//! `import dump.rdb`: loads the keys of an RDB file of Redis or Valkey with their expiry.
 //!
 //! Only one value at a time is in memory. Each database is copied into the one with the same number,
 //! unless the user chooses one.
@@ -13,10 +13,10 @@ use aryavarth_values::rdb::{Entry, Item, Snapshot, SnapshotError, Value};
 use aryavarth_values::types;
 use serde_json::json;
 
-use super::fill::{Acknowledge, Filler, OnRefusal};
-use super::skipped::{OnSkipped, Skipped};
-use super::{Context, Location, import};
 use crate::arguments::Import;
+use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
+use crate::commands::skipped::{OnSkipped, Skipped};
+use crate::commands::{Context, Location, import};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::Source;
@@ -40,9 +40,9 @@ pub fn run(
 ) -> Result<()> {
     let (style, length) = (output.style(), source.length);
     let fail = |error| failure(name, error, context);
-    let mut snapshot = Snapshot::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
+    let mut rdb = Snapshot::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
     // Before the store is opened, so that an invalid file creates no store.
-    let first = snapshot.read().map_err(fail)?;
+    let first = rdb.read().map_err(fail)?;
     let acknowledge = Acknowledge::of(arguments);
     let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
     filler.on_refusal = OnRefusal::Skip;
@@ -54,7 +54,7 @@ pub fn run(
         databases: Databases::new(arguments, context),
         style,
     };
-    let read = loader.load(first, snapshot, length, &fail);
+    let read = loader.load(first, rdb, length, &fail);
     let mut skipped = loader.skipped;
     let (stored, outcome) = skipped.finish(filler, read, style);
     let part = counted(stored, "record");
@@ -132,7 +132,7 @@ impl Loader<'_, '_> {
     fn load(
         &mut self,
         mut next: Option<Item>,
-        mut snapshot: Snapshot<impl BufRead>,
+        mut rdb: Snapshot<impl BufRead>,
         length: Option<u64>,
         fail: &dyn Fn(SnapshotError) -> Failure,
     ) -> Result<()> {
@@ -152,9 +152,9 @@ impl Loader<'_, '_> {
             }
             seen += 1;
             if seen.is_multiple_of(PROGRESS_STEP) {
-                progress.update(snapshot.offset(), length);
+                progress.update(rdb.offset(), length);
             }
-            next = snapshot.read().map_err(fail)?;
+            next = rdb.read().map_err(fail)?;
         }
         Ok(())
     }
