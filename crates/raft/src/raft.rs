@@ -95,7 +95,8 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Creates a new group, and campaigns. Call this on any one member, or on several with the same
-    /// members.
+    /// members. Purge the first entry before one of them is added again with an empty log: it would
+    /// take them for the current voters.
     ///
     /// # Errors
     /// [`Error::Change`].

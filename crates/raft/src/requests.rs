@@ -129,10 +129,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Accepts `leader` as the leader of `term`, and renews the promise to it.
-    ///
-    /// # Errors
-    /// The answer to a node that must not be followed.
-    pub fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Answer> {
+    fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Answer> {
         self.check_sender(leader, term)?;
         if term == self.vote.term
             && matches!(self.vote.choice, Choice::Leader(known) if known != leader)
@@ -164,17 +161,43 @@ impl<D: Clone> Raft<D> {
         self.timer.promise(leader, self.library.log().members(), self.now);
     }
 
-    /// Call this when all records of a snapshot up to `base` have arrived, after
-    /// [`follow`](Raft::follow). Returns false if the log contains `base`. The caller then keeps
-    /// the log.
+    /// Follows the leader that sends a snapshot up to `base`. Call this before any record is written.
+    ///
+    /// # Errors
+    /// The answer, if the node must not be followed, or no correct leader has this entry.
+    pub fn accept_snapshot(
+        &mut self,
+        leader: NodeId,
+        term: Term,
+        base: EntryId,
+    ) -> Result<(), Answer> {
+        self.follow(leader, term)?;
+        self.check_agreement([base].into_iter())?;
+        let is_possible = is_plausible(base)
+            && base.term <= term
+            && (self.log().has(base) || Some(base) > self.last_committed());
+        is_possible.then_some(()).ok_or(Answer::Refused)
+    }
+
+    /// Call this when all records of a snapshot up to `base` have arrived. Returns false if the log
+    /// contains `base`. The caller then keeps the log.
     ///
     /// Otherwise the caller waits until all [writes](Raft::written) are synced, empties the log on
     /// the disk, and calls [`installed`](Raft::installed).
-    pub fn begin_install(&mut self, base: EntryId) -> bool {
+    ///
+    /// # Errors
+    /// The refusal of [`accept_snapshot`](Raft::accept_snapshot).
+    pub fn begin_install(
+        &mut self,
+        leader: NodeId,
+        term: Term,
+        base: EntryId,
+    ) -> Result<bool, Answer> {
+        self.accept_snapshot(leader, term, base)?;
         self.is_installing = !self.log().has(base) || planted!(SnapshotDropsEntries);
         self.library.learn_commit(self.committable(Some(base)));
         self.advance();
-        self.is_installing
+        Ok(self.is_installing)
     }
 
     /// A snapshot has replaced the log, and is durable.

@@ -234,6 +234,13 @@ fn no_request_or_answer_causes_a_panic() {
                 lease: LEASE,
                 body: random.choice(bodies).unwrap(),
             });
+            if let Some(base) = committed.filter(|_| random.u8(..4) == 0)
+                && raft.begin_install(from, term, base) == Ok(true)
+            {
+                assert!(Some(base.index) > raft.last_committed().map(|it| it.index));
+                raft.synced(raft.written());
+                raft.installed(base, Membership::clone(raft.members()));
+            }
         }
     }
 }

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The existing keys are in no Raft log. So each log is purged at its beginning: a new replica then
-//! needs a snapshot, which includes these keys.
+//! needs a snapshot, which includes these keys. The purge also keeps elections safe: an empty replica on
+//! the founder never receives the first entry, which would make it the only voter again.
 //!
 //! Every step can be repeated. Until all are done, the identity file says *founding*, and the next
 //! start continues.

@@ -297,7 +297,7 @@ impl World {
             return Ok(());
         }
         let begun = self.step(node, |raft| {
-            let begun = raft.follow(id(from.0), ticket.term).map(|()| raft.begin_install(base));
+            let begun = raft.begin_install(id(from.0), ticket.term, base);
             (begun, raft.written())
         })?;
         let (answer, after) = match begun {

@@ -223,12 +223,17 @@ impl Replica {
             });
             received.unwrap_or(Answer::Refused)
         });
-        if let (Answer::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
-            handler.note_contradiction(self.shard, entry);
-        }
+        self.report_contradiction(answer);
         // The core has not seen the request.
         if let Some(respond) = respond {
             respond(wire::answer(answer, self.store.fullness()));
+        }
+    }
+
+    /// Notifies the node if this answer says that a leader contradicts a committed entry.
+    pub fn report_contradiction(&self, answer: Answer) {
+        if let (Answer::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
+            handler.note_contradiction(self.shard, entry);
         }
     }
 

@@ -182,7 +182,7 @@ async fn install_snapshot(
 ) -> Result<Answer, Error> {
     let _installing = replica.gate.install().await?;
     let (begun, written) = replica.step(|state| {
-        let begun = state.raft.follow(leader, term).map(|()| state.raft.begin_install(base));
+        let begun = state.raft.begin_install(leader, term, base);
         (begun, state.raft.written())
     })?;
     replica.wait(|raft| raft.is_synced(written).then_some(())).await?;

@@ -52,7 +52,10 @@ impl Listener {
         if let Some(refusal) = pledge::outdated(&replica.pledge, head.term) {
             return Ok(reply(refusal));
         }
-        if let Err(refusal) = replica.step(|state| state.raft.follow(head.leader, head.term))? {
+        let accepted =
+            replica.step(|state| state.raft.accept_snapshot(head.leader, head.term, head.base))?;
+        if let Err(refusal) = accepted {
+            replica.report_contradiction(refusal);
             return Ok(reply(refusal));
         }
         let Some(inlet) = self.inlet(&replica, &head, &sent).await? else {
