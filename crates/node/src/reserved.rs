@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each shard has two more, for [splits](aryavarth_replication::split), and those of its change stream.
-//! A new replica has a bookmark while it is copied.
+//! A replica has a bookmark and a horizon while it is copied.
 //!
 //! # Invariant
 //! - No client reads or writes a key that begins with [`PREFIX`].
@@ -84,8 +84,9 @@ pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Re
 }
 
 /// The reserved keys that a shard may have in the default keyspace.
-pub fn keys_of(shard: ShardId) -> [Vec<u8>; 4] {
-    [clock_key(shard), split::split_key(shard), split::born_key(shard), split::bookmark_key(shard)]
+pub fn keys_of(shard: ShardId) -> [Vec<u8>; 5] {
+    [clock_key, split::split_key, split::born_key, split::bookmark_key, split::horizon_key]
+        .map(|key| key(shard))
 }
 
 #[cfg(test)]

@@ -50,6 +50,7 @@ use crate::security::identity::NodeId;
 const SPLIT: &[u8] = b"\0aryavarth\0split\0";
 const BORN: &[u8] = b"\0aryavarth\0born\0";
 const BOOKMARK: &[u8] = b"\0aryavarth\0bookmark\0";
+const HORIZON: &[u8] = b"\0aryavarth\0horizon\0";
 
 /// Notified of the shards that a shard here was split into.
 pub type Listener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
@@ -76,9 +77,15 @@ pub fn bookmark_key(shard: ShardId) -> Vec<u8> {
     [BOOKMARK, shard.to_string().as_bytes()].concat()
 }
 
+/// The reserved key with the newest entry whose effects a snapshot of `shard` may have brought.
+pub fn horizon_key(shard: ShardId) -> Vec<u8> {
+    [HORIZON, shard.to_string().as_bytes()].concat()
+}
+
 /// The shard that a reserved key of one of these kinds belongs to.
 pub fn shard_of(key: &[u8]) -> Option<ShardId> {
-    let digits = [SPLIT, BORN, BOOKMARK].into_iter().find_map(|kind| key.strip_prefix(kind))?;
+    let digits =
+        [SPLIT, BORN, BOOKMARK, HORIZON].into_iter().find_map(|kind| key.strip_prefix(kind))?;
     Some(ShardId(std::str::from_utf8(digits).ok()?.parse().ok()?))
 }
 

@@ -16,7 +16,7 @@
 //! - No group is changed before all survivors have durably excluded the lost nodes.
 //! - Each step is atomic, and is chosen from what the survivors report. So after a crash, the same
 //!   command finds what is left to do.
-//! - A shard is emptied only if the confirmed plan says so.
+//! - A shard is emptied, or continues from an inconsistent replica, only if the confirmed plan says so.
 
 pub(crate) mod exclusion;
 mod plan;
@@ -78,7 +78,8 @@ pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery,
     let lines = lost_nodes().map(|node| {
         format!("node {} ({}): does not answer; removed for good", node.id, node.client)
     });
-    let digest = exclusion::digest((topology.cluster().0, &lost, &plan.groups));
+    let digest =
+        exclusion::digest((topology.cluster().0, &lost, &plan.groups, plan.inconsistent()));
     let recovery = Recovery {
         lines: lines.chain(plan.describe()).collect(),
         code: format!("{:08x}", digest >> 32),
@@ -166,7 +167,9 @@ async fn execute(
         if plan.groups.is_empty() {
             return Ok(());
         }
-        if !plan.emptied().is_subset(&confirmed.emptied()) {
+        if !plan.emptied().is_subset(&confirmed.emptied())
+            || !plan.inconsistent().is_subset(&confirmed.inconsistent())
+        {
             break;
         }
         ask_all(member, nodes, &PeerRequest::Adopt(topology.encode())).await?;

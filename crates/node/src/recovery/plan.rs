@@ -15,7 +15,7 @@ pub(super) type Survivors = BTreeMap<u64, Survivor>;
 /// Where a recovered group gets its keys from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Source {
-    /// Its newest surviving replica.
+    /// Its [best](Plan::best) surviving replica.
     Replica,
     /// A replica of this shard, from before the group was split off it.
     Parent(u16),
@@ -41,9 +41,9 @@ impl Plan {
         }
         let mut plan = Plan { survivors, shards, groups: BTreeMap::new() };
         for ShardId(shard) in shards.groups() {
-            let choice = match plan.newest(shard) {
-                Some((_, replica)) if plan.has_majority(shard, replica) => continue,
-                Some((node, _)) => (node, Source::Replica),
+            let choice = match plan.newest(shard).zip(plan.best(shard)) {
+                Some(((_, newest), _)) if plan.has_majority(shard, newest) => continue,
+                Some((_, (node, _))) => (node, Source::Replica),
                 None => plan.without_replica(shard).ok_or_else(|| {
                     NodeError::Later(format!("shard {shard} is still being split off"))
                 })?,
@@ -60,8 +60,29 @@ impl Plan {
     /// The replica that Raft would elect: a longer log of an earlier term ends with entries that were
     /// never committed.
     fn newest(&self, shard: u16) -> Option<(u64, &Replica)> {
-        let whole = self.replicas(shard).filter(|(_, replica)| replica.last.is_some());
+        self.newest_of(self.replicas(shard))
+    }
+
+    fn newest_of<'p>(
+        &self,
+        replicas: impl Iterator<Item = (u64, &'p Replica)>,
+    ) -> Option<(u64, &'p Replica)> {
+        let whole = replicas.filter(|(_, replica)| replica.last.is_some());
         whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
+    }
+
+    /// The newest replica. If that has parts of later entries, a consistent one is better, unless it
+    /// is behind by more than their number, or by a split.
+    fn best(&self, shard: u16) -> Option<(u64, &Replica)> {
+        let (node, newest) = self.newest(shard)?;
+        let Some(horizon) = newest.horizon else { return Some((node, newest)) };
+        let partial = horizon.saturating_sub(newest.last_index());
+        let better = self.replicas(shard).filter(|(_, other)| {
+            other.horizon.is_none()
+                && other.split_off == newest.split_off
+                && newest.last_index().saturating_sub(other.last_index()) <= partial
+        });
+        self.newest_of(better).or(Some((node, newest)))
     }
 
     fn has_majority(&self, shard: u16, newest: &Replica) -> bool {
@@ -81,7 +102,7 @@ impl Plan {
 
     fn without_replica(&self, shard: u16) -> Option<(u64, Source)> {
         for parent in (1..shard).rev() {
-            if let Some((node, replica)) = self.newest(parent)
+            if let Some((node, replica)) = self.best(parent)
                 && self.covers(parent, replica, shard)
             {
                 return self.groups.contains_key(&parent).then_some((node, Source::Parent(parent)));
@@ -114,7 +135,7 @@ impl Plan {
         let heirs = self.groups.iter().filter(|(_, (_, source))| *source == Source::Parent(shard));
         Force {
             shard,
-            last: ends().max(),
+            last: self.best(shard).and_then(|(_, replica)| replica.last),
             base: (term + 1, index + 1),
             later: later.filter(|later| self.can_split(shard) && *later > shard).collect(),
             heirs: heirs.map(|(heir, _)| *heir).collect(),
@@ -125,6 +146,7 @@ impl Plan {
         self.survivors
             .values()
             .filter_map(|it| it.committed.get(&shard).copied())
+            .chain(self.replicas(shard).filter_map(|(_, replica)| replica.horizon))
             .max()
             .unwrap_or(0)
     }
@@ -151,9 +173,19 @@ impl Plan {
         emptied.map(|(shard, _)| *shard).collect()
     }
 
+    /// The shards that continue with records of different moments.
+    pub fn inconsistent(&self) -> BTreeSet<u16> {
+        let inconsistent = self.groups.iter().filter(|(shard, (_, source))| {
+            let origin = if let Source::Parent(parent) = source { *parent } else { **shard };
+            origin != META_GROUP.0 && self.best(origin).is_some_and(|(_, it)| it.horizon.is_some())
+        });
+        inconsistent.map(|(shard, _)| *shard).collect()
+    }
+
     /// A line for each group: what it may lose.
     pub fn describe(&self) -> impl Iterator<Item = String> {
-        self.groups.iter().map(|(&shard, &(node, source))| {
+        let inconsistent = self.inconsistent();
+        self.groups.iter().map(move |(&shard, &(node, source))| {
             let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
             let Some(slots) = slots.flatten() else {
                 return format!(
@@ -161,12 +193,11 @@ impl Plan {
                      settings and functions may be lost"
                 );
             };
-            let last = self.newest(shard).and_then(|(_, it)| it.last).map_or(0, |(_, index)| index);
+            let last = self.best(shard).map_or(0, |(_, replica)| replica.last_index());
             let loss = match (source, self.committed(shard).saturating_sub(last)) {
-                (Source::Replica, _) if self.survivors[&node].receiving.contains(&shard) => format!(
-                    "it was catching up: acknowledged writes after its entry {last} ARE PARTLY LOST, also \
-                     parts of transactions"
-                ),
+                _ if inconsistent.contains(&shard) => "its copy IS INCONSISTENT, as it was catching up by a \
+                     snapshot: keys may be old or missing, and transactions and collections incomplete"
+                    .to_owned(),
                 (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
                 (Source::Replica, missing) => format!(
                     "acknowledged writes after its entry {last} ARE LOST: {missing} or more entries"
@@ -209,12 +240,31 @@ mod tests {
     }
 
     #[test]
+    fn a_consistent_replica_wins_unless_it_is_far_behind() {
+        let choice = |index| {
+            let survivor = |index, horizon| {
+                let (last, voter_sets) = (Some((1, index)), vec![(1..=5).collect()]);
+                let replica = Replica { last, horizon, voter_sets, ..Replica::default() };
+                Survivor { replicas: [(1, replica)].into(), ..Survivor::default() }
+            };
+            let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).first();
+            let survivors = [(1, survivor(50, Some(70))), (2, survivor(index, None))];
+            let plan = Plan::new(shards, survivors.into()).unwrap();
+            let (node, order) = plan.orders().pop().unwrap();
+            assert_eq!(order.base, (2, 71));
+            (node, order.last.unwrap().1, plan.inconsistent().len())
+        };
+        assert_eq!([50, 30, 29].map(choice), [(2, 50, 0), (2, 30, 0), (1, 50, 1)]);
+    }
+
+    #[test]
     fn a_shard_without_a_replica_gets_the_keys_from_before_its_split() {
         let plan = |voters: &[u64]| {
             let mut shards = Sharding::Growing(ShardCount::new(8).unwrap()).first();
             shards.open(ShardId(3));
             let voter_sets = vec![voters.iter().copied().collect()];
-            let replica = Replica { last: Some((1, 5)), voter_sets, split_off: [6].into() };
+            let replica =
+                Replica { last: Some((1, 5)), voter_sets, split_off: [6].into(), horizon: None };
             let survivor = Survivor { replicas: [(1, replica)].into(), ..Survivor::default() };
             Plan::new(shards, [(1, survivor)].into())
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::engine::forced::{self, Restart};
-use aryavarth_replication::{EntryId, NodeStore, Role};
+use aryavarth_replication::{EntryId, NodeStore};
 use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -51,8 +51,6 @@ pub struct Survivor {
     /// Whether corruption hides some of its keys.
     pub is_corrupt: bool,
     pub replicas: BTreeMap<u16, Replica>,
-    /// Shards whose records are partly replaced by a snapshot.
-    pub receiving: BTreeSet<u16>,
     /// By shard: the latest term that the node knows.
     pub terms: BTreeMap<u16, u64>,
     /// By shard: the last entry that a leader has reported as committed.
@@ -63,8 +61,16 @@ pub struct Survivor {
 pub struct Replica {
     /// `None` if it has not received its first snapshot.
     pub last: Option<Entry>,
+    /// A snapshot has brought some effects of the entries up to this index, which the log lacks.
+    pub horizon: Option<u64>,
     pub voter_sets: Vec<BTreeSet<u64>>,
     pub split_off: BTreeSet<u16>,
+}
+
+impl Replica {
+    pub(super) fn last_index(&self) -> u64 {
+        self.last.map_or(0, |(_, index)| index)
+    }
 }
 
 pub(crate) async fn answer(
@@ -112,6 +118,7 @@ fn report(member: &Member) -> Result<Survivor, NodeError> {
     for shard in member.data.shards() {
         let replica = Replica {
             last: last_entry(member, shard)?,
+            horizon: member.data.inconsistent_until(shard)?.map(|entry| entry.index.0),
             voter_sets: forced::voter_sets(&member.data, shard)?.iter().map(ids).collect(),
             split_off: member.data.known_splits(shard).iter().map(|shard| shard.0).collect(),
         };
@@ -122,11 +129,7 @@ fn report(member: &Member) -> Result<Survivor, NodeError> {
         *known = value.max(*known);
     };
     for group in member.node.groups() {
-        let leadership = group.status().leadership;
-        raise(&mut survivor.terms, group.shard().0, leadership.term.0);
-        if group.snapshots().is_none() && leadership.role != Role::Stopped {
-            survivor.receiving.insert(group.shard().0);
-        }
+        raise(&mut survivor.terms, group.shard().0, group.status().leadership.term.0);
     }
     let known = member.known();
     known.leaders.iter().for_each(|(shard, (term, _))| raise(&mut survivor.terms, shard.0, *term));

@@ -8,8 +8,8 @@
 //!
 //! While it is unknown whether the split is in the log, nothing may be logged after it, and nothing
 //! may be read that another node may already write. So the shard stays barred until the split is
-//! applied here, or until this node leads in another term, in which it has applied all earlier
-//! entries.
+//! applied here, or until this node stops leading. The next leader applies all earlier entries
+//! before it serves.
 //!
 //! Every node that applies the split creates a replica of the new shard
 //! ([`split`](aryavarth_replication::split)), and learns from its own store which slots moved.

@@ -72,6 +72,7 @@ impl EntryLog for EngineLog {
             self.store.raise_alarm(error, FoundBy::Applying);
         }
         applied?;
+        self.store.remove_passed_horizon(self.log.shard());
         self.store.check_for_splits(self.log.shard())
     }
 

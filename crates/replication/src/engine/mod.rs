@@ -13,11 +13,13 @@
 //! | `log.rs` | the log of one shard |
 //! | `snapshot.rs` | reading and installing snapshots |
 //! | `bookmark.rs` | how far a new replica has received its snapshot |
+//! | `horizon.rs` | whether a snapshot has left records that are newer than the log |
 //! | `forced.rs` | makes a replica the only member of its group |
 //! | `removal.rs` | removing the keys of a replica |
 
 mod bookmark;
 pub mod forced;
+mod horizon;
 mod log;
 #[cfg(feature = "simulation")]
 mod planted;

@@ -15,7 +15,7 @@ use aryavarth::{
 use super::bookmark::Bookmark;
 #[cfg(feature = "simulation")]
 use super::planted;
-use super::{EngineStore, SCANNED_AT_ONCE};
+use super::{EngineStore, SCANNED_AT_ONCE, horizon};
 use crate::entry_log::{EntryId, ShardId};
 use crate::split;
 use crate::store::{Chunks, NodeStore, ShardData, ShardInstall};
@@ -48,7 +48,7 @@ impl ShardData for EngineStore {
         let (keys, sections) =
             (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
         let scan = Some(self.begin_shard_scan(shard, sections, Sequence(u64::MAX))?);
-        Ok(Box::new(Export { from: self.clone(), keys, scan }))
+        Ok(Box::new(Export { from: self.clone(), shard, keys, scan }))
     }
 
     fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>> {
@@ -65,6 +65,7 @@ impl ShardData for EngineStore {
 
 struct Export {
     from: EngineStore,
+    shard: ShardId,
     keys: split::Keys,
     /// `None` at the end.
     scan: Option<ShardScan>,
@@ -74,6 +75,7 @@ impl Iterator for Export {
     type Item = Result<WriteBatch>;
 
     fn next(&mut self) -> Option<Result<WriteBatch>> {
+        self.scan.as_ref()?;
         let (mut chunk, mut scanned) = (WriteBatch::new(), 0);
         while let Some(scan) = &mut self.scan
             && chunk.bytes() < chunk_bytes()
@@ -98,7 +100,12 @@ impl Iterator for Export {
         if self.scan.is_none() {
             chunk = planted::without_tail(chunk);
         }
-        (self.scan.is_some() || !chunk.is_empty()).then_some(Ok(chunk))
+        // The engine marks an entry as committed before it changes any key.
+        let state = self.from.replica(self.shard).and_then(|log| log.state());
+        Some(state.map(|state| {
+            self.from.add_horizon(self.shard, state.committed, &mut chunk);
+            chunk
+        }))
     }
 }
 
@@ -133,17 +140,20 @@ impl Install {
     }
 
     fn write_chunk(&mut self, records: &WriteBatch) -> Result<()> {
-        let key = split::split_key(self.shard);
-        let operations = records.operations();
-        let splits = operations.clone().find(|operation| operation.key == key);
-        let Some(Effect::Set { value, .. }) = splits.map(|operation| operation.effect) else {
-            return self.write(records);
-        };
-        self.progress.splits = value.to_vec();
-        let mut others = WriteBatch::new();
-        for operation in operations.filter(|operation| operation.key != key) {
-            others.in_keyspace(operation.keyspace).push(operation.key, operation.effect);
+        let (splits, horizon) = (split::split_key(self.shard), split::horizon_key(self.shard));
+        let (mut others, mut newest) = (WriteBatch::new(), None);
+        for operation in records.operations() {
+            match operation.effect {
+                Effect::Set { value, .. } if operation.key == splits => {
+                    self.progress.splits = value.to_vec();
+                }
+                Effect::Set { value, .. } if operation.key == horizon => {
+                    newest = newest.max(horizon::decode(value));
+                }
+                effect => _ = others.in_keyspace(operation.keyspace).push(operation.key, effect),
+            }
         }
+        self.into.add_horizon(self.shard, newest, &mut others);
         self.write(&others)
     }
 }
@@ -200,6 +210,7 @@ impl ShardInstall for Install {
             Bookmark::remove(&self.into.store, [shard])?;
             log.reset_with(base, Some((base, config)), &writes)
         })?;
+        self.into.remove_passed_horizon(shard);
         self.into.check_for_splits(shard)?;
         self.into.sync()
     }

@@ -170,7 +170,8 @@ fn copying_and_removing_read_about_one_shard() {
         let voters = [(crate::NodeId(1), String::new())];
         commit(index, &split::effects(&store, SHARD, ShardId(into), &voters).unwrap());
     }
-    let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len()).sum::<usize>();
+    // Each chunk also has the horizon.
+    let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
     // Indexes the log, as the maintenance thread would have.
     export(SHARD);
     let (before, size) = (disk.bytes_read(), 100 * 4000);
@@ -212,4 +213,40 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
     assert_eq!(data.shards(), [SHARD, ShardId(5)]);
     assert_eq!(forced::voter_sets(&data, SHARD).unwrap(), [[me].into()]);
     assert_eq!(forced::voter_sets(&data, ShardId(5)).unwrap(), [[me, lost].into()]);
+}
+
+#[test]
+fn a_replica_is_inconsistent_from_the_first_chunk_until_it_has_the_last_entry_in_any_chunk() {
+    let on = |store: &KvStore| EngineStore::new(store.clone(), Arc::new(|_| SHARD));
+    let (leader, slower, store) = (on(&open()), on(&open()), open());
+    let append = |data: &EngineStore, index: u64| {
+        let mut batch = WriteBatch::new();
+        let payload = Payload::Effects(batch.set(index.to_string(), vec![7; 1 << 20]));
+        let log = data.log(SHARD).unwrap();
+        log.append(&[NewEntry { id: EntryId::new(1, index), payload }]).unwrap();
+        log
+    };
+    let commit = |data: &EngineStore, index| append(data, index).apply(EntryIndex(index)).unwrap();
+    let until = || on(&store).inconsistent_until(SHARD).unwrap().map(|it| it.index.0);
+    let follower = on(&store);
+    for (data, entries) in [(&leader, 4), (&slower, 3), (&follower, 1)] {
+        (0..entries).for_each(|index| commit(data, index));
+    }
+    assert_eq!(until(), None);
+    for from in [&leader, &slower] {
+        let first = from.export(SHARD).unwrap().next().unwrap().unwrap();
+        follower.begin_install(SHARD).unwrap().chunk(&first).unwrap();
+        assert_eq!(until(), Some(3));
+    }
+    let (mut chunks, mut install) =
+        (leader.export(SHARD).unwrap(), follower.begin_install(SHARD).unwrap());
+    install.chunk(&chunks.next().unwrap().unwrap()).unwrap();
+    commit(&leader, 4);
+    chunks.for_each(|chunk| install.chunk(&chunk.unwrap()).unwrap());
+    install.finish(EntryId::new(1, 3), b"").unwrap();
+    assert_eq!(until(), Some(4));
+    let log = append(&follower, 4);
+    assert_eq!(until(), None);
+    log.apply(EntryIndex(4)).unwrap();
+    assert_eq!(keys(&store), ["0", "1", "2", "3", "4"]);
 }

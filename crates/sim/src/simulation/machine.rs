@@ -312,6 +312,9 @@ impl Machine {
             let entry = entry.map_err(|error| error.to_string())?;
             if entry.expires_at.is_none_or(|deadline| deadline > by) {
                 let shard = process.running.server.shard_of(&entry.key).unwrap_or_default();
+                if entry.key == aryavarth_replication::split::horizon_key(shard) {
+                    continue;
+                }
                 // The stored deadline. As a time of day, it depends on the clock of each node.
                 let stored = entry.expires_at.map(|at| process.store.clock().at_time_of_day(at));
                 let value = (entry.value, stored);

@@ -129,3 +129,29 @@ fn a_growing_cluster_is_recovered() {
 fn a_growing_cluster_is_recovered_under_further_seeds() {
     (2..60).for_each(lose_nodes_of_a_growing_cluster);
 }
+
+/// The leader is lost at several moments of a snapshot, and the survivor restarts before the recovery.
+#[test]
+fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
+    let new = "n".repeat(1500);
+    let outcomes = (1..).step_by(90).map(|call| {
+        let mut session = begin("!shards 1");
+        expect(&mut session, "> CONFIG SET raft-log-keep 10", "OK");
+        perform(&mut session, "!start 2 3; !sleep 5000ms; !crash 3");
+        for key in KEYS.cycle().take(100) {
+            expect(&mut session, &format!("~> SET {key} {new}"), "OK");
+        }
+        perform(&mut session, "!sleep 9000ms; !cut 1 2 | 3; !start 3; !sleep 5000ms");
+        let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
+        disk.crash_at(disk.calls() + call);
+        perform(&mut session, "!repair; !sleep 4000ms; !crash 1; !crash 2; !kill 3; !start 3; @3");
+        let plan = recover(&mut session);
+        expect(&mut session, "~> SET other 1", "OK");
+        let is_new = |key: &u32| session.perform(&format!("> GET {key}")).contains(&new);
+        (KEYS.filter(is_new).count(), plan.contains("INCONSISTENT"))
+    });
+    let outcomes: Vec<_> = outcomes.take(20).take_while(|it| *it != (KEYS.len(), false)).collect();
+    assert!(outcomes.len() < 20, "the warning never ends: {outcomes:?}");
+    assert!(outcomes.iter().any(|(new, _)| (1..KEYS.len()).contains(new)), "{outcomes:?}");
+    assert!(outcomes.iter().all(|(new, warns)| *new == 0 || *warns), "{outcomes:?}");
+}
