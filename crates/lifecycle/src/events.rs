@@ -4,6 +4,7 @@
 //! Redis that we follow. After it, `World::check` compares our site with the model.
 
 mod backups;
+mod cluster;
 mod following;
 mod interruption;
 mod memory;
@@ -40,6 +41,9 @@ pub static EVENTS: &[Event] = &[
     event("kill", &[], operation::kill),
     event("kill-during-writes", &[], interruption::kill_during_writes),
     event("failover", CLUSTER, operation::failover),
+    event("sentinel-failover", &["topology=replicated"], cluster::sentinel_failover),
+    event("recover", CLUSTER, cluster::recover),
+    event("split", &["topology=sharded", "shards=growing"], cluster::split),
     event("compact", SINGLE, operation::compact),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),

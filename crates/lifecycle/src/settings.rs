@@ -62,6 +62,9 @@ pub const SETTINGS: &[Setting] = &[
             ("limited", "proto-max-bulk-len 1mb\nclient-query-buffer-limit 1mb\nmaxclients 64"),
         ],
     },
+    Setting { name: "cluster-timeout", choices: &[("1s", ""), ("2s", "cluster-timeout 2s")] },
+    // A sharded site is founded with three shards, or splits them by itself.
+    Setting { name: "shards", choices: &[("fixed", ""), ("growing", "")] },
 ];
 
 /// The position of a choice for each row of `SETTINGS`.

@@ -85,6 +85,9 @@ impl Site {
             if configuration.has("backup-to=yes") {
                 lines.push(format!("backup-to {backups}"));
             }
+            if configuration.has("topology=replicated") {
+                lines.push(format!("sentinel-port {}", free_port()));
+            }
             if count > 1 {
                 let secret = dir.with_extension("secret");
                 std::fs::write(&secret, "the secret of all nodes")?;
@@ -130,7 +133,8 @@ impl Site {
         if self.nodes.len() > 1 {
             let address = self.address();
             let mut arguments = vec!["--addr", &address, "cluster", "init"];
-            if self.configuration.has("topology=sharded") {
+            if self.configuration.has("topology=sharded") && self.configuration.has("shards=fixed")
+            {
                 arguments.extend(["--shards", "3"]);
             }
             retry("a new cluster", || {
@@ -143,10 +147,12 @@ impl Site {
             return Ok(());
         }
         // The first node leads all shards at first, and hands them over soon after.
-        eventually("a shard at each node", || {
+        // On one host, a growing cluster begins with two shards.
+        let wanted = if self.configuration.has("shards=fixed") { self.nodes.len() } else { 2 };
+        eventually("a leader for each shard", || {
             let slots = call(self.port(), "CLUSTER SLOTS")?;
             let leaders = slots.elements().iter().filter_map(|range| range.elements().get(2));
-            Ok(leaders.map(text).collect::<BTreeSet<_>>().len() == self.nodes.len())
+            Ok(leaders.map(text).collect::<BTreeSet<_>>().len() == wanted)
         })
     }
 

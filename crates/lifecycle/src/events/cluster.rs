@@ -1,0 +1,105 @@
+//! Events that change the leaders, the members or the shards of a cluster.
+
+use std::time::{Duration, Instant};
+
+use crate::client::{call, text};
+use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::script::halves;
+use crate::world::World;
+
+/// Longer than the pause of the balancer after an election.
+const REST: Duration = Duration::from_secs(7);
+
+pub fn sentinel_failover(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let leader = world.site.leader()?;
+    let mut node = world.site.connect_to_node(lines.len() % world.site.nodes.len())?;
+    let port = text(node.call("CONFIG GET sentinel-port")?.field("sentinel-port"));
+    let Ok(port) = port.parse() else { return fault(format!("sentinel-port: {port}")) };
+    call(port, "SENTINEL FAILOVER mymaster")?;
+    eventually("another leader", || Ok(world.site.leader()? != leader))?;
+    world.site.await_writable()?;
+    world.write(&after)
+}
+
+/// Two nodes are lost with their disks. The third continues alone, and two empty ones join it.
+pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let mut lost = vec![world.site.nodes.remove(lines.len() % 3)];
+    lost[0].kill();
+    world.site.await_writable()?;
+    write_to_each_shard(world)?;
+    lost.push(world.site.nodes.remove(lines.len() % 2));
+    lost[1].kill();
+
+    let command = ["--addr", &world.site.address(), "cluster", "recover"];
+    let plan = world.command_line(&command)?;
+    let Some(code) = plan.split_once("--confirm ").and_then(|(_, rest)| rest.get(..8)) else {
+        return fault(format!("a plan without a code: {plan}"));
+    };
+    world.command_line(&[&command[..], &["--confirm", code]].concat())?;
+    world.site.await_writable()?;
+    world.write(&after)?;
+    for mut node in lost {
+        std::fs::remove_dir_all(&node.dir)?;
+        std::fs::create_dir(&node.dir)?;
+        node.start()?;
+        world.site.nodes.insert(0, node);
+    }
+    await_rest(world)
+}
+
+/// With two nodes, both have all earlier writes afterwards.
+fn write_to_each_shard(world: &World<'_>) -> Result {
+    retry("a write to each shard", || {
+        let mut client = world.site.endpoint().connect()?;
+        for key in 0..200 {
+            client.call(&format!("SET probe{key} x")).map_err(Failure::transient)?;
+            client.call(&format!("UNLINK probe{key}")).map_err(Failure::transient)?;
+        }
+        Ok(())
+    })
+}
+
+/// Lowers `shard-split-size` until a shard is split. The second pipeline meets further splits.
+pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (before, after) = halves(lines);
+    world.write(before)?;
+    let port = world.site.port();
+    let shards = || -> Result<usize> {
+        let status = call(port, "CLUSTER STATUS")?;
+        let groups = String::from_utf8_lossy(status.bytes().unwrap_or_default())
+            .matches("\"voters\"")
+            .count();
+        Ok(groups.saturating_sub(1))
+    };
+    let count = retry("the shards", shards)?;
+    // The other keys have few slots, and no split would divide them.
+    let (keys, value) = (0..500, "x".repeat(1000));
+    world.write(&Vec::from_iter(keys.clone().map(|key| format!("SET spread{key} {value}"))))?;
+    let size = keys.len() * value.len() / count * 9 / 10;
+    world.site.call_each(&format!("CONFIG SET shard-split-size {size}"))?;
+    eventually("a split", || Ok(shards()? > count))?;
+    world.write(&after)?;
+    world.site.call_each("CONFIG SET shard-split-size 8gb")?;
+    world.write(&Vec::from_iter(keys.map(|key| format!("UNLINK spread{key}"))))?;
+    await_rest(world)
+}
+
+/// Waits until no shard moves: the check lists the keys of one node after another.
+fn await_rest(world: &mut World<'_>) -> Result {
+    world.site.await_health()?;
+    if world.configuration.has("topology=replicated") {
+        return Ok(());
+    }
+    let (mut last, mut since) = (None, Instant::now());
+    eventually("leaders that stay", || {
+        let now = Some(call(world.site.port(), "CLUSTER SLOTS")?);
+        if now != last {
+            (last, since) = (now, Instant::now());
+        }
+        Ok(since.elapsed() > REST)
+    })
+}
