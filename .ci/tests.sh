@@ -92,7 +92,7 @@ thirty_nodes() {
     need_namespaces
     need_programs ip:iproute2
     cargo build --release --workspace --bins --examples
-    must_test cargo test --release --workspace --test cluster -- --ignored thirty_nodes
+    must_test env PROGRAMS="$TARGET/release" cargo test --workspace --test cluster -- --ignored thirty_nodes
 }
 
 hundred_nodes() {

@@ -68,8 +68,11 @@ fn report(text: &str) {
 }
 
 /// The command line, which starts nodes. Cargo builds it for the tests of the whole workspace, beside the
-/// server's program.
+/// server's program. The variable `PROGRAMS` names the directory of another build.
 fn program() -> PathBuf {
+    if let Some(directory) = std::env::var_os("PROGRAMS") {
+        return PathBuf::from(directory).join("aryavarth");
+    }
     let program = PathBuf::from(env!("CARGO_BIN_EXE_aryavarth-server")).with_file_name("aryavarth");
     assert!(program.exists(), "{} is missing: run `cargo test --workspace`", program.display());
     program

@@ -1,5 +1,6 @@
 //! Thirty nodes in network namespaces and three zones, under a light load: the cluster grows from
-//! three, loses a zone, and shrinks to six. Prints the figures of `docs/scale.md`.
+//! three, loses a zone, and shrinks to six. Prints the figures of `docs/scale.md`. On two cores, it
+//! needs optimised servers.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -19,8 +20,6 @@ use crate::report;
 const NODES: usize = 30;
 const ZONES: usize = 3;
 const LAST_NODES: usize = 6;
-/// A growing cluster gets 192 shards, which is too much for a debug build on two cores.
-const SHARDS: Option<u16> = if cfg!(debug_assertions) { Some(60) } else { None };
 const KEYS: usize = 10_000;
 const VALUE_LENGTH: usize = 1000;
 /// The nodes share a few cores.
@@ -35,7 +34,7 @@ const REST: Duration = Duration::from_secs(20);
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let mut cluster =
-        Cluster::plan(NODES, SHARDS).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
+        Cluster::plan(NODES, None).on(Network::new(NODES)).with(SETTINGS).losing_after("30s");
     for node in 0..NODES {
         cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
     }
