@@ -24,6 +24,7 @@
 //! - A group has one move at a time, and within it one membership change at a time.
 //! - Voters change only to a set with a reachable majority, whose new members have caught up. A
 //!   leader that will lose its vote transfers leadership first.
+//! - A move for balance keeps the voters spread over the zones.
 //! - No node sends or receives copies for more groups than [`Limits`] allow.
 //! - A node is removed only when neither the topology nor a group lists it.
 //! - An unreachable node is marked as gone only if each of its groups has a majority without it.
@@ -335,7 +336,7 @@ impl<'v> View<'v> {
         let missing = wanted.len().saturating_sub(voters.len());
         let (added, removed) = match missing {
             0 if add.is_empty() => (0, remove.len()),
-            0 => (1, 1),
+            0 => return self.replacement(voters, wanted, reachable, &remove),
             _ if missing.is_multiple_of(2) => (2, 0),
             _ => (1, 0),
         };
@@ -344,6 +345,36 @@ impl<'v> View<'v> {
         let step = Move { add, remove };
         let complete = step.add.len() == added;
         (complete && self.observed.reaches_majority(&step.outcome(voters))).then_some(step)
+    }
+
+    /// Replaces one voter. Both lists are in the order of preference, but zones come first: a move
+    /// for balance must not give one zone the majority, not even until the next move.
+    fn replacement(
+        &self,
+        voters: &NodeSet,
+        wanted: &NodeSet,
+        add: impl Iterator<Item = NodeId>,
+        remove: &[NodeId],
+    ) -> Option<Move> {
+        let tolerated = self.crowding(voters).max(self.crowding(wanted));
+        let pairs = add.flat_map(|new| remove.iter().map(move |&old| (new, old)));
+        let moves = pairs.filter_map(|(new, old)| {
+            let step = Move { add: [new].into(), remove: [old].into() };
+            let outcome = step.outcome(voters);
+            let crowding = self.crowding(&outcome);
+            let is_allowed = crowding <= tolerated || self.state(old) != Some(NodeState::Active);
+            (is_allowed && self.observed.reaches_majority(&outcome))
+                .then(|| ((self.worth(old), crowding), step))
+        });
+        moves.min_by_key(|(rank, _)| *rank).map(|(_, step)| step)
+    }
+
+    /// The number of pairs of voters that share a zone. Gone nodes do not count.
+    fn crowding(&self, voters: &NodeSet) -> usize {
+        let nodes = voters.iter().filter_map(|id| self.topology.node(*id));
+        let nodes = nodes.filter(|node| node.state != NodeState::Gone);
+        let zones: Vec<&Zone> = nodes.filter_map(|node| node.zone.as_ref()).collect();
+        (0..zones.len()).map(|at| zones[..at].iter().filter(|it| **it == zones[at]).count()).sum()
     }
 
     /// Other nodes that could have a replica, so that a leaving node need not wait for an

@@ -67,6 +67,23 @@ fn hosts_in_three_zones_have_even_shares() {
 }
 
 #[test]
+fn each_shard_stays_in_three_zones_while_many_hosts_come_or_go() {
+    let mut world = grown(&[1, 2]);
+    world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    let settle = |world: &mut World| {
+        for step in world.settle() {
+            if let Step::ChangeVoters { voters, .. } = &step {
+                assert!((0..3).all(|zone| voters.iter().any(|it| it.0 % 3 == zone)), "{step:?}");
+            }
+        }
+    };
+    (3..12).for_each(|host| world.join(host % 3));
+    settle(&mut world);
+    (0..6).for_each(|which| world.put(which, NodeState::Draining));
+    settle(&mut world);
+}
+
+#[test]
 fn a_new_host_gets_its_share_with_few_other_copies() {
     let mut world = grown(&[NO_ZONE; 2]);
     for hosts in 4..=12 {
