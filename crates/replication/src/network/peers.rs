@@ -434,7 +434,10 @@ fn refused_handshake(cause: &(dyn std::error::Error + 'static)) -> Option<Refusa
 
 /// The text of a status with its causes, which tonic omits.
 pub(crate) fn describe(status: &Status) -> String {
-    causes(status).fold(status.message().to_owned(), |text, cause| format!("{text}: {cause}"))
+    causes(status).fold(status.message().to_owned(), |text, cause| {
+        let cause = cause.to_string();
+        if text.contains(&cause) { text } else { format!("{text}: {cause}") }
+    })
 }
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
