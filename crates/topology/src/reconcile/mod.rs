@@ -16,7 +16,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | [`next_step`]: node states, new moves, leadership transfers, removal of nodes |
+//! | `mod.rs` | [`next_step`]: node states, leadership transfers, removal of nodes |
+//! | `new_move.rs` | which move begins next |
 //! | `running_move.rs` | the steps of one move |
 //! | `split.rs` | when a shard is split, and where |
 //!
@@ -29,6 +30,7 @@
 //! - A node is removed only when neither the topology nor a group lists it.
 //! - An unreachable node is marked as gone only if each of its groups has a majority without it.
 
+mod new_move;
 mod running_move;
 mod split;
 #[cfg(test)]
@@ -41,7 +43,7 @@ use crate::placement::weights::{Quantity, Weights};
 use crate::placement::{LeaderChoice, next_transfer, wanted};
 use crate::reconcile::running_move::RunningMove;
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::{Change, Corruption, Move, Replicas, Topology};
+use crate::topology::{Change, Corruption, Replicas, Topology};
 
 /// The state of the cluster a short time ago.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -263,141 +265,6 @@ impl<'v> View<'v> {
             let stray = observation.learners.first();
             stray.map(|&node| Step::RemoveLearner { shard, node })
         })
-    }
-
-    /// Begins the most urgent move: that of the group which can lose the fewest voters.
-    fn new_move(&self) -> Option<Step> {
-        let busy = self.busy();
-        let wanted = wanted(self.topology);
-        let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
-        // After the split, a part of the shard may be enough to copy.
-        let splits = self.due_splits();
-        let idle = idle.filter(|(shard, ..)| !splits.contains_key(shard));
-        let moves = idle.filter_map(|(shard, group, observation)| {
-            let step = self.move_towards(&group.voters, wanted.get(&shard)?, &busy)?;
-            let copies = !step.add.is_empty();
-            let room = |node| busy.get(&node).copied().unwrap_or(0) < self.limits.copies_per_node;
-            if copies && !(room(observation.leader) && step.add.iter().all(|&node| room(node))) {
-                return None;
-            }
-            let reached = group.voters.iter().filter(|&&node| self.observed.reaches(node)).count();
-            // How many more voters may fail.
-            let spare = reached.saturating_sub(group.voters.len() / 2 + 1);
-            Some((spare, shard, step))
-        });
-        let (_, shard, step) = moves.min_by_key(|(spare, shard, _)| (*spare, *shard))?;
-        Some(Step::Log(Change::BeginMove { shard, step }))
-    }
-
-    /// The number of copies that each node sends or receives.
-    fn busy(&self) -> BTreeMap<NodeId, usize> {
-        let mut busy = BTreeMap::new();
-        for (shard, group) in self.topology.groups() {
-            let Some(step) = group.running.as_ref().filter(|step| !step.add.is_empty()) else {
-                continue;
-            };
-            let leader = self.observed.shards.get(&shard).map(|observation| observation.leader);
-            let leader = leader.filter(|leader| !step.add.contains(leader));
-            for &node in step.add.iter().chain(&leader) {
-                *busy.entry(node).or_default() += 1;
-            }
-        }
-        busy
-    }
-
-    /// A move from the current voters towards the wanted ones. It replaces one voter, or grows to
-    /// the next odd number, or removes surplus voters. So the number of voters stays odd.
-    fn move_towards(
-        &self,
-        voters: &NodeSet,
-        wanted: &NodeSet,
-        busy: &BTreeMap<NodeId, usize>,
-    ) -> Option<Move> {
-        let load = |node: &NodeId| busy.get(node).copied().unwrap_or(0);
-        let mut add: Vec<_> = wanted.difference(voters).copied().collect();
-        add.sort_by_key(|node| (load(node), *node));
-        let mut remove: Vec<_> = voters.difference(wanted).copied().collect();
-        remove.sort_by_key(|&node| (self.worth(node), node));
-        if add.is_empty() && remove.is_empty() {
-            return None;
-        }
-        let is_stalled = add.iter().any(|node| self.observed.stalled.contains(node));
-        let leaves = |node: &NodeId| match self.state(*node) {
-            Some(NodeState::Draining) => true,
-            Some(NodeState::Gone) => is_stalled,
-            _ => false,
-        };
-        let is_blocked =
-            !add.is_empty() && !add.iter().any(|&node| self.observed.takes_copies(node));
-        if is_blocked && remove.iter().any(leaves) {
-            add.extend(self.substitutes(voters, wanted));
-        }
-        let reachable = add.iter().copied().filter(|&node| self.observed.takes_copies(node));
-        let missing = wanted.len().saturating_sub(voters.len());
-        let (added, removed) = match missing {
-            0 if add.is_empty() => (0, remove.len()),
-            0 => return self.replacement(voters, wanted, reachable, &remove),
-            _ if missing.is_multiple_of(2) => (2, 0),
-            _ => (1, 0),
-        };
-        let add: NodeSet = reachable.take(added).collect();
-        let remove = remove.into_iter().take(removed).collect();
-        let step = Move { add, remove };
-        let complete = step.add.len() == added;
-        (complete && self.observed.reaches_majority(&step.outcome(voters))).then_some(step)
-    }
-
-    /// Replaces one voter. Both lists are in the order of preference, but zones come first: a move
-    /// for balance must not give one zone the majority, not even until the next move.
-    fn replacement(
-        &self,
-        voters: &NodeSet,
-        wanted: &NodeSet,
-        add: impl Iterator<Item = NodeId>,
-        remove: &[NodeId],
-    ) -> Option<Move> {
-        let tolerated = self.crowding(voters).max(self.crowding(wanted));
-        let pairs = add.flat_map(|new| remove.iter().map(move |&old| (new, old)));
-        let moves = pairs.filter_map(|(new, old)| {
-            let step = Move { add: [new].into(), remove: [old].into() };
-            let outcome = step.outcome(voters);
-            let crowding = self.crowding(&outcome);
-            let is_allowed = crowding <= tolerated || self.state(old) != Some(NodeState::Active);
-            (is_allowed && self.observed.reaches_majority(&outcome))
-                .then(|| ((self.worth(old), crowding), step))
-        });
-        moves.min_by_key(|(rank, _)| *rank).map(|(_, step)| step)
-    }
-
-    /// The number of pairs of voters that share a zone. Gone nodes do not count.
-    fn crowding(&self, voters: &NodeSet) -> usize {
-        let nodes = voters.iter().filter_map(|id| self.topology.node(*id));
-        let nodes = nodes.filter(|node| node.state != NodeState::Gone);
-        let zones: Vec<&Zone> = nodes.filter_map(|node| node.zone.as_ref()).collect();
-        (0..zones.len()).map(|at| zones[..at].iter().filter(|it| **it == zones[at]).count()).sum()
-    }
-
-    /// Other nodes that could have a replica, so that a leaving node need not wait for an
-    /// unreachable one. Nodes with the fewest replicas come first.
-    fn substitutes(&self, voters: &NodeSet, wanted: &NodeSet) -> Vec<NodeId> {
-        let held = |node: NodeId| {
-            self.topology.groups().filter(|(_, group)| group.outcome().contains(&node)).count()
-        };
-        let is_free = |node: &NodeId| !voters.contains(node) && !wanted.contains(node);
-        let active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
-        let mut nodes: Vec<_> = active.map(|node| node.id).filter(is_free).collect();
-        nodes.sort_by_key(|&node| (held(node), node));
-        nodes
-    }
-
-    /// How valuable a replica on this node is. The least valuable is removed first.
-    fn worth(&self, node: NodeId) -> u8 {
-        match (self.state(node), self.observed.reaches(node)) {
-            (None | Some(NodeState::Gone), _) => 0,
-            (_, false) => 1,
-            (Some(NodeState::Draining), _) => 2,
-            _ => 3,
-        }
     }
 
     /// Transfers one leadership, for balance.

@@ -30,7 +30,11 @@ impl View<'_> {
 
     /// Splits the widest of the shards that are due.
     pub(super) fn new_split(&self) -> Option<Step> {
-        if self.topology.groups().len() - self.seen().count() >= MOST_UNREPORTED {
+        // A large cluster has many moves at once, whose groups have no report during each order.
+        let idle = self.topology.groups().filter(|(_, group)| group.running.is_none());
+        if idle.filter(|(shard, _)| !self.observed.shards.contains_key(shard)).count()
+            >= MOST_UNREPORTED
+        {
             return None;
         }
         let (map, due) = (self.topology.shards(), self.due_splits().into_iter());
@@ -194,6 +198,23 @@ mod tests {
         observed.shards.remove(&ShardId(1));
         let expected = Step::Split { shard: ShardId(22), into: ShardId(44) };
         assert_eq!(step(&topology, &observed), Some(expected));
+    }
+
+    #[test]
+    fn a_shard_is_split_while_many_others_move() {
+        let mut topology = growing(4, 64);
+        let others = [60, 59, 58, 57].map(ShardId);
+        for into in others {
+            topology.apply(&Change::Split { shard: ShardId(1), into }).unwrap();
+        }
+        let mut observed = all_healthy(&topology);
+        observed.shards.retain(|shard, _| !others.contains(shard));
+        assert_eq!(step(&topology, &observed), None);
+        for shard in others {
+            let step = crate::Move { add: set(&[4]), remove: set(&[3]) };
+            topology.apply(&Change::BeginMove { shard, step }).unwrap();
+        }
+        assert!(step(&topology, &observed).is_some());
     }
 
     #[test]

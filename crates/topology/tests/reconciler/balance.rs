@@ -144,6 +144,39 @@ fn the_preferred_zone_leads_while_it_can() {
     assert_even(&mut world, &Quantity::ALL);
 }
 
+/// As while shards wait for their splits. Other moves could be undone and repeated without end.
+#[test]
+fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
+    for small in [6, 10, 14, 18] {
+        let mut world = World::new(24, 3);
+        let weight = |shard: u16| shard % 2 * 100 + if shard <= small { 200 } else { 500 };
+        let weigh = |shard| format!("{shard}:{}", weight(shard));
+        let value = Some((1..=24).map(weigh).collect::<Vec<_>>().join(" "));
+        world.log(&Change::SetSetting { name: Quantity::Bytes.setting().to_owned(), value });
+        (0..6).for_each(|_| world.join(NO_ZONE));
+        world.settle();
+        (0..5).for_each(|_| world.join(NO_ZONE));
+        world.unreported = (small + 1..=24).map(ShardId).collect();
+        let mut topology = world.topology().clone();
+        for step in world.settle() {
+            let Step::Log(change) = step else { continue };
+            let share = |node| -> u16 {
+                let held = topology.groups().skip(1).filter(|(_, it)| it.outcome().contains(node));
+                held.map(|(shard, _)| weight(shard.0)).sum()
+            };
+            if let Change::BeginMove { shard, step } = &change
+                && let Some((new, old)) = step.add.first().zip(step.remove.first())
+            {
+                assert!(share(new) + weight(shard.0) < share(old), "{small}: {change:?}");
+            }
+            topology.apply(&change).unwrap();
+        }
+        world.unreported.clear();
+        world.settle();
+        world.assert_as_wanted();
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 

@@ -49,6 +49,8 @@ pub struct World {
     topology: Topology,
     lives: BTreeMap<NodeId, Life>,
     groups: BTreeMap<ShardId, Group>,
+    /// Shards that the reconciler must leave alone.
+    pub unreported: BTreeSet<ShardId>,
 }
 
 fn new_node(id: u64, zone: Option<Zone>) -> NewNode {
@@ -85,6 +87,7 @@ impl World {
         World {
             groups: topology.groups().map(|(shard, _)| (shard, group())).collect(),
             topology,
+            unreported: BTreeSet::new(),
             lives: BTreeMap::from([(NodeId(1), Life::Up)]),
         }
     }
@@ -224,7 +227,9 @@ impl World {
 
     /// One step; what it was.
     pub fn step(&mut self, fate: Fate) -> Option<Step> {
-        let step = next_step(&self.topology, &self.observed(), LIMITS)?;
+        let mut observed = self.observed();
+        observed.shards.retain(|shard, _| !self.unreported.contains(shard));
+        let step = next_step(&self.topology, &observed, LIMITS)?;
         match fate {
             Fate::Lost => {}
             Fate::Done => self.take(&step, Applied::Changed),

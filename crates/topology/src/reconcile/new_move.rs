@@ -1,0 +1,203 @@
+//! Which move towards the wanted placement begins next.
+//!
+//! The wanted placement is computed again after each move, and a part of it may have to wait: for a
+//! split, or for a node. Moves that only complement that part would be undone and repeated without
+//! end. So while anything waits, a move must be useful by itself.
+
+use std::collections::BTreeMap;
+
+use crate::node::{NodeId, NodeSet, NodeState, Zone};
+use crate::placement::wanted;
+use crate::placement::weights::{Quantity, Weights};
+use crate::reconcile::{Step, View};
+use crate::shards::ShardId;
+use crate::topology::{Change, Move, Topology};
+
+/// The data of each shard and of each node. Running moves count as done.
+struct Shares {
+    shards: Weights,
+    nodes: BTreeMap<NodeId, u64>,
+}
+
+impl Shares {
+    fn of(topology: &Topology) -> Shares {
+        let (shards, mut nodes) = (Weights::recorded(topology, Quantity::Bytes), BTreeMap::new());
+        for (shard, group) in topology.groups() {
+            for node in group.outcome() {
+                *nodes.entry(node).or_default() += shards.of(shard);
+            }
+        }
+        Shares { shards, nodes }
+    }
+
+    fn get_closer(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        let share = |node| self.nodes.get(&node).copied().unwrap_or(0);
+        share(to) + self.shards.of(shard) < share(from)
+    }
+}
+
+impl View<'_> {
+    /// Begins the most urgent move: that of the group which can lose the fewest voters.
+    pub(super) fn new_move(&self) -> Option<Step> {
+        let busy = self.busy();
+        let wanted = wanted(self.topology);
+        let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
+        // After the split, a part of the shard may be enough to copy.
+        let splits = self.due_splits();
+        let idle = idle.filter(|(shard, ..)| !splits.contains_key(shard));
+        let shares = Shares::of(self.topology);
+        let nothing_waits = splits.is_empty() && self.is_calm();
+        let moves = idle.filter_map(|(shard, group, observation)| {
+            let is_useful = |step: &Move| self.is_useful(shard, &group.voters, step, &shares);
+            let step = self.move_towards(&group.voters, wanted.get(&shard)?, &busy, &is_useful)?;
+            let is_complement = !is_useful(&step);
+            if is_complement && !nothing_waits {
+                return None;
+            }
+            let copies = !step.add.is_empty();
+            let room = |node| busy.get(&node).copied().unwrap_or(0) < self.limits.copies_per_node;
+            if copies && !(room(observation.leader) && step.add.iter().all(|&node| room(node))) {
+                return None;
+            }
+            let reached = group.voters.iter().filter(|&&node| self.observed.reaches(node)).count();
+            // How many more voters may fail.
+            let spare = reached.saturating_sub(group.voters.len() / 2 + 1);
+            Some(((is_complement, spare), shard, step))
+        });
+        let (_, shard, step) = moves.min_by_key(|(rank, shard, _)| (*rank, *shard))?;
+        Some(Step::Log(Change::BeginMove { shard, step }))
+    }
+
+    /// Whether all groups can begin a move, and all active nodes can get a copy.
+    fn is_calm(&self) -> bool {
+        let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
+        let mut active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
+        idle.count() == self.topology.groups().len()
+            && active.all(|node| self.observed.takes_copies(node.id))
+    }
+
+    /// Whether a move improves the number of copies, their zones or the balance without other moves.
+    fn is_useful(&self, shard: ShardId, voters: &NodeSet, step: &Move, shares: &Shares) -> bool {
+        let Some((&new, &old)) = step.add.first().zip(step.remove.first()) else { return true };
+        let zone = self.topology.leader_zone();
+        let is_preferred =
+            |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in(zone.as_ref()));
+        self.state(old) != Some(NodeState::Active)
+            || shares.get_closer(shard, old, new)
+            || self.crowding(&step.outcome(voters)) < self.crowding(voters)
+            || (is_preferred(&new) && !voters.iter().any(is_preferred))
+    }
+
+    /// The number of copies that each node sends or receives.
+    fn busy(&self) -> BTreeMap<NodeId, usize> {
+        let mut busy = BTreeMap::new();
+        for (shard, group) in self.topology.groups() {
+            let Some(step) = group.running.as_ref().filter(|step| !step.add.is_empty()) else {
+                continue;
+            };
+            let leader = self.observed.shards.get(&shard).map(|observation| observation.leader);
+            let leader = leader.filter(|leader| !step.add.contains(leader));
+            for &node in step.add.iter().chain(&leader) {
+                *busy.entry(node).or_default() += 1;
+            }
+        }
+        busy
+    }
+
+    /// A move from the current voters towards the wanted ones. It replaces one voter, or grows to
+    /// the next odd number, or removes surplus voters. So the number of voters stays odd.
+    fn move_towards(
+        &self,
+        voters: &NodeSet,
+        wanted: &NodeSet,
+        busy: &BTreeMap<NodeId, usize>,
+        is_useful: &dyn Fn(&Move) -> bool,
+    ) -> Option<Move> {
+        let load = |node: &NodeId| busy.get(node).copied().unwrap_or(0);
+        let mut add: Vec<_> = wanted.difference(voters).copied().collect();
+        add.sort_by_key(|node| (load(node), *node));
+        let mut remove: Vec<_> = voters.difference(wanted).copied().collect();
+        remove.sort_by_key(|&node| (self.worth(node), node));
+        if add.is_empty() && remove.is_empty() {
+            return None;
+        }
+        let is_stalled = add.iter().any(|node| self.observed.stalled.contains(node));
+        let leaves = |node: &NodeId| match self.state(*node) {
+            Some(NodeState::Draining) => true,
+            Some(NodeState::Gone) => is_stalled,
+            _ => false,
+        };
+        let is_blocked =
+            !add.is_empty() && !add.iter().any(|&node| self.observed.takes_copies(node));
+        if is_blocked && remove.iter().any(leaves) {
+            add.extend(self.substitutes(voters, wanted));
+        }
+        let reachable = add.iter().copied().filter(|&node| self.observed.takes_copies(node));
+        let missing = wanted.len().saturating_sub(voters.len());
+        let (added, removed) = match missing {
+            0 if add.is_empty() => (0, remove.len()),
+            0 => return self.replacement(voters, wanted, reachable, &remove, is_useful),
+            _ if missing.is_multiple_of(2) => (2, 0),
+            _ => (1, 0),
+        };
+        let add: NodeSet = reachable.take(added).collect();
+        let remove = remove.into_iter().take(removed).collect();
+        let step = Move { add, remove };
+        let complete = step.add.len() == added;
+        (complete && self.observed.reaches_majority(&step.outcome(voters))).then_some(step)
+    }
+
+    /// Replaces one voter. Both lists are in the order of preference, but zones come first: a move
+    /// for balance must not give one zone the majority, not even until the next move.
+    fn replacement(
+        &self,
+        voters: &NodeSet,
+        wanted: &NodeSet,
+        add: impl Iterator<Item = NodeId>,
+        remove: &[NodeId],
+        is_useful: &dyn Fn(&Move) -> bool,
+    ) -> Option<Move> {
+        let tolerated = self.crowding(voters).max(self.crowding(wanted));
+        let pairs = add.flat_map(|new| remove.iter().map(move |&old| (new, old)));
+        let moves = pairs.filter_map(|(new, old)| {
+            let step = Move { add: [new].into(), remove: [old].into() };
+            let outcome = step.outcome(voters);
+            let crowding = self.crowding(&outcome);
+            let is_allowed = crowding <= tolerated || self.state(old) != Some(NodeState::Active);
+            (is_allowed && self.observed.reaches_majority(&outcome))
+                .then(|| ((!is_useful(&step), self.worth(old), crowding), step))
+        });
+        moves.min_by_key(|(rank, _)| *rank).map(|(_, step)| step)
+    }
+
+    /// The number of pairs of voters that share a zone. Gone nodes do not count.
+    fn crowding(&self, voters: &NodeSet) -> usize {
+        let nodes = voters.iter().filter_map(|id| self.topology.node(*id));
+        let nodes = nodes.filter(|node| node.state != NodeState::Gone);
+        let zones: Vec<&Zone> = nodes.filter_map(|node| node.zone.as_ref()).collect();
+        (0..zones.len()).map(|at| zones[..at].iter().filter(|it| **it == zones[at]).count()).sum()
+    }
+
+    /// Other nodes that could have a replica, so that a leaving node need not wait for an
+    /// unreachable one. Nodes with the fewest replicas come first.
+    fn substitutes(&self, voters: &NodeSet, wanted: &NodeSet) -> Vec<NodeId> {
+        let held = |node: NodeId| {
+            self.topology.groups().filter(|(_, group)| group.outcome().contains(&node)).count()
+        };
+        let is_free = |node: &NodeId| !voters.contains(node) && !wanted.contains(node);
+        let active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
+        let mut nodes: Vec<_> = active.map(|node| node.id).filter(is_free).collect();
+        nodes.sort_by_key(|&node| (held(node), node));
+        nodes
+    }
+
+    /// How valuable a replica on this node is. The least valuable is removed first.
+    fn worth(&self, node: NodeId) -> u8 {
+        match (self.state(node), self.observed.reaches(node)) {
+            (None | Some(NodeState::Gone), _) => 0,
+            (_, false) => 1,
+            (Some(NodeState::Draining), _) => 2,
+            _ => 3,
+        }
+    }
+}
