@@ -135,6 +135,7 @@ impl Plan {
         let leader_zone = topology.leader_zone().and_then(|zone| zones.get(&zone).copied());
         let weights = Weights::recorded(topology, Quantity::Bytes);
         let gone = topology.nodes_in(NodeState::Gone);
+        let draining = topology.nodes_in(NodeState::Draining);
         for (index, (shard, group)) in topology.groups().enumerate() {
             let (outcome, factor) = (group.outcome(), topology.factor_of(shard));
             let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
@@ -145,7 +146,10 @@ impl Plan {
                 // list until another node joins.
                 gone.retain(|node| !topology.leaves(*node));
             }
-            let size = group_size(factor, plan.nodes.len(), before.len(), gone.len());
+            // The copy on a draining node is live, too, and an active node can take it.
+            let live =
+                (before.len() + outcome.intersection(&draining).count()).min(plan.nodes.len());
+            let size = group_size(factor, plan.nodes.len(), live, gone.len());
             let stays = shard == META_GROUP || (size == 1 && factor != ReplicationFactor::One);
             plan.groups.push(PlannedGroup {
                 before: before.clone(),

@@ -94,6 +94,15 @@ fn a_fourth_node_gets_its_share_and_nothing_else_moves() {
 }
 
 #[test]
+fn a_group_keeps_both_live_copies_if_it_loses_a_node_during_a_drain() {
+    let mut topology = active(1, 3, &[None; 4]);
+    (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
+    put(&mut topology, 3, NodeState::Draining);
+    put(&mut topology, 2, NodeState::Gone);
+    assert!(wanted(&topology).values().all(|voters| *voters == set(&[1, 2, 4])));
+}
+
+#[test]
 fn a_drained_node_loses_all_replicas() {
     let mut topology = active(16, 3, &[None; 4]);
     settle(&mut topology);
@@ -245,7 +254,8 @@ proptest! {
         let nodes = topology.nodes_in(NodeState::Active);
         let gone = topology.nodes_in(NodeState::Gone);
         for ((shard, group), voters) in topology.groups().zip(voters_of(&topology)) {
-            let kept = (&group.voters & &nodes).len();
+            let live = &nodes | &topology.nodes_in(NodeState::Draining);
+            let kept = (&group.voters & &live).len().min(nodes.len());
             let lost = (&group.voters & &gone).len();
             let size = group_size(topology.factor_of(shard), nodes.len(), kept, lost);
             prop_assert_eq!(voters.len(), size);

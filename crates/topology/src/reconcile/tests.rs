@@ -4,6 +4,7 @@ use super::*;
 use crate::node::Incarnation;
 use crate::shards::META_GROUP;
 use crate::testing::{active, new_node, place, put, set};
+use crate::topology::Move;
 use crate::topology::{Corruption, NewNode};
 
 const SHARD: ShardId = ShardId(1);
