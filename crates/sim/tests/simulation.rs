@@ -134,19 +134,19 @@ fn reading_before_the_leader_is_ready_is_found() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay, 21);
+    find(Planted::StaleOverlay, 1);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 5);
+    find(Planted::SnapshotWithoutTail, 1);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
-    find(Planted::PurgeTooEarly, 0);
+    find(Planted::PurgeTooEarly, 1);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_node_that_goes_by_its_own_clock_is_found() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_follower_that_answers_what_is_too_old_is_found() {
-    find(Planted::FollowerDoesNotWait, 3);
+    find(Planted::FollowerDoesNotWait, 5);
 }
 
 #[test]
