@@ -6,7 +6,6 @@ use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::ShardId;
 
 use crate::heartbeat::relay;
-use crate::shards::follower_reads;
 use crate::{ClusterNode, Later, LocalShards, Member, Views};
 
 /// The server's handle to its node.
@@ -94,7 +93,7 @@ impl Clustered {
         let member = self.member().cloned();
         Box::pin(async move {
             match member {
-                Some(member) => follower_reads::catch_up(&member, shard).await.is_ok(),
+                Some(member) => member.follower_reads.catch_up(shard).await.is_ok(),
                 None => false,
             }
         })
@@ -103,14 +102,14 @@ impl Clustered {
     /// Reports that the disk could not return a record.
     pub fn note_unreadable(&self) {
         if let Some(member) = self.member() {
-            member.note_unreadable();
+            member.corruption.note_unreadable();
         }
     }
 
     /// Reports that the record of `key` is corrupt, so that it is repaired from other replicas.
     pub fn note_corruption(&self, key: &[u8]) {
         if let Some(member) = self.member() {
-            member.note_corruption(key);
+            member.corruption.note_corruption(key);
         }
     }
 }

@@ -5,8 +5,8 @@
 //! functions), `aryavarth-settings` and the engine. It knows no commands, sessions or client
 //! sockets: what it needs of the server around it is the trait [`Host`].
 //!
-//! Begin reading at `node.rs` (from start to stop) and `member.rs` (the state that all parts
-//! share). Each folder opens with a table of its files.
+//! Begin reading at `node.rs` (from start to stop) and `member.rs` (the parts of a
+//! member). Each folder opens with a table of its files.
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 
@@ -23,9 +23,12 @@ mod health;
 mod heartbeat;
 mod home;
 mod host;
+mod knowledge;
 mod leadership;
+mod lifetime;
 mod member;
 mod membership;
+mod meta_group;
 mod node;
 mod options;
 mod peers;
@@ -47,12 +50,14 @@ pub use backup::shard_backup::{NoBackup, ShardBackup};
 pub use backup::store_backup::NotWhole;
 pub use clustered::{Clustered, Standings};
 pub use error::NodeError;
+pub use health::local::LocalHealth;
 pub use home::Home;
 pub use host::{Host, Later};
 pub use member::Member;
 pub use membership::identity_file::refuse_directory_of_node;
 pub use node::{ClusterNode, NodeContext, runtime};
 pub use options::{ClusterOptions, Policy};
+pub use peers::client::Peers;
 pub use peers::messages::{
     AdminRequest, CLIENT_REQUESTS, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
 };

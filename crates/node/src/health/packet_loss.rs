@@ -10,11 +10,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_replication::{Group, Timeout};
+use aryavarth_replication::{Group, Node, Timeout};
 use aryavarth_topology::NodeId;
 
-use crate::heartbeat::sender;
-use crate::member::Member;
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::peers::client::Peers;
 use crate::tasks::spawn;
 
 const INTERVAL: Timeout = Timeout::from_millis(500);
@@ -36,7 +38,11 @@ pub(crate) enum LargePackets {
 
 /// The task that tests the network of this node after a sign of trouble.
 pub(crate) struct PacketLossWatcher {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+    health: Arc<LocalHealth>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,24 +53,36 @@ enum Arrived {
 }
 
 impl PacketLossWatcher {
-    pub(crate) fn new(member: &Arc<Member>) -> PacketLossWatcher {
-        PacketLossWatcher { member: Arc::clone(member) }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+        health: &Arc<LocalHealth>,
+    ) -> PacketLossWatcher {
+        PacketLossWatcher {
+            lifetime: Arc::clone(lifetime),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+            health: Arc::clone(health),
+        }
     }
 
     pub(crate) async fn run(self) {
-        let (member, mut peers) = (&self.member, BTreeSet::new());
-        while !member.is_stopping() {
-            member.rest(member.timing().of(INTERVAL)).await;
-            let groups = member.node.groups();
+        let mut peers = BTreeSet::new();
+        while !self.lifetime.is_stopping() {
+            self.lifetime.rest(self.knowledge.timing().of(INTERVAL)).await;
+            let groups = self.node.groups();
             let failed: Vec<_> =
                 groups.iter().filter(|it| it.take_commit_failure()).cloned().collect();
-            let before = *member.large_packets.lock();
+            let before = *self.health.large_packets.lock();
             match before {
                 LargePackets::Arrive if !failed.is_empty() => {
-                    *member.large_packets.lock() = LargePackets::InDoubt;
+                    *self.health.large_packets.lock() = LargePackets::InDoubt;
                     peers = self.peers_in(&failed);
                 }
-                LargePackets::Arrive if sender::misses_voters(member) => {
+                LargePackets::Arrive if self.knowledge.misses_voters() => {
                     peers = self.peers_in(&groups)
                 }
                 LargePackets::Arrive => continue,
@@ -75,7 +93,7 @@ impl PacketLossWatcher {
                 peers = self.peers_in(&groups);
                 continue;
             };
-            *member.large_packets.lock() = found;
+            *self.health.large_packets.lock() = found;
             match (before == LargePackets::Lost, found == LargePackets::Lost) {
                 (false, true) => tracing::error!(
                     "large packets to other nodes are lost: check the MTU; this node leads no shard until they arrive"
@@ -88,12 +106,13 @@ impl PacketLossWatcher {
 
     fn peers_in(&self, groups: &[Group]) -> BTreeSet<NodeId> {
         let members = groups.iter().flat_map(|group| group.status().members);
-        members.map(|it| it.node).filter(|node| *node != self.member.id()).collect()
+        members.map(|it| it.node).filter(|node| *node != self.knowledge.id()).collect()
     }
 
     /// The result for most of the peers that receive small requests; `None` if there are none.
     async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePackets> {
-        let begin = |peer: &NodeId| spawn(test(Arc::clone(&self.member), *peer));
+        let begin =
+            |peer: &NodeId| spawn(test(Arc::clone(&self.node), Arc::clone(&self.peers), *peer));
         let mut results = Vec::new();
         for test in peers.iter().take(MAX_PEERS).map(begin).collect::<Vec<_>>() {
             results.extend(test.await);
@@ -107,11 +126,11 @@ impl PacketLossWatcher {
     }
 }
 
-async fn test(member: Arc<Member>, peer: NodeId) -> Arrived {
-    let Ok(address) = member.peer_address(peer) else { return Arrived::Nothing };
-    if member.node.hello(&address).await.is_err() {
+async fn test(node: Arc<Node>, peers: Arc<Peers>, peer: NodeId) -> Arrived {
+    let Ok(address) = peers.address(peer) else { return Arrived::Nothing };
+    if node.hello(&address).await.is_err() {
         Arrived::Nothing
-    } else if member.node.padded_hello(&address, LARGE).await.is_err() {
+    } else if node.padded_hello(&address, LARGE).await.is_err() {
         Arrived::OnlySmall
     } else {
         Arrived::All

@@ -7,15 +7,20 @@ use std::sync::Arc;
 use aryavarth_topology::NodeId;
 use aryavarth_topology::shared::ProfileGroup;
 
-use crate::member::Member;
+use crate::Host;
+use crate::peers::client::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::status::ClusterStatus;
 use crate::tasks::spawn;
 
 /// The profiles of the reachable nodes. A group is left out if its first node does not answer.
-pub(super) async fn collect(member: &Arc<Member>, status: &ClusterStatus) -> Vec<ProfileGroup> {
-    let own = member.context.host.profile_digest();
+pub(super) async fn collect(
+    host: &Arc<dyn Host>,
+    peers: &Arc<Peers>,
+    status: &ClusterStatus,
+) -> Vec<ProfileGroup> {
+    let own = host.profile_digest();
     let mut by_digest: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for node in &status.nodes {
         let digest = if node.myself { own } else { node.profile_digest };
@@ -23,7 +28,7 @@ pub(super) async fn collect(member: &Arc<Member>, status: &ClusterStatus) -> Vec
             by_digest.entry(digest).or_default().push(node.id);
         }
     }
-    let ask = |nodes| spawn(group_of(Arc::clone(member), nodes));
+    let ask = |nodes| spawn(group_of(Arc::clone(host), Arc::clone(peers), nodes));
     let asked: Vec<_> = by_digest.into_values().map(ask).collect();
     let mut groups = Vec::new();
     for answer in asked {
@@ -32,11 +37,11 @@ pub(super) async fn collect(member: &Arc<Member>, status: &ClusterStatus) -> Vec
     groups
 }
 
-async fn group_of(member: Arc<Member>, nodes: Vec<u64>) -> Option<ProfileGroup> {
-    if nodes.contains(&member.id().0) {
-        return Some(ProfileGroup { nodes, profile: member.context.host.profile() });
+async fn group_of(host: Arc<dyn Host>, peers: Arc<Peers>, nodes: Vec<u64>) -> Option<ProfileGroup> {
+    if nodes.contains(&peers.own_id().0) {
+        return Some(ProfileGroup { nodes, profile: host.profile() });
     }
-    match member.ask(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
+    match peers.ask(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
         Ok(PeerResponse::Profile(profile)) => Some(ProfileGroup { nodes, profile }),
         _ => None,
     }

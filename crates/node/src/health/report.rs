@@ -43,7 +43,9 @@ impl ClusterNode {
 
     /// The settings and users of the reachable nodes of a status. Blocks.
     pub fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
-        let collect = |member| self.handle().block_on(profiles::collect(member, status));
+        let collect = |member: &Arc<Member>| {
+            self.handle().block_on(profiles::collect(&member.context.host, &member.peers, status))
+        };
         self.member().map(collect).unwrap_or_default()
     }
 
@@ -55,7 +57,9 @@ impl ClusterNode {
                 PeerResponse::News(news) => news,
                 other => return Err(other.refusal()),
             };
-            member.note_topology(Topology::decode(&news.topology.ok_or(NodeError::NoCluster)?)?);
+            member
+                .meta
+                .note_topology(Topology::decode(&news.topology.ok_or(NodeError::NoCluster)?)?);
             member.topology().ok_or(NodeError::NoCluster)
         })
     }
@@ -75,7 +79,7 @@ async fn overview(member: &Arc<Member>, topology: &Topology) -> News {
     });
     if let Some(voter) = other
         && let Ok(PeerResponse::News(news)) =
-            member.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+            member.peers.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
     {
         return *news;
     }

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use crate::health::assessment::{Evidence, leaders};
 use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay, votes_in_meta};
-use crate::member::{Known, Member};
+use crate::knowledge::{Knowledge, Known};
+use crate::meta_group::MetaGroup;
 use crate::status::{Condition, OutageReason, Problem, ShardOutage, Summary};
 
 /// After this long without a summary from the leader of the meta group, a node makes its own.
@@ -24,14 +25,14 @@ const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
 
 /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
 /// anything changed.
-pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
+pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
     let Some(topology) = known.topology.clone() else { return false };
-    if !votes_in_meta(known, member.id()) {
+    if !votes_in_meta(known, knowledge.id()) {
         return false;
     }
     let now = Instant::now();
     // After a start, other nodes may not have sent their first heartbeat yet.
-    let fresh = member.started.elapsed() < known.timing.of(FAILURE_TIMEOUT);
+    let fresh = knowledge.since.elapsed() < known.timing.of(FAILURE_TIMEOUT);
     let reachability = |node: &Node| match (
         node.state,
         if relay::is_recent(known, node.id) {
@@ -44,7 +45,7 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
             Reachability::Reachable
         }
         (NodeState::Gone, _) => Reachability::Lost,
-        (_, Reachability::Unreachable) if fresh || node.id == member.id() => {
+        (_, Reachability::Unreachable) if fresh || node.id == knowledge.id() => {
             Reachability::Reachable
         }
         (_, reachability) => reachability,
@@ -53,7 +54,7 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
         topology.nodes().map(|node| (node.id, reachability(node))).collect();
     let is_recent =
         |node: &NodeId| known.last_seen.is_recent(*node, now, known.timing.of(FAILURE_TIMEOUT));
-    let others = topology.nodes().map(|node| node.id).filter(|node| *node != member.id());
+    let others = topology.nodes().map(|node| node.id).filter(|node| *node != knowledge.id());
     let silent_nodes = others.filter(|node| !is_recent(node)).collect();
     let changed = known.node_reachability != node_reachability;
     if changed {
@@ -65,35 +66,35 @@ pub(crate) fn look(member: &Member, known: &mut Known) -> bool {
 }
 
 /// Updates the summary, if this node leads the meta group or its leader is silent.
-pub(crate) fn summarize(member: &Member) {
-    let leads = member.leads_meta();
-    let mut known = member.known();
+pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
+    let leads = meta.is_led_here();
+    let mut known = knowledge.lock();
     if known.has_summary_of_leader() && !leads {
         return;
     }
     let now = Instant::now();
     let summary = match known.topology.as_deref() {
         None => return,
-        Some(topology) if votes_in_meta(&known, member.id()) => {
+        Some(topology) if votes_in_meta(&known, knowledge.id()) => {
             known.evidence(topology, now).summary()
         }
         // This node has just started.
         Some(_)
-            if known.answered.unwrap_or(member.started).elapsed()
+            if known.answered.unwrap_or(knowledge.since).elapsed()
                 < known.timing.of(SUMMARY_TIMEOUT) =>
         {
             return;
         }
         Some(topology) => cut_off(topology),
     };
-    set_summary(member, &mut known, summary);
+    set_summary(knowledge, &mut known, summary);
 }
 
 /// Publishes a summary.
-pub(crate) fn set_summary(member: &Member, known: &mut Known, summary: Summary) {
+pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Summary) {
     if known.summary != summary {
         known.summary = summary;
-        member.publish(known);
+        knowledge.publish(known);
     }
 }
 

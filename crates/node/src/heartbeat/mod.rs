@@ -23,11 +23,14 @@ pub(crate) mod receiver;
 pub(crate) mod relay;
 pub(crate) mod sender;
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{META_GROUP, NodeId, NodeState, ShardId, Topology, keeps_place};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
-use crate::member::Known;
+use crate::knowledge::Known;
 use crate::peers::messages::Heartbeat;
 
 /// A node that sent no heartbeat for this long counts as unreachable.
@@ -87,4 +90,25 @@ pub(crate) fn removal_notice(known: &Known, myself: NodeId, node: NodeId) -> Opt
 /// Whether a removed node may return: no other node could take over its replicas.
 pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
     topology.corruption(node).is_none() && !topology.leaves(node) && keeps_place(topology, node)
+}
+
+/// The heartbeats of this process.
+pub(crate) struct Heartbeats {
+    /// A random number for this process: two processes may use copies of one directory.
+    pub run: u64,
+    /// The term of the meta group's replica here when it was opened.
+    pub meta_term_at_start: u64,
+    /// Sends a heartbeat at once.
+    pub now: Notify,
+    sent: AtomicU64,
+}
+
+impl Heartbeats {
+    pub(crate) fn new(run: u64, meta_term_at_start: u64) -> Heartbeats {
+        Heartbeats { run, meta_term_at_start, now: Notify::new(), sent: AtomicU64::new(0) }
+    }
+
+    fn next_number(&self) -> u64 {
+        self.sent.fetch_add(1, Ordering::Relaxed) + 1
+    }
 }

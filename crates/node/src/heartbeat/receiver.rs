@@ -7,14 +7,13 @@ use aryavarth_topology::{NodeId, ShardId, Topology};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::failure_detector;
 use crate::heartbeat::last_seen::Recorded;
 use crate::heartbeat::{
-    Digests, FAILURE_TIMEOUT, leads_a_move, relay, removal_notice, votes_in_meta,
+    Digests, FAILURE_TIMEOUT, failure_detector, leads_a_move, relay, removal_notice, votes_in_meta,
 };
-use crate::member::{Known, Member};
+use crate::knowledge::Known;
+use crate::member::Member;
 use crate::peers::messages::{Heartbeat, News};
-use crate::repair::rollback;
 
 /// After its start, a node learns within this time whether leaders lack entries that it has.
 const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
@@ -25,7 +24,7 @@ const PAUSE: Timeout = Timeout::from_millis(400);
 /// Records a heartbeat, and answers with what this node knows.
 pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartbeat) -> News {
     let (digests, clock) = (heartbeat.digests, heartbeat.clock);
-    let is_served = heartbeat.reaches_meta_leader && !member.leads_meta();
+    let is_served = heartbeat.reaches_meta_leader && !member.meta.is_led_here();
     let epoch = if is_served { u64::MAX } else { heartbeat.epoch };
     let (run, synced) = (heartbeat.run, heartbeat.synced);
     let may_be_outdated = may_be_outdated(member, heartbeat.meta_term);
@@ -54,36 +53,36 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
         Some(_) => Recorded::Ignored,
     };
     let is_copied = known.last_seen.is_copied(from);
-    if is_urgent && failure_detector::look(member, &mut known) {
-        member.publish(&known);
+    if is_urgent && failure_detector::look(&member.knowledge, &mut known) {
+        member.knowledge.publish(&known);
     }
     drop(known);
     if is_copied {
-        member.log_positions().forget_restarts(from);
+        member.rollback.positions().forget_restarts(from);
     }
     match taken {
         Recorded::Newest => {
             if from != member.id() {
                 member.shared_clock.note_heartbeat(from, clock);
-                let mut log_positions = member.log_positions();
+                let mut log_positions = member.rollback.positions();
                 log_positions.note(from, run, synced);
                 if !may_be_outdated {
                     synced_before = log_positions.before(from, run);
                 }
             }
-            member.note_leaders(leaders);
+            member.knowledge.note_leaders(leaders);
             member.context.views.sentinels.note(from, sentinel.as_deref());
             if from != member.id() && noted.is_some_and(|noted| noted.peer.to_string() != peer) {
                 // The node has moved. Connect to the new address before the topology has it.
                 member.node.roster().set_address(from, peer);
             }
-            if is_urgent || (is_awaited && member.leads_meta()) {
-                member.reconcile_now.notify_one();
+            if is_urgent || (is_awaited && member.meta.is_led_here()) {
+                member.meta.reconcile_now.notify_one();
             }
         }
         // After a quick restart, the process is accepted only later, but its log grows already.
         Recorded::Ignored if end.is_none() && from != member.id() => {
-            member.log_positions().note_restart(from, run, synced);
+            member.rollback.positions().note_restart(from, run, synced);
         }
         Recorded::Ignored => {}
         Recorded::Impostor => {
@@ -106,13 +105,13 @@ pub(crate) fn receive_heartbeat(member: &Member, from: NodeId, heartbeat: Heartb
 /// Whether the cluster has elected leaders without this node, which may still have to find out
 /// that it has writes they lack. Then it must not end a node on which the others rely.
 fn may_be_outdated(member: &Member, meta_term: u64) -> bool {
-    meta_term > member.meta_term_at_start
-        && member.started.elapsed() < member.timing().of(CONTRADICTION_TIMEOUT)
+    meta_term > member.heartbeats.meta_term_at_start
+        && member.knowledge.since.elapsed() < member.timing().of(CONTRADICTION_TIMEOUT)
 }
 
 /// What a node lacks that knows the topology of `epoch`, and has these digests.
 fn news(member: &Member, epoch: u64, digests: Option<Digests>, end: Option<String>) -> News {
-    let leads_meta = member.leads_meta();
+    let leads_meta = member.meta.is_led_here();
     let known = member.known();
     let newer = known.topology.as_ref().filter(|topology| topology.epoch().0 > epoch);
     let own = Digests::of(&known);
@@ -188,25 +187,27 @@ pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
     }
     if let Some(topology) = news.topology {
         match Topology::decode(&topology) {
-            Ok(topology) => member.note_topology(topology),
+            Ok(topology) => member.meta.note_topology(topology),
             Err(error) => tracing::warn!(%error, "topology of another node invalid"),
         }
     }
-    rollback::compare_log(member, news.synced_before);
+    member.rollback.compare_log(news.synced_before);
     note_places(member, from, news.places);
     let leaders = news.leaders.into_iter();
-    member.note_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
+    member
+        .knowledge
+        .note_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
     let mut known = member.known();
     if let Some(summary) = news.summary {
         known.summarized = Some(Instant::now());
-        failure_detector::set_summary(member, &mut known, summary);
+        failure_detector::set_summary(&member.knowledge, &mut known, summary);
     }
     if votes_in_meta(&known, from) {
         known.answered = Some(Instant::now());
         // A voter has its own failure detector.
         if !votes_in_meta(&known, member.id()) {
             if let Some(summary) = news.relayed_summary {
-                failure_detector::set_summary(member, &mut known, summary);
+                failure_detector::set_summary(&member.knowledge, &mut known, summary);
             }
             member.context.views.sentinels.adopt(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
@@ -215,7 +216,7 @@ pub(crate) fn apply_news(member: &Member, from: NodeId, mut news: News) {
                 .collect();
             if !node_reachability.is_empty() && known.node_reachability != node_reachability {
                 known.node_reachability = node_reachability;
-                member.publish(&known);
+                member.knowledge.publish(&known);
             }
         }
     }

@@ -15,7 +15,7 @@ use aryavarth_topology::NodeId;
 use tokio::time::Instant;
 
 use crate::heartbeat::{FAILURE_TIMEOUT, votes_in_meta};
-use crate::member::Known;
+use crate::knowledge::Known;
 use crate::peers::messages::{Heartbeat, News};
 
 /// By node: a heartbeat, and when another voter received it.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
@@ -14,8 +13,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock::shared_clock::{Compared, Demand};
-use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::heartbeat::{Digests, failure_detector, leads_a_move, receiver, relay, votes_in_meta};
+use crate::heartbeat::{
+    Digests, FAILURE_TIMEOUT, failure_detector, leads_a_move, receiver, relay, votes_in_meta,
+};
 use crate::leadership::fitness::MAX_LAG;
 use crate::member::Member;
 use crate::membership::moved_nodes::MovedNodeFinder;
@@ -24,15 +24,12 @@ use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::reserved::{TOPOLOGY, keys_of};
 use crate::status::Missing;
 use crate::tasks::{all, spawn};
-use crate::upgrade;
 
 /// Heartbeat interval: usually, and while a group moves that this node leads.
 const HEARTBEAT_INTERVAL: Timeout = Timeout::from_millis(500);
 const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 /// Nodes with a shorter `cluster-timeout` must not take this one for unreachable.
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
-/// If no voter of the meta group answered for this long, heartbeats go to all nodes.
-const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 /// Delay of an immediate heartbeat, so that several reasons share one.
 const GATHERING: Duration = Duration::from_millis(10);
 /// Timeout of the last heartbeat of a node that stops.
@@ -72,19 +69,19 @@ impl HeartbeatSender {
 
     pub(crate) async fn run(self) {
         let mut figures = Figures::of(&self.member.context.store);
-        while !self.member.is_stopping() {
+        while !self.member.lifetime.is_stopping() {
             if figures.taken.elapsed() > FIGURES {
                 figures = Figures::of(&self.member.context.store);
             }
             let topology = self.member.topology();
-            if misses_voters(&self.member) {
+            if self.member.knowledge.misses_voters() {
                 // Once per interval: the answer is quick.
                 spawn(MovedNodeFinder::new(&self.member, &self.contacts).run());
             }
             compare_clocks(&self.member, topology.as_deref());
             let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats);
             receiver::receive_heartbeat(&self.member, self.member.id(), heartbeat.clone());
-            failure_detector::summarize(&self.member);
+            failure_detector::summarize(&self.member.knowledge, &self.member.meta);
             for node in heartbeat_targets(&self.member, topology.as_deref()) {
                 // One heartbeat per node at a time: a node that hangs delays no other.
                 if self.under_way.lock().insert(node) {
@@ -102,15 +99,15 @@ impl HeartbeatSender {
             };
             tokio::select! {
                 biased;
-                () = self.member.rest(self.member.timing().of(interval).min(MAX_INTERVAL)) => {}
-                () = self.member.heartbeat_now.notified() => self.member.rest(GATHERING).await,
+                () = self.member.lifetime.rest(self.member.timing().of(interval).min(MAX_INTERVAL)) => {}
+                () = self.member.heartbeats.now.notified() => self.member.lifetime.rest(GATHERING).await,
             }
         }
     }
 
     fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats) -> Heartbeat {
         let options = &self.member.context.options;
-        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health();
+        let Health { leaving, disk_full, blocked, slow_sync_ms, .. } = self.member.health.report();
         let (known, id) = (self.member.known(), self.member.id());
         let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
         let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
@@ -119,8 +116,8 @@ impl HeartbeatSender {
         let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
         drop(known);
         Heartbeat {
-            run: self.member.run,
-            number: self.member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1,
+            run: self.member.heartbeats.run,
+            number: self.member.heartbeats.next_number(),
             leaving,
             client: options.client.to_string(),
             peer: options.peer.to_string(),
@@ -140,7 +137,7 @@ impl HeartbeatSender {
             blocked,
             disk_full,
             slow_sync_ms,
-            loses_large_packets: self.member.loses_large_packets(),
+            loses_large_packets: self.member.health.loses_large_packets(),
             overdue,
             cut_off_from,
             lacks_summary,
@@ -152,8 +149,8 @@ impl HeartbeatSender {
             synced: self.member.data.synced().0,
             meta_term: self.member.known().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term),
             profile: self.profile_digest(),
-            backup_problem: self.member.backup_problem.lock().clone(),
-            upgrade: topology.and_then(|it| upgrade::offer(&self.member, it.version())),
+            backup_problem: self.member.health.backup_problem.lock().clone(),
+            upgrade: topology.and_then(|it| self.member.finalizer.offer(it.version())),
         }
     }
 
@@ -171,7 +168,10 @@ impl HeartbeatSender {
         let groups = self.member.node.groups();
         let stopped =
             groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
-        let reason = match (self.member.is_disk_full(), self.member.waits_to_be_replaced()) {
+        let reason = match (
+            self.member.health.is_disk_full(),
+            self.member.corruption.waits_to_be_replaced(),
+        ) {
             (true, _) => Missing::DiskFull,
             (_, true) => Missing::Damaged,
             _ => Missing::Stopped,
@@ -207,7 +207,7 @@ impl HeartbeatSender {
 /// Announces that this node is about to stop, and waits for those that answer. Otherwise the
 /// leader of the meta group would give it new leaderships.
 pub(crate) async fn announce_leaving(member: &Arc<Member>) {
-    member.leaving.store(true, Ordering::Release);
+    member.lifetime.begin_leaving();
     let own = member
         .known()
         .last_seen
@@ -215,14 +215,15 @@ pub(crate) async fn announce_leaving(member: &Arc<Member>) {
         .find(|(node, _)| *node == member.id())
         .map(|(_, p)| p.clone());
     let Some(last) = own else { return };
-    let number = member.heartbeats.fetch_add(1, Ordering::Relaxed) + 1;
+    let number = member.heartbeats.next_number();
     let heartbeat = Heartbeat { number, leaving: true, synced: member.data.synced().0, ..last };
     receiver::receive_heartbeat(member, member.id(), heartbeat.clone());
     let mut reported = Vec::new();
     for node in heartbeat_targets(member, member.topology().as_deref()) {
         let (member, question) =
             (Arc::clone(member), PeerRequest::Heartbeat(Box::new(heartbeat.clone())));
-        reported.push(spawn(async move { member.ask(node, &question, GOODBYE).await.map(drop) }));
+        reported
+            .push(spawn(async move { member.peers.ask(node, &question, GOODBYE).await.map(drop) }));
     }
     all(reported).await;
 }
@@ -235,7 +236,7 @@ async fn send_heartbeat(
 ) {
     let asked = Instant::now();
     let answer =
-        member.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
+        member.peers.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
     let mut pause = Duration::ZERO;
     match answer {
         Ok(PeerResponse::News(news)) => {
@@ -250,22 +251,9 @@ async fn send_heartbeat(
         Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
     }
     if let Some(left) = pause.checked_sub(asked.elapsed()).filter(|left| !left.is_zero()) {
-        member.rest(left).await;
+        member.lifetime.rest(left).await;
     }
     under_way.lock().remove(&node);
-}
-
-/// Whether no voter of the meta group has answered for a while.
-fn is_isolated(member: &Member) -> bool {
-    member.known().answered.unwrap_or(member.started).elapsed()
-        > member.timing().of(ALL_ASKED_AFTER)
-}
-
-/// Whether this node is isolated, though the meta group has voters on other nodes.
-pub(crate) fn misses_voters(member: &Member) -> bool {
-    let topology = member.topology();
-    let meta = topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
-    is_isolated(member) && meta.is_none_or(|group| group.holders().any(|node| node != member.id()))
 }
 
 /// The other voters of the meta group; all nodes if none of them has answered for a while. The
@@ -275,7 +263,7 @@ fn heartbeat_targets(member: &Member, topology: Option<&Topology>) -> Vec<NodeId
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =
         topology.replicas(META_GROUP).into_iter().flat_map(|group| group.holders()).collect();
-    if is_isolated(member) || member.shared_clock.is_overdue() {
+    if member.knowledge.is_isolated() || member.shared_clock.is_overdue() {
         let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
         nodes.extend(there.map(|node| node.id));
     }
@@ -299,8 +287,14 @@ fn compare_clocks(member: &Member, topology: Option<&Topology>) {
 pub(crate) fn report_of(member: &Member, group: &Group) -> Option<LeaderReport> {
     let mut led = led(group, &member.context.store, member.timing())?;
     led.usage = member.usages.lock().get(&group.shard()).copied();
-    led.avoided =
-        member.failed_transfers.avoided(Instant::now()).into_iter().map(|node| node.0).collect();
+    led.avoided = member
+        .transfers
+        .fitness
+        .failed_transfers
+        .avoided(Instant::now())
+        .into_iter()
+        .map(|node| node.0)
+        .collect();
     Some(led)
 }
 

@@ -8,6 +8,7 @@
 //! The leader of the meta group decides by the last heartbeats, which may be some seconds old. The
 //! leader of the shard decides again right before the transfer, when the target has just answered.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{Group, GroupStatus, MemberRole, Role, Timeout, Timing};
@@ -15,7 +16,10 @@ use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::leadership::failed_transfers::FailedTransfers;
+use crate::peers::client::Peers;
 use crate::peers::messages::{Health, LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 
@@ -130,73 +134,93 @@ pub(crate) fn fit_by_report(
     fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
 }
 
-/// Whether `node` may lead a group that this node leads. Asks the node.
-pub(crate) async fn check_fitness(
-    member: &Member,
-    group: &Group,
-    node: NodeId,
-) -> Result<(), Unfit> {
-    if member.failed_transfers.avoided(Instant::now()).contains(&node) {
-        return Err(Unfit::Avoided);
-    }
-    // Do not wait for a node that is known to be silent.
-    fit_by_status(member, &group.status(), node, &Health::default())?;
-    let health = match member.ask(node, &PeerRequest::Health, PROMPT_TIMEOUT).await {
-        Ok(PeerResponse::Health(health)) => health,
-        // An earlier release does not know the request.
-        Ok(_) => Health::default(),
-        Err(_) => return Err(Unfit::Unreachable),
-    };
-    fit_by_status(member, &group.status(), node, &health)
+/// Finds the nodes that can take over the groups that this node leads.
+pub(crate) struct Fitness {
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+    health: Arc<LocalHealth>,
+    /// Nodes that did not take over a shard from this one.
+    pub failed_transfers: FailedTransfers,
 }
 
-/// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
-/// intact store. `None` if no voter is fit, or this node does not lead.
-pub(crate) async fn successor(member: &Member, group: &Group) -> Option<NodeId> {
-    match intact_successor(member, group).await {
-        Some(node) => Some(node),
-        None => first_fit(member, group, Stores::Damaged).await,
-    }
-}
-
-/// As `successor`, only among nodes with intact stores.
-pub(crate) async fn intact_successor(member: &Member, group: &Group) -> Option<NodeId> {
-    first_fit(member, group, Stores::Intact).await
-}
-
-async fn first_fit(member: &Member, group: &Group, stores: Stores) -> Option<NodeId> {
-    for node in by_preference(&group.status()) {
-        let damage = member.topology().and_then(|topology| topology.corruption(node));
-        if node != member.id()
-            && damage.is_some() == (stores == Stores::Damaged)
-            && check_fitness(member, group, node).await.is_ok()
-        {
-            return Some(node);
+impl Fitness {
+    pub(crate) fn new(
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+        health: &Arc<LocalHealth>,
+    ) -> Fitness {
+        Fitness {
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+            health: Arc::clone(health),
+            failed_transfers: FailedTransfers::default(),
         }
     }
-    None
+
+    /// Whether `node` may lead a group that this node leads. Asks the node.
+    pub(crate) async fn check(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
+        if self.failed_transfers.avoided(Instant::now()).contains(&node) {
+            return Err(Unfit::Avoided);
+        }
+        // Do not wait for a node that is known to be silent.
+        self.fit_by_status(&group.status(), node, &Health::default())?;
+        let health = match self.peers.ask(node, &PeerRequest::Health, PROMPT_TIMEOUT).await {
+            Ok(PeerResponse::Health(health)) => health,
+            // An earlier release does not know the request.
+            Ok(_) => Health::default(),
+            Err(_) => return Err(Unfit::Unreachable),
+        };
+        self.fit_by_status(&group.status(), node, &health)
+    }
+
+    /// Chooses the next leader of a group that this node leads: a fit voter, preferably with an
+    /// intact store. `None` if no voter is fit, or this node does not lead.
+    pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
+        match self.intact_successor(group).await {
+            Some(node) => Some(node),
+            None => self.first_fit(group, Stores::Damaged).await,
+        }
+    }
+
+    /// As `successor`, only among nodes with intact stores.
+    pub(crate) async fn intact_successor(&self, group: &Group) -> Option<NodeId> {
+        self.first_fit(group, Stores::Intact).await
+    }
+
+    async fn first_fit(&self, group: &Group, stores: Stores) -> Option<NodeId> {
+        for node in by_preference(&group.status()) {
+            let damage = self.knowledge.topology().and_then(|topology| topology.corruption(node));
+            if node != self.knowledge.id()
+                && damage.is_some() == (stores == Stores::Damaged)
+                && self.check(group, node).await.is_ok()
+            {
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    /// As [`fit_to_lead`], by what this node knows as the leader of the group.
+    fn fit_by_status(
+        &self,
+        status: &GroupStatus,
+        node: NodeId,
+        health: &Health,
+    ) -> Result<(), Unfit> {
+        let (leader_sync_ms, timing) = (self.health.slow_sync_ms(), self.knowledge.timing());
+        let mut members = status.members.iter();
+        let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
+        let member = member.ok_or(Unfit::NoVote)?;
+        let (shard, silent_for) = (status.shard, member.silent_for);
+        let lag = status.lag_of(member);
+        fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stores {
     Intact,
     Damaged,
-}
-
-/// As [`fit_to_lead`], by what this node knows as the leader of the group.
-fn fit_by_status(
-    leader: &Member,
-    status: &GroupStatus,
-    node: NodeId,
-    health: &Health,
-) -> Result<(), Unfit> {
-    let (leader_sync_ms, timing) = (leader.slow_sync_ms(), leader.timing());
-    let mut members = status.members.iter();
-    let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
-    let member = member.ok_or(Unfit::NoVote)?;
-    let (shard, silent_for) = (status.shard, member.silent_for);
-    let lag = status.lag_of(member);
-    fit_to_lead(Candidate { shard, silent_for, lag, health, leader_sync_ms, timing })
 }
 
 /// The voters of a group that this node leads, those with the most entries first. Among equals the

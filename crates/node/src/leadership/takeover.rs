@@ -9,27 +9,52 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_replication::Group;
+use aryavarth_replication::{Group, Node};
 use aryavarth_topology::ShardId;
 
-use crate::clock::time_marks::{self, Refused};
+use crate::clock::time_marks::{self, Refused, TimeMarks};
 use crate::error::NodeError;
-use crate::leadership::{fitness, transfer};
-use crate::member::Member;
+use crate::health::local::LocalHealth;
+use crate::heartbeat::Heartbeats;
+use crate::knowledge::Knowledge;
+use crate::leadership::transfer::Transfers;
+use crate::lifetime::Lifetime;
+use crate::meta_group::MetaGroup;
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::placement::orders;
-use crate::repair::replacement_request;
+use crate::repair::reports::CorruptionReports;
 use crate::tasks::spawn;
 
 /// The task that follows the elections of one group.
 pub(crate) struct LeaderWatcher {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    knowledge: Arc<Knowledge>,
+    meta: Arc<MetaGroup>,
+    health: Arc<LocalHealth>,
+    heartbeats: Arc<Heartbeats>,
+    clocks: Arc<TimeMarks>,
     group: Group,
 }
 
 impl LeaderWatcher {
-    pub(crate) fn new(member: &Arc<Member>, group: &Group) -> LeaderWatcher {
-        LeaderWatcher { member: Arc::clone(member), group: group.clone() }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        knowledge: &Arc<Knowledge>,
+        meta: &Arc<MetaGroup>,
+        health: &Arc<LocalHealth>,
+        heartbeats: &Arc<Heartbeats>,
+        clocks: &Arc<TimeMarks>,
+        group: &Group,
+    ) -> LeaderWatcher {
+        LeaderWatcher {
+            lifetime: Arc::clone(lifetime),
+            knowledge: Arc::clone(knowledge),
+            meta: Arc::clone(meta),
+            health: Arc::clone(health),
+            heartbeats: Arc::clone(heartbeats),
+            clocks: Arc::clone(clocks),
+            group: group.clone(),
+        }
     }
 
     /// Watches who leads a group, and takes over when this node does.
@@ -50,22 +75,22 @@ impl LeaderWatcher {
                 }
             }
             if ready && led_in.replace(term) != Some(term) {
-                let (node, shard) = (self.member.id(), group.shard());
+                let (node, shard) = (self.knowledge.id(), group.shard());
                 tracing::info!("node {node} elected leader of shard {shard} (term {term})");
             }
             if ready {
                 // On failure, `TimeMarkKeeper` tries again.
-                let _ = self.member.clocks.take_over(group, term).await;
-                let (member, group) = (Arc::clone(&self.member), group.clone());
-                spawn(async move { orders::finish_change(&member, &group).await });
+                let _ = self.clocks.take_over(group, term).await;
+                let (lifetime, group) = (Arc::clone(&self.lifetime), group.clone());
+                spawn(async move { orders::finish_change(&lifetime, &group).await });
             }
             if let Some(leader) = leader {
-                self.member.note_leaders([(group.shard(), term, leader)]);
+                self.knowledge.note_leaders([(group.shard(), term, leader)]);
             }
-            self.member.reconcile_now.notify_one();
-            self.member.heartbeat_now.notify_one();
+            self.meta.reconcile_now.notify_one();
+            self.heartbeats.now.notify_one();
             if leadership.changed().await.is_err() {
-                self.member.end_if_failed();
+                self.health.end_if_failed();
                 return;
             }
         }
@@ -74,28 +99,48 @@ impl LeaderWatcher {
 
 /// The task that renews time marks.
 pub(crate) struct TimeMarkKeeper {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    clocks: Arc<TimeMarks>,
+    transfers: Arc<Transfers>,
+    corruption: Arc<CorruptionReports>,
     /// Shards and terms whose refusal was reported.
     reported: BTreeSet<(ShardId, u64)>,
 }
 
 impl TimeMarkKeeper {
-    pub(crate) fn new(member: &Arc<Member>) -> TimeMarkKeeper {
-        TimeMarkKeeper { member: Arc::clone(member), reported: BTreeSet::new() }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        clocks: &Arc<TimeMarks>,
+        transfers: &Arc<Transfers>,
+        corruption: &Arc<CorruptionReports>,
+    ) -> TimeMarkKeeper {
+        TimeMarkKeeper {
+            lifetime: Arc::clone(lifetime),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            clocks: Arc::clone(clocks),
+            transfers: Arc::clone(transfers),
+            corruption: Arc::clone(corruption),
+            reported: BTreeSet::new(),
+        }
     }
 
     /// Maintains the time marks of the shards that this node leads. Transfers leadership if it
     /// cannot answer for a shard.
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
-            self.member.rest(time_marks::INTERVAL).await;
-            for Refused { shard, term, why } in self.member.clocks.keep().await {
+        while !self.lifetime.is_stopping() {
+            self.lifetime.rest(time_marks::INTERVAL).await;
+            for Refused { shard, term, why } in self.clocks.keep().await {
                 if self.reported.insert((shard, term)) {
                     self.note_refusal(shard, &why);
                 }
                 // Do not delay the time marks of other shards.
                 let _ = tokio::time::timeout(
-                    self.member.timing().of(PROMPT_TIMEOUT),
+                    self.knowledge.timing().of(PROMPT_TIMEOUT),
                     self.transfer_to_successor(shard),
                 )
                 .await;
@@ -108,14 +153,14 @@ impl TimeMarkKeeper {
         if let NodeError::Store(damage) = why
             && (damage.is_corruption() || damage.is_unreadable())
         {
-            replacement_request::want_replacement(&self.member, damage);
+            self.corruption.want_replacement(damage);
         }
     }
 
     async fn transfer_to_successor(&self, shard: ShardId) {
-        let Ok(group) = self.member.node.group(shard) else { return };
-        if let Some(to) = fitness::successor(&self.member, &group).await
-            && let Err(error) = transfer::transfer_leadership(&self.member, shard, to).await
+        let Ok(group) = self.node.group(shard) else { return };
+        if let Some(to) = self.transfers.fitness.successor(&group).await
+            && let Err(error) = self.transfers.transfer(shard, to).await
         {
             tracing::warn!(%shard, %to, %error, "leadership not transferred");
         }

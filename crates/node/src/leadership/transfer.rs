@@ -11,15 +11,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::Timeout;
+use aryavarth_replication::{Node, Timeout};
 use aryavarth_topology::{NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::LocalShards;
+use crate::clock::time_marks::TimeMarks;
 use crate::error::NodeError;
-use crate::heartbeat::sender;
-use crate::leadership::fitness::{self, Unfit};
-use crate::member::Member;
+use crate::health::local::LocalHealth;
+use crate::leadership::fitness::{Fitness, Unfit};
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
 use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
@@ -56,100 +58,135 @@ impl Drop for ClosedShard {
 
 /// The task that watches whether this node is fit to lead.
 pub(crate) struct FitnessWatcher {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    health: Arc<LocalHealth>,
+    transfers: Arc<Transfers>,
 }
 
 impl FitnessWatcher {
-    pub(crate) fn new(member: &Arc<Member>) -> FitnessWatcher {
-        FitnessWatcher { member: Arc::clone(member) }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        health: &Arc<LocalHealth>,
+        transfers: &Arc<Transfers>,
+    ) -> FitnessWatcher {
+        FitnessWatcher {
+            lifetime: Arc::clone(lifetime),
+            health: Arc::clone(health),
+            transfers: Arc::clone(transfers),
+        }
     }
 
     /// Transfers all leaderships while the clock of this node is wrong, or its packets are lost.
     pub(crate) async fn run(self) {
-        while !self.member.is_stopping() {
-            self.member.rest(CHECK_INTERVAL).await;
-            if self.member.shared_clock.reading().is_wrong() || self.member.loses_large_packets() {
-                transfer_led_groups(&self.member).await;
+        while !self.lifetime.is_stopping() {
+            self.lifetime.rest(CHECK_INTERVAL).await;
+            if self.health.forbids_leading() {
+                self.transfers.transfer_led_groups().await;
             }
         }
     }
 }
 
-/// Transfers the leadership of a shard to `to`, if that node is fit.
-///
-/// # Errors
-/// Why the node is not fit, or why the group refuses. This node goes on leading, if it can.
-pub(crate) async fn transfer_leadership(
-    member: &Member,
-    shard: ShardId,
-    to: NodeId,
-) -> Result<(), NodeError> {
-    let group = member.node.group(shard)?;
-    if to == member.id() {
-        return Ok(());
+/// Hands over the groups that this node leads.
+pub(crate) struct Transfers {
+    context: NodeContext,
+    node: Arc<Node>,
+    clocks: Arc<TimeMarks>,
+    pub fitness: Fitness,
+}
+
+impl Transfers {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        clocks: &Arc<TimeMarks>,
+        fitness: Fitness,
+    ) -> Transfers {
+        Transfers {
+            context: context.clone(),
+            node: Arc::clone(node),
+            clocks: Arc::clone(clocks),
+            fitness,
+        }
     }
-    let unfit = |why: Unfit| why.refusal(shard, to);
-    fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
-    let _leaving = member.clocks.run_out(shard).await;
-    // Checked again: waiting may have taken a second.
-    fitness::check_fitness(member, &group, to).await.map_err(unfit)?;
-    let _closed = ClosedShard::new(Arc::clone(&member.context.shards), shard);
-    let (begun, local) = (Instant::now(), member.context.shards.of(shard));
-    let timeout = || local.lease().map_or(SETTLE_TIMEOUT, |_| SETTLE_TIMEOUT_WITH_LEASE);
-    while !member.context.host.is_quiet(shard) && begun.elapsed() < member.timing().of(timeout()) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let transferred = group.transfer(to).await;
-    match &transferred {
-        Ok(()) => member.failed_transfers.note_success(to),
-        Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
-            let delay = member.failed_transfers.note_failure(to, Instant::now()).as_secs();
-            tracing::warn!(
-                "node {to} did not take over shard {shard} in time: its disk or the network is \
+
+    /// Transfers the leadership of a shard to `to`, if that node is fit.
+    ///
+    /// # Errors
+    /// Why the node is not fit, or why the group refuses. This node goes on leading, if it can.
+    pub(crate) async fn transfer(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
+        let group = self.node.group(shard)?;
+        if to == group.node() {
+            return Ok(());
+        }
+        let unfit = |why: Unfit| why.refusal(shard, to);
+        self.fitness.check(&group, to).await.map_err(unfit)?;
+        let _leaving = self.clocks.run_out(shard).await;
+        // Checked again: waiting may have taken a second.
+        self.fitness.check(&group, to).await.map_err(unfit)?;
+        let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
+        let (begun, local) = (Instant::now(), self.context.shards.of(shard));
+        let timeout = || local.lease().map_or(SETTLE_TIMEOUT, |_| SETTLE_TIMEOUT_WITH_LEASE);
+        while !self.context.host.is_quiet(shard)
+            && begun.elapsed() < self.context.options.timing.of(timeout())
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let transferred = group.transfer(to).await;
+        match &transferred {
+            Ok(()) => self.fitness.failed_transfers.note_success(to),
+            Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
+                let delay =
+                    self.fitness.failed_transfers.note_failure(to, Instant::now()).as_secs();
+                tracing::warn!(
+                    "node {to} did not take over shard {shard} in time: its disk or the network is \
                  slow; no further attempt for {delay} s"
-            );
-        }
-        Err(_) => {}
-    }
-    Ok(transferred?)
-}
-
-/// Transfers all leaderships, as before a stop.
-pub(crate) async fn transfer_all_leaderships(member: &Arc<Member>) {
-    sender::announce_leaving(member).await;
-    let handed = async {
-        // An order sent before the announcement may still make this node a leader.
-        while transfer_led_groups(member).await > 0 {}
-    };
-    if tokio::time::timeout(member.timing().of(TRANSFERS_TIMEOUT), handed).await.is_err() {
-        tracing::warn!("some leaderships not transferred in time");
-    }
-}
-
-/// Transfers all current leaderships. Returns how many there were.
-async fn transfer_led_groups(member: &Arc<Member>) -> usize {
-    let mut handed = Vec::new();
-    for group in member.node.groups() {
-        let member = Arc::clone(member);
-        handed.push(spawn(async move {
-            let mut tries = 0;
-            while let Some(to) = fitness::successor(&member, &group).await {
-                tries += 1;
-                let shard = group.shard();
-                match transfer_leadership(&member, shard, to).await {
-                    Ok(()) => break,
-                    Err(error) => {
-                        tracing::warn!(%shard, %to, %error, "leadership not transferred");
-                    }
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
+                );
             }
-            tries
-        }));
+            Err(_) => {}
+        }
+        Ok(transferred?)
     }
-    let mut count = 0;
-    for group in handed {
-        count += usize::from(group.await.is_ok_and(|tries| tries > 0));
+
+    /// Transfers all leaderships, after the node has announced that it leaves.
+    pub(crate) async fn transfer_all(self: &Arc<Self>) {
+        let handed = async {
+            // An order sent before the announcement may still make this node a leader.
+            while self.transfer_led_groups().await > 0 {}
+        };
+        if tokio::time::timeout(self.context.options.timing.of(TRANSFERS_TIMEOUT), handed)
+            .await
+            .is_err()
+        {
+            tracing::warn!("some leaderships not transferred in time");
+        }
     }
-    count
+
+    /// Transfers all current leaderships. Returns how many there were.
+    async fn transfer_led_groups(self: &Arc<Self>) -> usize {
+        let mut handed = Vec::new();
+        for group in self.node.groups() {
+            let transfers = Arc::clone(self);
+            handed.push(spawn(async move {
+                let mut tries = 0;
+                while let Some(to) = transfers.fitness.successor(&group).await {
+                    tries += 1;
+                    let shard = group.shard();
+                    match transfers.transfer(shard, to).await {
+                        Ok(()) => break,
+                        Err(error) => {
+                            tracing::warn!(%shard, %to, %error, "leadership not transferred");
+                        }
+                    }
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                tries
+            }));
+        }
+        let mut count = 0;
+        for group in handed {
+            count += usize::from(group.await.is_ok_and(|tries| tries > 0));
+        }
+        count
+    }
 }

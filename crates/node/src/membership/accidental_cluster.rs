@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryRef, ScanPosition};
-use aryavarth_replication::{Error, Refusal};
+use aryavarth_replication::{Error, Node, Refusal};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
 use crate::reserved;
 
 /// Most mistakes show within this time after the start.
@@ -26,14 +28,29 @@ const RESERVED_KEYS: usize = 100_000;
 
 /// The task that watches a node while it is alone in its cluster.
 pub(crate) struct AccidentalClusterDetector {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
     /// The peer addresses that the operator gave at the start.
     contacts: Arc<[String]>,
 }
 
 impl AccidentalClusterDetector {
-    pub(crate) fn new(member: &Arc<Member>, contacts: &Arc<[String]>) -> AccidentalClusterDetector {
-        AccidentalClusterDetector { member: Arc::clone(member), contacts: Arc::clone(contacts) }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        contacts: &Arc<[String]>,
+    ) -> AccidentalClusterDetector {
+        AccidentalClusterDetector {
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            contacts: Arc::clone(contacts),
+        }
     }
 
     /// Ends a node that is alone in its cluster, was just started, and belongs to another cluster.
@@ -41,9 +58,9 @@ impl AccidentalClusterDetector {
     pub(crate) async fn run(self) {
         let begun = Instant::now();
         let mut asked = None;
-        while self.member.is_alone() && !self.member.is_stopping() {
+        while self.knowledge.is_alone() && !self.lifetime.is_stopping() {
             let is_old = begun.elapsed() >= SOON;
-            self.member.rest(if is_old { LATER } else { AT_FIRST }).await;
+            self.lifetime.rest(if is_old { LATER } else { AT_FIRST }).await;
             let mut mistake = self.is_called_by_others();
             if mistake.is_none() && asked.is_none_or(|at: Instant| at.elapsed() >= LATER) {
                 mistake = self.was_to_join_others().await;
@@ -53,12 +70,12 @@ impl AccidentalClusterDetector {
             if is_old || self.has_keys_of_clients() {
                 return tracing::error!(why, "clients may find two clusters");
             }
-            return self.member.context.host.end(NodeError::Refused(why));
+            return self.context.host.end(NodeError::Refused(why));
         }
     }
 
     fn is_called_by_others(&self) -> Option<String> {
-        let (cluster, node) = self.member.node.roster().mistaken_for()?;
+        let (cluster, node) = self.node.roster().mistaken_for()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
              empty it and start with --join, once node {node} is removed there as lost; or take another address"
@@ -67,7 +84,7 @@ impl AccidentalClusterDetector {
 
     async fn was_to_join_others(&self) -> Option<String> {
         for contact in self.contacts.iter() {
-            let greeting = self.member.node.hello(contact).await;
+            let greeting = self.node.hello(contact).await;
             if matches!(greeting, Err(Error::Refused(Refusal::AnotherCluster))) {
                 return Some(format!(
                     "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
@@ -80,11 +97,11 @@ impl AccidentalClusterDetector {
 
     fn has_keys_of_clients(&self) -> bool {
         // The first keyspace is the default one, which has the reserved keys.
-        let others = self.member.context.store.keyspaces().into_iter().skip(1);
+        let others = self.context.store.keyspaces().into_iter().skip(1);
         let mut has = others.map(|keyspace| keyspace.len).sum::<u64>() > 0;
         let show = |entry: EntryRef<'_>| has |= !reserved::is_reserved(entry.key);
         // More keys than are reserved.
-        let looked = self.member.context.store.scan(ScanPosition::START, RESERVED_KEYS, show);
+        let looked = self.context.store.scan(ScanPosition::START, RESERVED_KEYS, show);
         has || !looked.is_ok_and(|looked| looked.corruption.is_none())
     }
 }

@@ -15,7 +15,6 @@ use crate::membership::removal::{self, Copies};
 use crate::node::ClusterNode;
 use crate::peers::messages::{Action, AdminRequest, PeerRequest, PeerResponse};
 use crate::placement::reconciler;
-use crate::upgrade::finalization;
 
 /// How long to try one transfer of leadership.
 const TRANSFER_TIMEOUT: Timeout = Timeout::from_secs(5);
@@ -44,27 +43,29 @@ pub(crate) async fn execute_admin_request(
     member: &Arc<Member>,
     request: AdminRequest,
 ) -> Result<(), NodeError> {
-    if !member.leads_meta() {
+    if !member.meta.is_led_here() {
         return Err(NodeError::NoLeader);
     }
     let topology = member.topology().ok_or(NodeError::NoCluster)?;
     match request {
         AdminRequest::Drain(node) => {
-            removal::drain(member, node, Copies::Keep).await?;
+            removal::drain(&member.meta, node, Copies::Keep).await?;
             // It stays a member, even if it was to be removed before.
-            member.log(&Change::forget_leaving(NodeId(node))).await
+            member.meta.log(&Change::forget_leaving(NodeId(node))).await
         }
         AdminRequest::DrainForced(node) => {
-            removal::drain(member, node, Copies::GiveUp).await?;
-            member.log(&Change::forget_leaving(NodeId(node))).await
+            removal::drain(&member.meta, node, Copies::GiveUp).await?;
+            member.meta.log(&Change::forget_leaving(NodeId(node))).await
         }
         AdminRequest::Undrain(node) => {
-            member.log(&Change::forget_leaving(NodeId(node))).await?;
-            removal::set_state(member, &topology, node, NodeState::Active).await
+            member.meta.log(&Change::forget_leaving(NodeId(node))).await?;
+            removal::set_state(&member.meta, &topology, node, NodeState::Active).await
         }
-        AdminRequest::Remove(node) => removal::remove(member, &topology, node, Copies::Keep).await,
+        AdminRequest::Remove(node) => {
+            removal::remove(&member.meta, &topology, node, Copies::Keep).await
+        }
         AdminRequest::RemoveForced(node) => {
-            removal::remove(member, &topology, node, Copies::GiveUp).await
+            removal::remove(&member.meta, &topology, node, Copies::GiveUp).await
         }
         AdminRequest::RemoveLost(node) => {
             if member.known().is_reachable(NodeId(node)) {
@@ -73,8 +74,8 @@ pub(crate) async fn execute_admin_request(
                      stop it first; if it has just died, retry in some seconds"
                 )));
             }
-            removal::set_state(member, &topology, node, NodeState::Gone).await?;
-            member.log(&Change::note_leaving(NodeId(node))).await
+            removal::set_state(&member.meta, &topology, node, NodeState::Gone).await?;
+            member.meta.log(&Change::note_leaving(NodeId(node))).await
         }
         AdminRequest::Transfer { shard, to } => {
             pin_leader(member, &topology, shard.map(ShardId), NodeId(to)).await
@@ -85,10 +86,10 @@ pub(crate) async fn execute_admin_request(
         AdminRequest::Rebalance => unpin(member, &topology).await,
         AdminRequest::ReplicationFactor(factor) => {
             let factor = ReplicationFactor::new(factor)?;
-            member.log(&Change::SetReplicationFactor(factor)).await
+            member.meta.log(&Change::SetReplicationFactor(factor)).await
         }
-        AdminRequest::EnableSharding => member.log(&Mode::Sharded.change()).await,
-        AdminRequest::Finalize => finalization::finalize(member).await,
+        AdminRequest::EnableSharding => member.meta.log(&Mode::Sharded.change()).await,
+        AdminRequest::Finalize => member.finalizer.finalize().await,
         AdminRequest::SetSetting { name, old, new } => {
             let replace = |topology: &Topology| {
                 if topology.settings().get(&name) != old.as_ref() {
@@ -97,7 +98,7 @@ pub(crate) async fn execute_admin_request(
                 }
                 Ok(Change::SetSetting { name: name.clone(), value: new })
             };
-            member.change(replace).await.map(drop)
+            member.meta.change(replace).await.map(drop)
         }
     }
 }
@@ -119,7 +120,7 @@ async fn pin_leader(
     };
     for shard in shards {
         if shard != META_GROUP {
-            member.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
+            member.meta.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
         }
         transfer_and_wait(member, shard, to).await?;
     }
@@ -145,7 +146,7 @@ async fn transfer_and_wait(
                 tracing::debug!(%shard, %to, %error, "node does not lead the shard yet")
             }
         }
-        member.heartbeat_now.notify_one();
+        member.heartbeats.now.notify_one();
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
@@ -169,7 +170,7 @@ async fn fail_over(
             continue;
         }
         if group.pinned.is_some() {
-            member.log(&Change::PinLeader { shard, leader: None }).await?;
+            member.meta.log(&Change::PinLeader { shard, leader: None }).await?;
         }
         let action = Action::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(member, leader, term, None, action).await {
@@ -183,9 +184,9 @@ async fn fail_over(
 async fn unpin(member: &Member, topology: &Topology) -> Result<(), NodeError> {
     for (shard, group) in topology.groups() {
         if group.pinned.is_some() {
-            member.log(&Change::PinLeader { shard, leader: None }).await?;
+            member.meta.log(&Change::PinLeader { shard, leader: None }).await?;
         }
     }
-    member.reconcile_now.notify_one();
+    member.meta.reconcile_now.notify_one();
     Ok(())
 }

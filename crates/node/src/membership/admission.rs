@@ -12,9 +12,7 @@
 //! - A corrupt node is removed only while a majority of each of its groups answers without it.
 //!   Nodes that are allowed to leave do not count.
 
-use std::sync::Arc;
-
-use aryavarth_replication::Incarnation;
+use aryavarth_replication::{Incarnation, Node};
 use aryavarth_topology::{
     Change, ClusterId, Corruption, NewNode, NodeId, NodeSet, NodeState, Reachability, ShardId,
     Topology,
@@ -23,147 +21,150 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::member::{Known, Member};
-use crate::peers::messages::{Applicant, PeerRequest, PeerResponse, ReplacedNode, Welcome};
+use crate::knowledge::{Knowledge, Known};
+use crate::lifetime::Lifetime;
+use crate::meta_group::MetaGroup;
+use crate::node::NodeContext;
+use crate::peers::messages::{Applicant, ReplacedNode, Welcome};
 use crate::recovery::exclusion;
 use crate::repair::replacement::alone;
 
-/// Forwards a join request to the leader of the meta group.
-pub(crate) async fn forward_join_request(
-    member: &Arc<Member>,
-    applicant: Applicant,
-) -> PeerResponse {
-    match check_authenticated(member) {
-        Ok(()) => member.ask_meta(PeerRequest::Join(applicant)).await,
-        Err(error) => PeerResponse::Refused(error.to_string()),
-    }
+/// Admits nodes, on the leader of the meta group.
+pub(crate) struct Admission<'m> {
+    pub context: &'m NodeContext,
+    pub node: &'m Node,
+    pub lifetime: &'m Lifetime,
+    pub knowledge: &'m Knowledge,
+    pub meta: &'m MetaGroup,
 }
 
-/// Admits a new node. Asking twice returns the same id.
-pub(crate) async fn admit(member: &Member, applicant: &Applicant) -> Result<Welcome, NodeError> {
-    check_authenticated(member)?;
-    if let Some(topology) = member.topology() {
-        applicant.newest_version.check_runs_in(topology.version())?;
-    }
-    if applicant.listens {
-        check_reachable(member, &applicant.peer).await?;
-    }
-    if let Some(former) = applicant.replaces {
-        remove_replaced(member, former).await?;
-    }
-    let incarnation = Incarnation(applicant.incarnation);
-    let find = |topology: &Topology| {
-        topology.nodes().find(|node| node.incarnation == incarnation).cloned()
-    };
-    let newcomer = |topology: &Topology| {
-        if applicant.mode != topology.mode() {
-            return Err(NodeError::other_mode(topology.mode()));
+impl Admission<'_> {
+    /// Admits a new node. Asking twice returns the same id.
+    pub(crate) async fn admit(&self, applicant: &Applicant) -> Result<Welcome, NodeError> {
+        check_authenticated(self.context)?;
+        if let Some(topology) = self.knowledge.topology() {
+            applicant.newest_version.check_runs_in(topology.version())?;
         }
-        // Again, as an upgrade may have been finalized meanwhile.
-        applicant.newest_version.check_runs_in(topology.version())?;
-        let known = find(topology);
-        if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
-            return Err(NodeError::Refused(format!(
-                "this directory was node {}, which was removed from the cluster: empty it and let it join \
+        if applicant.listens {
+            self.check_reachable(&applicant.peer).await?;
+        }
+        if let Some(former) = applicant.replaces {
+            self.remove_replaced(former).await?;
+        }
+        let incarnation = Incarnation(applicant.incarnation);
+        let find = |topology: &Topology| {
+            topology.nodes().find(|node| node.incarnation == incarnation).cloned()
+        };
+        let newcomer = |topology: &Topology| {
+            if applicant.mode != topology.mode() {
+                return Err(NodeError::other_mode(topology.mode()));
+            }
+            // Again, as an upgrade may have been finalized meanwhile.
+            applicant.newest_version.check_runs_in(topology.version())?;
+            let known = find(topology);
+            if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
+                return Err(NodeError::Refused(format!(
+                    "this directory was node {}, which was removed from the cluster: empty it and let it join \
                  again",
-                gone.id
-            )));
+                    gone.id
+                )));
+            }
+            Ok(Change::AddNode(NewNode {
+                id: known.map_or(exclusion::next_node(topology), |node| node.id),
+                incarnation,
+                client: applicant.client.parse()?,
+                peer: applicant.peer.parse()?,
+                zone: applicant.zone.as_deref().map(str::parse).transpose()?,
+            }))
+        };
+        let topology = match self.meta.change(newcomer).await {
+            Err(NodeError::Topology(
+                taken @ aryavarth_topology::Error::AddressTaken { node, .. },
+            )) if self.will_be_lost(node).await => {
+                return Err(NodeError::Later(taken.to_string()));
+            }
+            changed => changed?,
+        };
+        let node = find(&topology).ok_or(NodeError::NoLeader)?.id;
+        let ClusterId(cluster) = topology.cluster();
+        Ok(Welcome { cluster, node: node.0, topology: topology.encode() })
+    }
+
+    /// Fails if this node cannot connect to a new one: it would get replicas that never arrive.
+    async fn check_reachable(&self, peer: &str) -> Result<(), NodeError> {
+        self.node.probe(peer).await.map_err(|error| {
+        NodeError::Later(format!(
+            "node {} cannot connect to the new node: {error}. Open its peer port, and check its \
+             peer address and certificate",
+            self.knowledge.id()
+        ))
+    })
+    }
+
+    /// Whether the node is silent, so that the cluster will give it up by itself. The new node may be the same host with a
+    /// new disk, just after the old process has ended: waits until the old node must have missed a heartbeat.
+    async fn will_be_lost(&self, node: NodeId) -> bool {
+        if self.context.host.policy().lost_after.is_none() {
+            return false;
         }
-        Ok(Change::AddNode(NewNode {
-            id: known.map_or(exclusion::next_node(topology), |node| node.id),
-            incarnation,
-            client: applicant.client.parse()?,
-            peer: applicant.peer.parse()?,
-            zone: applicant.zone.as_deref().map(str::parse).transpose()?,
-        }))
-    };
-    let topology = match member.change(newcomer).await {
-        Err(NodeError::Topology(taken @ aryavarth_topology::Error::AddressTaken { node, .. }))
-            if will_be_lost(member, node).await =>
+        let begun = Instant::now();
+        while node != self.knowledge.id()
+            && begun.elapsed() < 2 * self.knowledge.timing().of(FAILURE_TIMEOUT)
+            && !self.lifetime.is_stopping()
         {
-            return Err(NodeError::Later(taken.to_string()));
+            if !self.knowledge.lock().answers(node) {
+                return true;
+            }
+            self.lifetime.rest(self.knowledge.timing().of(FAILURE_TIMEOUT) / 8).await;
         }
-        changed => changed?,
-    };
-    let node = find(&topology).ok_or(NodeError::NoLeader)?.id;
-    let ClusterId(cluster) = topology.cluster();
-    Ok(Welcome { cluster, node: node.0, topology: topology.encode() })
+        false
+    }
+
+    /// Removes the corrupt node that a new one replaces.
+    async fn remove_replaced(&self, former: ReplacedNode) -> Result<(), NodeError> {
+        let node = NodeId(former.node);
+        let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        // An earlier release does not send the cluster.
+        if former.cluster != 0 && topology.cluster() != ClusterId(former.cluster) {
+            // A node of another cluster has this address, for example after `--init` by mistake.
+            // The right cluster may answer elsewhere.
+            return Err(NodeError::Later(format!("node {node} is of another cluster")));
+        }
+        let Some(known) = topology.node(node) else { return Ok(()) };
+        if known.incarnation != Incarnation(former.incarnation) {
+            let why = format!(
+                "the directory claims to be node {node}, but that node has another directory"
+            );
+            return Err(NodeError::Refused(why));
+        }
+        if known.state == NodeState::Gone {
+            return Ok(());
+        }
+        // Decided on the newest topology, so that no other node leaves meanwhile that a shard
+        // needs.
+        let decide = |topology: &Topology| {
+            let known = self.knowledge.lock();
+            if known.answers(node) {
+                let why = format!("node {node} answered a moment ago: its process must end first");
+                return Err(NodeError::Later(why));
+            }
+            known.can_do_without(topology, node)?;
+            Ok(Change::SetNodeState { node, state: NodeState::Gone })
+        };
+        self.meta.change(decide).await?;
+        tracing::warn!(%node, "corrupt node removed: a new one replaces it");
+        Ok(())
+    }
 }
 
 /// Fails if the cluster has no secret, and clients were restricted after its start.
-fn check_authenticated(member: &Member) -> Result<(), NodeError> {
-    let options = &member.context.options;
-    if options.secret.is_empty() && options.tls.is_none() && member.context.host.restricts_clients()
-    {
+pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError> {
+    let options = &context.options;
+    if options.secret.is_empty() && options.tls.is_none() && context.host.restricts_clients() {
         let why = "the cluster restricts its clients, but has no secret for its nodes: restart all \
                    nodes with the same `cluster-secret-file`";
         return Err(NodeError::Refused(why.to_owned()));
     }
-    Ok(())
-}
-
-/// Fails if this node cannot connect to a new one: it would get replicas that never arrive.
-async fn check_reachable(member: &Member, peer: &str) -> Result<(), NodeError> {
-    member.node.probe(peer).await.map_err(|error| {
-        NodeError::Later(format!(
-            "node {} cannot connect to the new node: {error}. Open its peer port, and check its \
-             peer address and certificate",
-            member.id()
-        ))
-    })
-}
-
-/// Whether the node is silent, so that the cluster will give it up by itself. The new node may be the same host with a
-/// new disk, just after the old process has ended: waits until the old node must have missed a heartbeat.
-async fn will_be_lost(member: &Member, node: NodeId) -> bool {
-    if member.context.host.policy().lost_after.is_none() {
-        return false;
-    }
-    let begun = Instant::now();
-    while node != member.id()
-        && begun.elapsed() < 2 * member.timing().of(FAILURE_TIMEOUT)
-        && !member.is_stopping()
-    {
-        if !member.known().answers(node) {
-            return true;
-        }
-        member.rest(member.timing().of(FAILURE_TIMEOUT) / 8).await;
-    }
-    false
-}
-
-/// Removes the corrupt node that a new one replaces.
-async fn remove_replaced(member: &Member, former: ReplacedNode) -> Result<(), NodeError> {
-    let node = NodeId(former.node);
-    let topology = member.topology().ok_or(NodeError::NoCluster)?;
-    // An earlier release does not send the cluster.
-    if former.cluster != 0 && topology.cluster() != ClusterId(former.cluster) {
-        // A node of another cluster has this address, for example after `--init` by mistake.
-        // The right cluster may answer elsewhere.
-        return Err(NodeError::Later(format!("node {node} is of another cluster")));
-    }
-    let Some(known) = topology.node(node) else { return Ok(()) };
-    if known.incarnation != Incarnation(former.incarnation) {
-        let why =
-            format!("the directory claims to be node {node}, but that node has another directory");
-        return Err(NodeError::Refused(why));
-    }
-    if known.state == NodeState::Gone {
-        return Ok(());
-    }
-    // Decided on the newest topology, so that no other node leaves meanwhile that a shard
-    // needs.
-    let decide = |topology: &Topology| {
-        let known = member.known();
-        if known.answers(node) {
-            let why = format!("node {node} answered a moment ago: its process must end first");
-            return Err(NodeError::Later(why));
-        }
-        known.can_do_without(topology, node)?;
-        Ok(Change::SetNodeState { node, state: NodeState::Gone })
-    };
-    member.change(decide).await?;
-    tracing::warn!(%node, "corrupt node removed: a new one replaces it");
     Ok(())
 }
 
@@ -238,6 +239,8 @@ pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use std::collections::BTreeSet;
 
     use aryavarth_topology::{ReplicationFactor, ShardCount};

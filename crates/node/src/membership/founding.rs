@@ -22,8 +22,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::error::NodeError;
-use crate::member::{Member, stored_topology};
+use crate::member::Member;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::meta_group::stored_topology;
 use crate::node::NodeContext;
 use crate::reserved;
 use crate::tasks::spawn;
@@ -115,7 +116,7 @@ impl Member {
         let mut batch = WriteBatch::new();
         batch.set(reserved::TOPOLOGY, topology.encode());
         group.propose(Arc::new(batch), Basis::Anything).await?;
-        self.note_topology(topology);
+        self.meta.note_topology(topology);
         Ok(())
     }
 }

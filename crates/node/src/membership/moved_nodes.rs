@@ -51,7 +51,7 @@ impl MovedNodeFinder {
     /// nodes.
     async fn ask_at(&self, node: NodeId, address: String) {
         self.member.node.roster().set_address(node, address);
-        match self.member.ask(node, &PeerRequest::Overview, PROMPT_TIMEOUT).await {
+        match self.member.peers.ask(node, &PeerRequest::Overview, PROMPT_TIMEOUT).await {
             Ok(PeerResponse::News(news)) => receiver::apply_news(&self.member, node, *news),
             _ => {
                 if let Some(noted) =

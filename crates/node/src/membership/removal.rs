@@ -4,7 +4,7 @@
 use aryavarth_topology::{Change, NodeId, NodeState, Topology, check_drain};
 
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::meta_group::MetaGroup;
 
 /// Whether a drain may leave shards with fewer copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(crate) enum Copies {
 }
 
 pub(crate) async fn remove(
-    member: &Member,
+    meta: &MetaGroup,
     topology: &Topology,
     node: u64,
     copies: Copies,
@@ -23,13 +23,13 @@ pub(crate) async fn remove(
         let why = "the last node of a cluster cannot be removed";
         return Err(NodeError::Refused(why.to_owned()));
     }
-    drain(member, node, copies).await?;
+    drain(meta, node, copies).await?;
     // The reconciler removes the node once it is empty.
-    member.log(&Change::note_leaving(NodeId(node))).await
+    meta.log(&Change::note_leaving(NodeId(node))).await
 }
 
 /// Moves all replicas off a node, unless it is already drained or removed.
-pub(crate) async fn drain(member: &Member, node: u64, copies: Copies) -> Result<(), NodeError> {
+pub(crate) async fn drain(meta: &MetaGroup, node: u64, copies: Copies) -> Result<(), NodeError> {
     let node = NodeId(node);
     // Decided on the newest topology: of two concurrent drains, the second must see the first.
     let decide = |topology: &Topology| {
@@ -44,11 +44,11 @@ pub(crate) async fn drain(member: &Member, node: u64, copies: Copies) -> Result<
         }
         Ok(Change::SetNodeState { node, state })
     };
-    member.change(decide).await.map(drop)
+    meta.change(decide).await.map(drop)
 }
 
 pub(crate) async fn set_state(
-    member: &Member,
+    meta: &MetaGroup,
     topology: &Topology,
     node: u64,
     state: NodeState,
@@ -58,5 +58,5 @@ pub(crate) async fn set_state(
     if known.state == state {
         return Ok(());
     }
-    member.log(&Change::SetNodeState { node, state }).await
+    meta.log(&Change::SetNodeState { node, state }).await
 }

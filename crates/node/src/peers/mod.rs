@@ -3,8 +3,10 @@
 //! | file | what |
 //! |---|---|
 //! | `messages.rs` | requests and responses, and their bytes |
-//! | `requests.rs` | sending a request to a node or to the leader of the meta group; answering |
+//! | `client.rs` | sending a request to a node |
+//! | `requests.rs` | sending a request to the leader of the meta group; answering |
 
 mod base64_field;
+pub(crate) mod client;
 pub(crate) mod messages;
 pub(crate) mod requests;

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use crate::Later;
 use crate::error::NodeError;
 use crate::heartbeat::{receiver, sender};
-use crate::leadership::fitness;
 use crate::member::Member;
 use crate::membership::{admin_requests, admission};
 use crate::peers::messages::{
@@ -20,8 +19,7 @@ use crate::peers::messages::{
 };
 use crate::placement::orders;
 use crate::recovery::{self, exclusion};
-use crate::repair::{replacement_request, rollback};
-use crate::upgrade::finalization;
+use crate::repair::replacement_request;
 
 /// Timeout of a request that the other node can answer at once.
 pub(crate) const PROMPT_TIMEOUT: Timeout = Timeout::from_secs(1);
@@ -89,10 +87,13 @@ impl PeerHandler for PeerRequestHandler {
         Box::pin(async move {
             let answer = match decode(&body) {
                 Some(PeerRequest::Join(applicant)) if applicant.incarnation == incarnation.0 => {
-                    admission::forward_join_request(&member, applicant).await
+                    match admission::check_authenticated(&member.context) {
+                        Ok(()) => member.ask_meta(PeerRequest::Join(applicant)).await,
+                        Err(error) => PeerResponse::Refused(error.to_string()),
+                    }
                 }
                 Some(PeerRequest::Progress(node)) => {
-                    PeerResponse::Progress(rollback::progress_of(&member, NodeId(node)))
+                    PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
                 }
                 _ => PeerResponse::Refused("a stranger may only ask to join".to_owned()),
             };
@@ -110,7 +111,7 @@ impl PeerHandler for PeerRequestHandler {
 
     fn successor(&self, group: Group) -> Later<Option<NodeId>> {
         let member = self.member();
-        Box::pin(async move { fitness::successor(&*member?, &group).await })
+        Box::pin(async move { member?.transfers.fitness.successor(&group).await })
     }
 }
 
@@ -121,51 +122,6 @@ fn refuse(why: &str) -> Later<Bytes> {
 impl Member {
     // --- asking others ---
 
-    /// Sends a request to another node.
-    pub(crate) async fn ask(
-        &self,
-        node: NodeId,
-        question: &PeerRequest,
-        within: Timeout,
-    ) -> Result<PeerResponse, NodeError> {
-        let body = self.pass_on(node, encode(question), within).await?;
-        decode(&body).ok_or_else(|| {
-            NodeError::Refused("unknown answer: the other node may run another release".to_owned())
-        })
-    }
-
-    /// Sends bytes to a node, and waits for its answer.
-    pub async fn pass_on(
-        &self,
-        node: NodeId,
-        body: Bytes,
-        within: Timeout,
-    ) -> Result<Bytes, NodeError> {
-        Ok(self
-            .node
-            .forward(node, &self.peer_address(node)?, body, self.timing().of(within))
-            .await?)
-    }
-
-    /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
-    pub async fn open_pipe(
-        &self,
-        node: NodeId,
-        outgoing: Messages,
-        within: Timeout,
-    ) -> Result<Messages, NodeError> {
-        Ok(self
-            .node
-            .open_pipe(node, &self.peer_address(node)?, outgoing, self.timing().of(within))
-            .await?)
-    }
-
-    pub(crate) fn peer_address(&self, node: NodeId) -> Result<String, NodeError> {
-        let topology = self.topology().ok_or(NodeError::NoCluster)?;
-        let unknown = aryavarth_topology::Error::UnknownNode { node };
-        Ok(topology.node(node).ok_or(unknown)?.peer.to_string())
-    }
-
     /// Sends a request to the leader of the meta group, and follows leader changes.
     pub(crate) async fn ask_meta(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
         let deadline = Instant::now() + self.timing().of(LEADER_TIMEOUT);
@@ -174,18 +130,18 @@ impl Member {
             if !matches!(answer, PeerResponse::Later(_)) || Instant::now() >= deadline {
                 return answer;
             }
-            self.heartbeat_now.notify_one();
+            self.heartbeats.now.notify_one();
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn ask_meta_once(self: &Arc<Self>, question: &PeerRequest) -> PeerResponse {
-        if self.leads_meta() {
+        if self.meta.is_led_here() {
             return Box::pin(self.answer(self.id(), question.clone())).await;
         }
         match self.leader_of(META_GROUP) {
             Some(leader) if leader != self.id() => {
-                let answer = self.ask(leader, question, MAJORITY_TIMEOUT).await;
+                let answer = self.peers.ask(leader, question, MAJORITY_TIMEOUT).await;
                 answer.unwrap_or_else(|error| PeerResponse::Later(reason(&error)))
             }
             _ => PeerResponse::Later(reason(&NodeError::NoLeader)),
@@ -207,9 +163,9 @@ impl Member {
             }
             PeerRequest::Waiting => Err(NodeError::Refused("this node has a cluster".to_owned())),
             PeerRequest::Profile => return PeerResponse::Profile(self.context.host.profile()),
-            PeerRequest::Health => return PeerResponse::Health(self.health()),
+            PeerRequest::Health => return PeerResponse::Health(self.health.report()),
             PeerRequest::Progress(node) => {
-                return PeerResponse::Progress(rollback::progress_of(self, NodeId(node)));
+                return PeerResponse::Progress(self.rollback.progress_of(NodeId(node)));
             }
             PeerRequest::Overview => return PeerResponse::News(Box::new(receiver::overview(self))),
             PeerRequest::Prepare { shard, epoch } => {
@@ -219,7 +175,9 @@ impl Member {
                 self.led(ShardId(shard)).map(|led| PeerResponse::Members(Box::new(led)))
             }
             PeerRequest::Join(applicant) => {
-                admission::admit(self, &applicant).await.map(PeerResponse::Welcome)
+                let Member { context, node, lifetime, knowledge, meta, .. } = &**self;
+                let admission = admission::Admission { context, node, lifetime, knowledge, meta };
+                admission.admit(&applicant).await.map(PeerResponse::Welcome)
             }
             PeerRequest::Act(order) => {
                 orders::execute_order(self, order).await.map(|()| PeerResponse::Done)
@@ -228,13 +186,15 @@ impl Member {
                 .await
                 .map(|()| PeerResponse::Done),
             PeerRequest::MayGo => {
-                replacement_request::allow_leave(self, from).await.map(|()| PeerResponse::Done)
+                replacement_request::allow_leave(&self.meta, &self.knowledge, from)
+                    .await
+                    .map(|()| PeerResponse::Done)
             }
-            PeerRequest::Stays => {
-                replacement_request::revoke_leave(self, from).await.map(|()| PeerResponse::Done)
-            }
+            PeerRequest::Stays => replacement_request::revoke_leave(&self.meta, from)
+                .await
+                .map(|()| PeerResponse::Done),
             PeerRequest::RequireVersion(version) => {
-                finalization::require(self, version).map(|()| PeerResponse::Done)
+                self.finalizer.require(version).map(|()| PeerResponse::Done)
             }
             PeerRequest::Adopt(encoded) => self.adopt(&encoded).map(|()| PeerResponse::Done),
             PeerRequest::Recovery(request) => recovery::answer(self, request).await,
@@ -246,7 +206,7 @@ impl Member {
     }
 
     fn adopt(&self, encoded: &[u8]) -> Result<(), NodeError> {
-        self.note_topology(Topology::decode(encoded)?);
+        self.meta.note_topology(Topology::decode(encoded)?);
         Ok(())
     }
 

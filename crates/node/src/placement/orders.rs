@@ -17,7 +17,7 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::transfer;
+use crate::lifetime::Lifetime;
 use crate::member::Member;
 use crate::peers::messages::{Action, Order, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
@@ -64,7 +64,7 @@ async fn act(member: &Arc<Member>, group: &Group, order: Order) -> Result<(), No
             let voters = voters.into_iter().map(NodeId).collect();
             let changed = group.set_voters(&voters).await;
             // The change may be half done.
-            finish_change(member, group).await;
+            finish_change(&member.lifetime, group).await;
             Ok(changed?)
         }
         Action::Split { into, .. } => {
@@ -72,20 +72,20 @@ async fn act(member: &Arc<Member>, group: &Group, order: Order) -> Result<(), No
         }
         Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
         Action::Transfer { shard, to } => {
-            transfer::transfer_leadership(member, ShardId(shard), NodeId(to)).await
+            member.transfers.transfer(ShardId(shard), NodeId(to)).await
         }
     }
 }
 
 /// Completes a change of voters that was left half done, while this node leads the group. The
 /// reconciler gives no orders to a group whose membership is changing.
-pub(crate) async fn finish_change(member: &Member, group: &Group) {
+pub(crate) async fn finish_change(lifetime: &Lifetime, group: &Group) {
     while let Err(error) = group.finish_change().await {
         tracing::info!(shard = %group.shard(), %error, "change of voters incomplete; retrying");
-        if group.status().leadership.role != Role::Leader || member.is_stopping() {
+        if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
             return;
         }
-        member.rest(RETRY_DELAY).await;
+        lifetime.rest(RETRY_DELAY).await;
     }
 }
 
@@ -99,13 +99,16 @@ async fn have_prepared(
 ) -> Result<(), NodeError> {
     let deadline = Instant::now() + member.timing().of(PREPARE_TIMEOUT);
     loop {
-        let why =
-            match member.ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT).await {
-                Ok(PeerResponse::Done) => return Ok(()),
-                Ok(PeerResponse::Later(why) | PeerResponse::Refused(why)) => why,
-                Ok(_) => "unexpected response".into(),
-                Err(error) => error.to_string(),
-            };
+        let why = match member
+            .peers
+            .ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
+            .await
+        {
+            Ok(PeerResponse::Done) => return Ok(()),
+            Ok(PeerResponse::Later(why) | PeerResponse::Refused(why)) => why,
+            Ok(_) => "unexpected response".into(),
+            Err(error) => error.to_string(),
+        };
         if Instant::now() >= deadline {
             return Err(NodeError::Refused(format!("node {node} is not ready: {why}")));
         }
@@ -123,7 +126,7 @@ pub(crate) async fn prepare(member: &Member, shard: ShardId, epoch: u64) -> Peer
         return PeerResponse::Later("it is busy with other groups".into());
     };
     let Some(topology) = member.topology().filter(|topology| topology.epoch().0 >= epoch) else {
-        member.heartbeat_now.notify_one();
+        member.heartbeats.now.notify_one();
         return PeerResponse::Later("the node does not have this topology yet".into());
     };
     let group = topology.replicas(shard);

@@ -29,8 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::failure_detector;
-use crate::heartbeat::{FAILURE_TIMEOUT, may_return, relay};
+use crate::heartbeat::{FAILURE_TIMEOUT, failure_detector, may_return, relay};
 use crate::leadership::fitness::fit_by_report;
 use crate::member::Member;
 use crate::peers::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
@@ -89,20 +88,21 @@ impl Reconciler {
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
+        while !self.member.lifetime.is_stopping() {
             tokio::select! {
                 biased;
-                () = self.member.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
+                () = self.member.meta.reconcile_now.notified() => tokio::time::sleep(MIN_INTERVAL).await,
                 () = tokio::time::sleep(INTERVAL) => {}
             }
             {
                 let mut known = self.member.known();
-                if failure_detector::look(&self.member, &mut known) {
-                    self.member.publish(&known);
+                if failure_detector::look(&self.member.knowledge, &mut known) {
+                    self.member.knowledge.publish(&known);
                 }
             }
             let lease = self.member.context.shards.of(META_GROUP).lease();
-            let Some(term) = lease.map(|lease| lease.term.0).filter(|_| !self.member.is_leaving())
+            let Some(term) =
+                lease.map(|lease| lease.term.0).filter(|_| !self.member.lifetime.is_leaving())
             else {
                 self.leadership = None;
                 continue;
@@ -142,12 +142,12 @@ pub(crate) async fn send_order(
     action: Action,
 ) -> Result<(), NodeError> {
     let lease = member.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
-    let epoch = *member.epoch.borrow();
+    let epoch = *member.knowledge.epoch.borrow();
     let order = Order { meta_term: lease.term.0, epoch, term, config, action };
     if leader == member.id() {
         return orders::execute_order(member, order).await;
     }
-    match member.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
+    match member.peers.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
         PeerResponse::Done => Ok(()),
         other => Err(other.refusal()),
     }
@@ -161,14 +161,15 @@ async fn look_again(member: &Member, shard: ShardId, before: NodeId) -> Result<(
         let led = match leader == member.id() {
             true => member.led(shard).ok(),
             false => {
-                match member.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await {
+                match member.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await
+                {
                     Ok(PeerResponse::Members(led)) => Some(*led),
                     _ => None,
                 }
             }
         };
         if let Some(led) = led {
-            member.note_leaders([(shard, led.term, leader)]);
+            member.knowledge.note_leaders([(shard, led.term, leader)]);
             let mut known = member.known();
             known.last_seen.forget_group(shard.0);
             known.last_seen.amend(leader, led);
@@ -222,7 +223,7 @@ impl MetaLeadership {
         self.away().retain(|_, until| until.is_none_or(|until| until > now));
         let Some(topology) = member.topology() else { return Ok(Look::Nothing) };
         if let Some(change) = moved(member, &topology) {
-            member.log(&change).await?;
+            member.meta.log(&change).await?;
             return Ok(Look::Again);
         }
         let (mut observed, seen) = self.observe(member, &topology);
@@ -232,11 +233,11 @@ impl MetaLeadership {
         let changes = self.usage.changes(&topology, &usages, &policy);
         for change in &changes {
             // A refused change must not hold up repairs.
-            if let Err(error) = member.log(change).await {
+            if let Err(error) = member.meta.log(change).await {
                 tracing::debug!(%error, "weights or zone for leaders not logged");
             }
         }
-        if *member.epoch.borrow() > topology.epoch().0 {
+        if *member.knowledge.epoch.borrow() > topology.epoch().0 {
             return Ok(Look::Again);
         }
         observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
@@ -244,7 +245,7 @@ impl MetaLeadership {
             return Ok(Look::Nothing);
         };
         match step {
-            Step::Log(change) => member.log(&change).await?,
+            Step::Log(change) => member.meta.log(&change).await?,
             Step::TransferLeader { shard, to }
                 if !self.may_transfer_leadership(member, &topology, shard, to) =>
             {
@@ -403,7 +404,7 @@ impl MetaLeadership {
                 }
             };
             drop(away);
-            member.reconcile_now.notify_one();
+            member.meta.reconcile_now.notify_one();
         });
         Ok(())
     }

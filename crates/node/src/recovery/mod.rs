@@ -118,7 +118,8 @@ async fn find_survivors(member: &Arc<Member>) -> Result<(Arc<Topology>, Survivor
 
 async fn if_answering(member: &Member, node: NodeId) -> Option<u64> {
     let answered = async {
-        while node != member.id() && member.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
+        while node != member.id()
+            && member.peers.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
         {
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -132,7 +133,7 @@ async fn reports(member: &Arc<Member>, nodes: &BTreeSet<u64>) -> Result<Survivor
     let mut survivors = Survivors::new();
     for (node, answer) in nodes.iter().zip(answers) {
         let PeerResponse::Survivor(survivor) = answer else { return Err(answer.refusal()) };
-        member.note_topology(Topology::decode(&survivor.topology)?);
+        member.meta.note_topology(Topology::decode(&survivor.topology)?);
         survivors.insert(*node, *survivor);
     }
     Ok(survivors)
@@ -193,7 +194,7 @@ async fn ask(
 ) -> Result<PeerResponse, NodeError> {
     accepted(match NodeId(node) {
         node if node == member.id() => Box::pin(member.answer(node, request.clone())).await,
-        node => member.ask(node, request, STEP_TIMEOUT).await?,
+        node => member.peers.ask(node, request, STEP_TIMEOUT).await?,
     })
 }
 

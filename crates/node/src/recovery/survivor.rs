@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{SILENCE, exclusion};
 use crate::error::NodeError;
-use crate::member::{Member, stored_topology};
+use crate::member::Member;
+use crate::meta_group::stored_topology;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::reserved;
 use crate::tasks::{blocking, spawn};
@@ -82,7 +83,7 @@ pub(crate) async fn answer(
         Request::RemoveExcluded => {
             let topology = member.topology().ok_or(NodeError::NoCluster)?;
             for change in exclusion::changes(member, &topology) {
-                member.log(&change).await?;
+                member.meta.log(&change).await?;
             }
             member.broadcast_topology().await;
         }
@@ -138,7 +139,7 @@ fn report(member: &Member) -> Result<Survivor, NodeError> {
 
 async fn check_silent(member: &Member, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
     let answers = nodes.into_iter().map(|node| async move {
-        member.ask(NodeId(node), &PeerRequest::Health, SILENCE).await.ok().map(|_| node)
+        member.peers.ask(NodeId(node), &PeerRequest::Health, SILENCE).await.ok().map(|_| node)
     });
     match join_all(answers).await.into_iter().flatten().next() {
         Some(node) => Err(NodeError::Refused(format!(
@@ -166,7 +167,7 @@ async fn force(member: Arc<Member>, order: Force) -> Result<(), NodeError> {
     if shard == META_GROUP
         && let Some(topology) = stored_topology(&member.context.store)?
     {
-        member.note_topology(topology);
+        member.meta.note_topology(topology);
         member.broadcast_topology().await;
     }
     Ok(())

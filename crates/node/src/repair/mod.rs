@@ -15,6 +15,7 @@
 //! | file | what |
 //! |---|---|
 //! | `mod.rs` | repairs corrupt records |
+//! | `reports.rs` | takes reports of corruption |
 //! | `scrub.rs` | reads all records from time to time |
 //! | `quarantine.rs` | corrupt places that the next start must not read |
 //! | `replacement_request.rs` | a running node with corrupt keys asks to be replaced |
@@ -27,6 +28,7 @@
 pub(crate) mod quarantine;
 pub(crate) mod replacement;
 pub(crate) mod replacement_request;
+pub(crate) mod reports;
 pub(crate) mod rollback;
 pub(crate) mod scrub;
 
@@ -37,14 +39,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Condition, Repaired};
-use aryavarth_replication::{FoundBy, Timeout};
+use aryavarth_replication::{FoundBy, Node, Timeout};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::{fitness, transfer};
-use crate::member::Member;
+use crate::leadership::transfer::Transfers;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
+use crate::repair::reports::CorruptionReports;
 use crate::reserved;
 
 /// Delay before a failed repair is tried again.
@@ -133,36 +137,56 @@ impl Repairs {
 
 /// The task that repairs corrupt records, one key at a time.
 pub(crate) struct Repairer {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    node: Arc<Node>,
+    repairs: Arc<Repairs>,
+    corruption: Arc<CorruptionReports>,
+    transfers: Arc<Transfers>,
     /// The last key that was tried.
     tried: Vec<u8>,
 }
 
 impl Repairer {
-    pub(crate) fn new(member: &Arc<Member>) -> Repairer {
-        Repairer { member: Arc::clone(member), tried: Vec::new() }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        node: &Arc<Node>,
+        repairs: &Arc<Repairs>,
+        corruption: &Arc<CorruptionReports>,
+        transfers: &Arc<Transfers>,
+    ) -> Repairer {
+        Repairer {
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            node: Arc::clone(node),
+            repairs: Arc::clone(repairs),
+            corruption: Arc::clone(corruption),
+            transfers: Arc::clone(transfers),
+            tried: Vec::new(),
+        }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
-            let Some(key) = self.member.repairs.next(&self.tried) else {
+        while !self.lifetime.is_stopping() {
+            let Some(key) = self.repairs.next(&self.tried) else {
                 tokio::select! {
                     biased;
-                    () = self.member.repairs.noted.notified() => {}
-                    () = self.member.rest(RETRY_DELAY) => {}
+                    () = self.repairs.noted.notified() => {}
+                    () = self.lifetime.rest(RETRY_DELAY) => {}
                 }
                 continue;
             };
             match self.repair(&key).await {
                 Ok(RepairOutcome::Yes) => {
-                    self.member.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
-                    self.member.repairs.keys().remove(&key);
+                    self.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
+                    self.repairs.keys().remove(&key);
                     tracing::warn!("corrupt record repaired from another replica");
                 }
-                Ok(RepairOutcome::Never) => drop(self.member.repairs.keys().remove(&key)),
+                Ok(RepairOutcome::Never) => drop(self.repairs.keys().remove(&key)),
                 Err(error) => {
                     tracing::warn!(%error, "corrupt record not repaired yet; retrying");
-                    self.member.rest(RETRY_DELAY).await;
+                    self.lifetime.rest(RETRY_DELAY).await;
                 }
             }
             self.tried = key;
@@ -172,32 +196,32 @@ impl Repairer {
     /// Writes the value of a key again if its record here is corrupt. Returns once the record is
     /// intact.
     async fn repair(&self, key: &[u8]) -> Result<RepairOutcome, NodeError> {
-        let shard = reserved::group_of(self.member.context.shards.slots(), key);
-        let damage = match self.member.context.store.condition(key)? {
+        let shard = reserved::group_of(self.context.shards.slots(), key);
+        let damage = match self.context.store.condition(key)? {
             Condition::Intact => return Ok(RepairOutcome::Yes),
             Condition::Replaceable(error) => error,
             Condition::Unreadable(error) => {
-                replacement_request::want_replacement(&self.member, &error);
+                self.corruption.want_replacement(&error);
                 return Ok(RepairOutcome::Never);
             }
         };
         // Without a group, the key is a remnant of a dropped replica, and about to be removed.
-        let Ok(group) = self.member.node.group(shard) else { return Ok(RepairOutcome::Yes) };
-        if let Some(to) = fitness::successor(&self.member, &group).await {
+        let Ok(group) = self.node.group(shard) else { return Ok(RepairOutcome::Yes) };
+        if let Some(to) = self.transfers.fitness.successor(&group).await {
             tracing::warn!(%shard, %to, "corrupt record in a shard led here: transferring leadership");
-            transfer::transfer_leadership(&self.member, shard, to).await?;
+            self.transfers.transfer(shard, to).await?;
         }
         let length = key.len();
         let mut request =
             format!("*3\r\n$7\r\nCLUSTER\r\n$6\r\nREPAIR\r\n${length}\r\n").into_bytes();
         request.extend_from_slice(key);
         request.extend_from_slice(b"\r\n");
-        let reply = self.member.context.host.ask_leader(shard, request).await;
+        let reply = self.context.host.ask_leader(shard, request).await;
         if !reply.starts_with(b":") {
             return Err(NodeError::Later(String::from_utf8_lossy(reply.trim_ascii()).into_owned()));
         }
-        let deadline = Instant::now() + self.member.timing().of(ARRIVAL_TIMEOUT);
-        while !matches!(self.member.context.store.condition(key)?, Condition::Intact) {
+        let deadline = Instant::now() + self.context.options.timing.of(ARRIVAL_TIMEOUT);
+        while !matches!(self.context.store.condition(key)?, Condition::Intact) {
             if Instant::now() >= deadline {
                 return Err(NodeError::Later("the repair has not arrived".to_owned()));
             }
@@ -209,12 +233,12 @@ impl Repairer {
 
     /// Restores the corrupt bytes in place, so that the next start can read them.
     fn put_right(&self, damage: &aryavarth::Error, key: &[u8]) -> Result<(), NodeError> {
-        let store = &self.member.context.store;
+        let store = &self.context.store;
         let value = store.get(key)?;
         let restored = value.map(|value| store.repair_record(damage, key, &value)).transpose()?;
         if restored != Some(Repaired::Yes) {
             // The key was overwritten meanwhile: the old value is gone.
-            quarantine::quarantine_later(&self.member, damage);
+            self.corruption.quarantine_later(damage);
         }
         Ok(())
     }

@@ -14,49 +14,66 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Error, Quarantined, ShardId};
-use aryavarth_replication::EntryIndex;
+use aryavarth_replication::{EntryIndex, Node};
 
 use crate::error::NodeError;
-use crate::member::Member;
-use crate::repair::replacement_request;
+use crate::health::local::LocalHealth;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
+use crate::repair::Repairs;
+use crate::repair::reports::CorruptionReports;
 use crate::tasks::blocking;
 
 /// Delay before a place is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Consecutive failures before the node asks to be replaced.
 const MAX_FAILURES: u32 = 5;
-/// Most places that wait. The next scrub finds the others.
-const MAX_PLACES: usize = 256;
 
 /// The task that quarantines corrupt places, one at a time.
 pub(crate) struct Quarantiner {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    node: Arc<Node>,
+    repairs: Arc<Repairs>,
+    corruption: Arc<CorruptionReports>,
+    health: Arc<LocalHealth>,
     /// Consecutive failures.
     failures: u32,
 }
 
 impl Quarantiner {
-    pub(crate) fn new(member: &Arc<Member>) -> Quarantiner {
-        Quarantiner { member: Arc::clone(member), failures: 0 }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        node: &Arc<Node>,
+        repairs: &Arc<Repairs>,
+        corruption: &Arc<CorruptionReports>,
+        health: &Arc<LocalHealth>,
+    ) -> Quarantiner {
+        Quarantiner {
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            node: Arc::clone(node),
+            repairs: Arc::clone(repairs),
+            corruption: Arc::clone(corruption),
+            health: Arc::clone(health),
+            failures: 0,
+        }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
-            let Some(damage) = self.member.repairs.to_quarantine.lock().first().cloned() else {
+        while !self.lifetime.is_stopping() {
+            let Some(damage) = self.repairs.to_quarantine.lock().first().cloned() else {
                 tokio::select! {
                     biased;
-                    () = self.member.repairs.quarantine_wanted.notified() => {}
-                    () = self.member.rest(RETRY_DELAY) => {}
+                    () = self.repairs.quarantine_wanted.notified() => {}
+                    () = self.lifetime.rest(RETRY_DELAY) => {}
                 }
                 continue;
             };
             let quarantined = self.quarantine(&damage).await;
             // If it is tried again, it comes last.
-            self.member
-                .repairs
-                .to_quarantine
-                .lock()
-                .retain(|known| known.place() != damage.place());
+            self.repairs.to_quarantine.lock().retain(|known| known.place() != damage.place());
             self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
                 Ok(Quarantined::Yes) => {
@@ -67,14 +84,14 @@ impl Quarantiner {
                     continue;
                 }
                 Ok(Quarantined::Never) => {
-                    replacement_request::ask_for_replacement(&self.member, &damage);
+                    self.corruption.ask_for_replacement(&damage);
                     continue;
                 }
                 Ok(Quarantined::Needed(_) | Quarantined::NotYet) => {}
                 // For example a group that has stopped and cannot be reopened, because its log is
                 // corrupt.
-                Err(_) if self.failures >= MAX_FAILURES && self.member.has_disk_space() => {
-                    replacement_request::ask_for_replacement(&self.member, &damage);
+                Err(_) if self.failures >= MAX_FAILURES && self.health.has_disk_space() => {
+                    self.corruption.ask_for_replacement(&damage);
                     self.failures = 0;
                     continue;
                 }
@@ -82,8 +99,8 @@ impl Quarantiner {
                     tracing::warn!(%error, "corrupt place not quarantined yet; retrying");
                 }
             }
-            self.member.repairs.to_quarantine.lock().push(damage);
-            self.member.rest(RETRY_DELAY).await;
+            self.repairs.to_quarantine.lock().push(damage);
+            self.lifetime.rest(RETRY_DELAY).await;
         }
     }
 
@@ -97,27 +114,14 @@ impl Quarantiner {
     }
 
     async fn quarantine_once(&self, damage: &Error) -> Result<Quarantined, NodeError> {
-        let (store, damage) = (self.member.context.store.clone(), damage.clone());
+        let (store, damage) = (self.context.store.clone(), damage.clone());
         Ok(blocking("have a checkpoint written", move || store.quarantine(&damage)).await??)
     }
 
     /// Purges a log up to an entry, as far as it is applied.
     async fn purge_up_to(&self, shard: ShardId, last: EntryIndex) -> Result<(), NodeError> {
         // Without a group, the entries are remnants of a dropped replica, and about to be removed.
-        let Ok(group) = self.member.node.group(shard) else { return Ok(()) };
+        let Ok(group) = self.node.group(shard) else { return Ok(()) };
         Ok(group.purge(last).await?)
     }
-}
-
-/// Adds a corrupt place. Returns whether it is new.
-pub(crate) fn quarantine_later(member: &Member, damage: &Error) -> bool {
-    let mut places = member.repairs.to_quarantine.lock();
-    let is_new = places.len() < MAX_PLACES
-        && places.iter().all(|known| known.place() != damage.place())
-        && !member.context.store.is_quarantined(damage).unwrap_or(true);
-    if is_new {
-        places.push(damage.clone());
-        member.repairs.quarantine_wanted.notify_one();
-    }
-    is_new
 }

@@ -25,12 +25,11 @@ use aryavarth_settings::OnDamage;
 use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology};
 
 use crate::error::NodeError;
-use crate::leadership::{fitness, transfer};
+use crate::knowledge::Knowledge;
 use crate::member::Member;
-use crate::membership::admission::only_replica;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::meta_group::MetaGroup;
 use crate::peers::messages::{PeerRequest, PeerResponse};
-use crate::repair::quarantine;
 use crate::repair::replacement;
 
 /// Delay before the node asks again.
@@ -55,7 +54,7 @@ impl ReplacementSeeker {
 
     /// While corruption hides keys, asks for permission to leave, and then leaves.
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
+        while !self.member.lifetime.is_stopping() {
             if let Err(error) = self.request_replacement().await {
                 let error = error.to_string();
                 if error != self.logged {
@@ -65,15 +64,15 @@ impl ReplacementSeeker {
             }
             tokio::select! {
                 biased;
-                () = self.member.repairs.hidden.notified() => {}
-                () = self.member.rest(RETRY_DELAY) => {}
+                () = self.member.corruption.repairs.hidden.notified() => {}
+                () = self.member.lifetime.rest(RETRY_DELAY) => {}
             }
         }
     }
 
     async fn request_replacement(&self) -> Result<(), NodeError> {
         let Some(topology) = self.member.topology() else { return Ok(()) };
-        let goes = self.member.waits_to_be_replaced()
+        let goes = self.member.corruption.waits_to_be_replaced()
             && self.member.context.host.policy().on_damage == OnDamage::Replace;
         let question = match (goes, topology.corruption(self.member.id())) {
             (true, _) => PeerRequest::MayGo,
@@ -93,9 +92,11 @@ impl ReplacementSeeker {
     /// Transfers leaderships to intact nodes.
     async fn transfer_to_intact_nodes(&self) {
         for group in self.member.node.groups() {
-            let Some(to) = fitness::intact_successor(&self.member, &group).await else { continue };
+            let Some(to) = self.member.transfers.fitness.intact_successor(&group).await else {
+                continue;
+            };
             let shard = group.shard();
-            if let Err(error) = transfer::transfer_leadership(&self.member, shard, to).await {
+            if let Err(error) = self.member.transfers.transfer(shard, to).await {
                 tracing::warn!(%shard, %to, %error, "leadership not transferred to an intact node yet");
             }
         }
@@ -116,63 +117,21 @@ impl ReplacementSeeker {
     }
 }
 
-/// Asks for a replacement because corruption hides unknown keys. Until then the store can be
-/// reopened: the index has the key, and a start need not read the record.
-pub(crate) fn want_replacement(member: &Member, damage: &aryavarth::Error) {
-    quarantine::quarantine_later(member, damage);
-    ask_for_replacement(member, damage);
-}
-
-/// Asks for a replacement because corruption cannot be repaired in place.
-pub(crate) fn ask_for_replacement(member: &Member, damage: &aryavarth::Error) {
-    let damage = damage.place();
-    match note_damaged(member) {
-        Ok(Noted::Anew) => {
-            tracing::error!(
-                damage,
-                "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
-                 intact until it can be replaced"
-            );
-            member.repairs.hidden.notify_one();
-        }
-        Ok(Noted::Before) => {}
-        Err(error) => tracing::error!(damage, %error, "corruption not repaired"),
-    }
-}
-
-fn note_damaged(member: &Member) -> Result<Noted, NodeError> {
-    if member.context.host.policy().on_damage == OnDamage::Stop {
-        return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
-    }
-    let topology = member.topology().ok_or(NodeError::NoCluster)?;
-    if let Some(shard) = replacement::alone(&topology, member.id()) {
-        return Err(NodeError::Refused(only_replica(member.id(), shard)));
-    }
-    let mut identity_file = member.identity_file.lock();
-    let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
-        return Ok(Noted::Before);
-    };
-    if replicas == StoreContent::Corrupt {
-        return Ok(Noted::Before);
-    }
-    let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
-    let noted = IdentityFile { phase, ..*identity_file };
-    noted.write(&member.context.options.home)?;
-    *identity_file = noted;
-    Ok(Noted::Anew)
-}
-
 // --- as the leader of the meta group ---
 
 /// Allows a node to leave, if every shard can do without it and all nodes that were allowed
 /// before. Otherwise notes that it waits.
-pub(crate) async fn allow_leave(member: &Member, node: NodeId) -> Result<(), NodeError> {
+pub(crate) async fn allow_leave(
+    meta: &MetaGroup,
+    knowledge: &Knowledge,
+    node: NodeId,
+) -> Result<(), NodeError> {
     let mut may_go = Ok(());
     let decide = |topology: &Topology| {
         let unknown = aryavarth_topology::Error::UnknownNode { node };
         let state = topology.node(node).ok_or(unknown)?.state;
         if state != NodeState::Gone {
-            may_go = member.known().can_do_without(topology, node);
+            may_go = knowledge.lock().can_do_without(topology, node);
         }
         // A node that was allowed before may be gone already: this request may be late.
         let damage = match (topology.corruption(node), &may_go) {
@@ -181,16 +140,11 @@ pub(crate) async fn allow_leave(member: &Member, node: NodeId) -> Result<(), Nod
         };
         Ok(Change::note_corruption(node, Some(damage)))
     };
-    member.change(decide).await?;
+    meta.change(decide).await?;
     may_go
 }
 
 /// Revokes the permission of a node to leave.
-pub(crate) async fn revoke_leave(member: &Member, node: NodeId) -> Result<(), NodeError> {
-    member.log(&Change::note_corruption(node, None)).await
-}
-
-enum Noted {
-    Anew,
-    Before,
+pub(crate) async fn revoke_leave(meta: &MetaGroup, node: NodeId) -> Result<(), NodeError> {
+    meta.log(&Change::note_corruption(node, None)).await
 }

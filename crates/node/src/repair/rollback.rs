@@ -24,8 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Sequence, WriteBatch};
-use aryavarth_replication::Timeout;
+use aryavarth_replication::{Node, Timeout};
 use aryavarth_topology::{ClusterId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -34,9 +35,11 @@ use crate::Start;
 use crate::error::NodeError;
 use crate::heartbeat::FAILURE_TIMEOUT;
 use crate::home::Home;
-use crate::member::Member;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
 use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
 use crate::membership::{joining, saved_topology};
+use crate::node::NodeContext;
 use crate::peers::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::recovery::exclusion;
 use crate::repair::replacement::{alone, asked};
@@ -289,25 +292,47 @@ async fn ask_all(
     reported
 }
 
-/// The task that saves how far the logs of other nodes have come.
-pub(crate) struct LogPositionSaver {
-    member: Arc<Member>,
+/// Compares logs with how far they had come, while the node runs.
+pub(crate) struct RollbackDetector {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    cluster: ClusterId,
+    positions: Mutex<LogPositions>,
+    /// The last sequence of the log when the store was opened.
+    log_at_start: u64,
 }
 
-impl LogPositionSaver {
-    pub(crate) fn new(member: &Arc<Member>) -> LogPositionSaver {
-        LogPositionSaver { member: Arc::clone(member) }
+impl RollbackDetector {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        positions: LogPositions,
+        log_at_start: u64,
+    ) -> RollbackDetector {
+        RollbackDetector {
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            cluster: ClusterId(positions.cluster),
+            positions: Mutex::new(positions),
+            log_at_start,
+        }
+    }
+
+    pub(crate) fn positions(&self) -> MutexGuard<'_, LogPositions> {
+        self.positions.lock()
     }
 
     /// Writes the file from time to time, for a restart of all nodes at once.
-    pub(crate) async fn run(self) {
-        while !self.member.is_stopping() {
+    pub(crate) async fn save_positions(self: Arc<Self>, lifetime: Arc<Lifetime>) {
+        while !lifetime.is_stopping() {
             let now = Instant::now();
-            let silent = self.member.known().silent_nodes.clone();
-            let written =
-                self.member.log_positions().take_unsaved(now, |node| silent.contains(&node));
+            let silent = self.knowledge.lock().silent_nodes.clone();
+            let written = self.positions().take_unsaved(now, |node| silent.contains(&node));
             if let Some(written) = written {
-                let home = self.member.context.options.home.clone();
+                let home = self.context.options.home.clone();
                 let save =
                     move || home.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default());
                 match blocking("write a file", save).await {
@@ -317,33 +342,35 @@ impl LogPositionSaver {
                     }
                 }
             }
-            self.member.rest(INTERVAL).await;
+            lifetime.rest(INTERVAL).await;
         }
     }
-}
 
-/// What this node knows of another node's log.
-pub(crate) fn progress_of(member: &Member, node: NodeId) -> Progress {
-    let synced = member.log_positions().before(node, 0);
-    let known = member.known();
-    let is_running =
-        known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
-    let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
-    let excluded_from = member.node.roster().is_excluded(node).then_some(member.identity.cluster.0);
-    Progress { synced, is_running, is_alone, excluded_from }
-}
-
-/// Ends this node if another one knew a longer log of it before the start.
-pub(crate) fn compare_log(member: &Member, synced: u64) {
-    if synced <= member.log_at_start {
-        return;
+    /// What this node knows of another node's log.
+    pub(crate) fn progress_of(&self, node: NodeId) -> Progress {
+        let synced = self.positions().before(node, 0);
+        let known = self.knowledge.lock();
+        let is_running =
+            known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
+        let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
+        let excluded_from = self.node.roster().is_excluded(node).then_some(self.cluster.0);
+        Progress { synced, is_running, is_alone, excluded_from }
     }
-    let rolled_back = NodeError::RolledBack { node: member.id(), end: member.log_at_start, synced };
-    let is_alone = member.topology().is_some_and(|it| alone(&it, member.id()).is_some());
-    if !is_alone {
-        member.context.host.end(rolled_back);
-    } else if !std::mem::replace(&mut member.log_positions().is_reported, true) {
-        tracing::error!(%rolled_back, "{GOES_ON}");
+
+    /// Ends this node if another one knew a longer log of it before the start.
+    pub(crate) fn compare_log(&self, synced: u64) {
+        if synced <= self.log_at_start {
+            return;
+        }
+        let rolled_back =
+            NodeError::RolledBack { node: self.knowledge.id(), end: self.log_at_start, synced };
+        let is_alone =
+            self.knowledge.topology().is_some_and(|it| alone(&it, self.knowledge.id()).is_some());
+        if !is_alone {
+            self.context.host.end(rolled_back);
+        } else if !std::mem::replace(&mut self.positions().is_reported, true) {
+            tracing::error!(%rolled_back, "{GOES_ON}");
+        }
     }
 }
 

@@ -8,8 +8,10 @@ use aryavarth::{CorruptContent, CorruptPlace, Scrub};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::member::Member;
-use crate::repair::{quarantine, replacement_request};
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
+use crate::repair::Repairs;
+use crate::repair::reports::CorruptionReports;
 use crate::reserved;
 use crate::tasks::blocking;
 
@@ -35,26 +37,40 @@ impl Round {
 
 /// The task that reads all records.
 pub(crate) struct Scrubber {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    repairs: Arc<Repairs>,
+    corruption: Arc<CorruptionReports>,
     /// The periodic scrub in progress.
     round: Option<Round>,
 }
 
 impl Scrubber {
-    pub(crate) fn new(member: &Arc<Member>) -> Scrubber {
-        Scrubber { member: Arc::clone(member), round: None }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        repairs: &Arc<Repairs>,
+        corruption: &Arc<CorruptionReports>,
+    ) -> Scrubber {
+        Scrubber {
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            repairs: Arc::clone(repairs),
+            corruption: Arc::clone(corruption),
+            round: None,
+        }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
-            let period = self.member.context.host.policy().scrub_period;
+        while !self.lifetime.is_stopping() {
+            let period = self.context.host.policy().scrub_period;
             let scrubbed = tokio::select! {
                 biased;
-                () = self.member.rest(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
+                () = self.lifetime.rest(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
                     Some(period) => self.go_on(period).await,
                     None => Ok(()),
                 },
-                () = self.member.repairs.wanted.notified() => self.scrub_all().await,
+                () = self.repairs.wanted.notified() => self.scrub_all().await,
             };
             if let Err(error) = scrubbed {
                 tracing::warn!(%error, "scrub failed");
@@ -66,11 +82,11 @@ impl Scrubber {
     async fn go_on(&mut self, period: Duration) -> Result<(), NodeError> {
         let mut now = match self.round.take() {
             Some(now) => now,
-            None => Round::begin(self.member.context.store.begin_scrub()?),
+            None => Round::begin(self.context.store.begin_scrub()?),
         };
         let passed = now.begun.elapsed().as_secs_f64() / period.as_secs_f64();
         let due = (now.total as f64 * passed.min(1.0)) as u64;
-        while now.total - now.scrub.left() < due && !self.member.is_stopping() {
+        while now.total - now.scrub.left() < due && !self.lifetime.is_stopping() {
             now.scrub = self.scrub_step(now.scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
         }
@@ -82,11 +98,11 @@ impl Scrubber {
 
     /// Reads all records as fast as possible.
     async fn scrub_all(&self) -> Result<(), NodeError> {
-        let mut scrub = self.member.context.store.begin_scrub()?;
-        while scrub.left() > 0 && !self.member.is_stopping() {
+        let mut scrub = self.context.store.begin_scrub()?;
+        while scrub.left() > 0 && !self.lifetime.is_stopping() {
             // Reported without waiting for the end of the scrub.
-            if let Some(damage) = self.member.repairs.take_blocking() {
-                replacement_request::ask_for_replacement(&self.member, &damage);
+            if let Some(damage) = self.repairs.take_blocking() {
+                self.corruption.ask_for_replacement(&damage);
             }
             scrub = self.scrub_step(scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
@@ -95,7 +111,7 @@ impl Scrubber {
     }
 
     async fn scrub_step(&self, mut scrub: Scrub) -> Result<Scrub, NodeError> {
-        let (store, before) = (self.member.context.store.clone(), scrub.left());
+        let (store, before) = (self.context.store.clone(), scrub.left());
         let step = blocking("look for corruption", move || {
             let (mut found, again) = (Vec::new(), scrub.clone());
             let mut walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
@@ -108,14 +124,14 @@ impl Scrubber {
             (scrub, walked, found)
         });
         let (scrub, walked, found) = step.await?;
-        self.member.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
+        self.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
         found.into_iter().for_each(|place| self.take_note(place));
         if let Err(error) = walked {
             tracing::error!(%error, "part of the log unreadable");
             // It is unknown which keys were there.
             if error.is_unreadable() {
-                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                replacement_request::want_replacement(&self.member, &error);
+                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                self.corruption.want_replacement(&error);
             }
         }
         Ok(scrub)
@@ -124,7 +140,7 @@ impl Scrubber {
     fn take_note(&self, place: CorruptPlace) {
         match place.content {
             CorruptContent::Key(key) if !reserved::is_reserved(&key) => {
-                if self.member.repairs.note(&key) {
+                if self.repairs.note(&key) {
                     tracing::error!(
                         error = place.error.place(),
                         "corrupt record found by a scrub; repairing it from another replica"
@@ -132,17 +148,17 @@ impl Scrubber {
                 }
             }
             CorruptContent::Key(_) | CorruptContent::KeyIn(..) | CorruptContent::UnknownKey => {
-                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                replacement_request::want_replacement(&self.member, &place.error);
+                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                self.corruption.want_replacement(&place.error);
             }
             CorruptContent::SegmentHeader => {
-                self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.member.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
+                self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                self.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(error = place.error.place(), "corrupt segment header repaired");
             }
             CorruptContent::Unused => {
-                if quarantine::quarantine_later(&self.member, &place.error) {
-                    self.member.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
+                if self.corruption.quarantine_later(&place.error) {
+                    self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                     tracing::error!(
                         error = place.error.place(),
                         "corrupt place found that holds no live record"

@@ -10,11 +10,15 @@
 //! A snapshot that arrives lacks keys that were written while it was made. After it, the leader is
 //! asked again.
 
-use aryavarth_replication::{EntryIndex, Timeout};
+use std::sync::Arc;
+
+use aryavarth_replication::{EntryIndex, Node, Timeout};
 use aryavarth_topology::ShardId;
 
 use crate::error::NodeError;
-use crate::member::Member;
+use crate::knowledge::Knowledge;
+use crate::node::NodeContext;
+use crate::peers::client::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::{clock, planted};
@@ -22,27 +26,54 @@ use crate::{clock, planted};
 /// The request takes one round trip to the leader, and up to two from there to a majority.
 const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 
-/// Brings the replica of a shard up to what its leader has acknowledged by now.
-///
-/// # Errors
-/// If there is no replica here or no leader, or if it takes too long.
-pub(crate) async fn catch_up(member: &Member, shard: ShardId) -> Result<(), NodeError> {
-    let group = member.node.group(shard)?;
-    let leader = member.leader_of(shard).ok_or(NodeError::NoLeader)?;
-    let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
-    let snapshots = group.snapshots().ok_or_else(coming_in)?;
-    let asked = clock::monotonic();
-    let index =
-        match member.ask(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT).await? {
+/// Prepares the replicas here for reads.
+pub(crate) struct FollowerReads {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+}
+
+impl FollowerReads {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+    ) -> FollowerReads {
+        FollowerReads {
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+        }
+    }
+
+    /// Brings the replica of a shard up to what its leader has acknowledged by now.
+    ///
+    /// # Errors
+    /// If there is no replica here or no leader, or if it takes too long.
+    pub(crate) async fn catch_up(&self, shard: ShardId) -> Result<(), NodeError> {
+        let group = self.node.group(shard)?;
+        let leader = self.knowledge.leader_of(shard).ok_or(NodeError::NoLeader)?;
+        let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
+        let snapshots = group.snapshots().ok_or_else(coming_in)?;
+        let asked = clock::monotonic();
+        let index = match self
+            .peers
+            .ask(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT)
+            .await?
+        {
             PeerResponse::Index(index) => EntryIndex(index),
             other => return Err(other.refusal()),
         };
-    if !planted::follower_does_not_wait() {
-        group.wait_applied(index, member.timing().of(PROMPT_TIMEOUT)).await?;
+        if !planted::follower_does_not_wait() {
+            group.wait_applied(index, self.knowledge.timing().of(PROMPT_TIMEOUT)).await?;
+        }
+        if group.snapshots() != Some(snapshots) {
+            return Err(coming_in());
+        }
+        self.context.shards.of(shard).note_fresh(asked, snapshots);
+        Ok(())
     }
-    if group.snapshots() != Some(snapshots) {
-        return Err(coming_in());
-    }
-    member.context.shards.of(shard).note_fresh(asked, snapshots);
-    Ok(())
 }

@@ -23,10 +23,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, Stats};
-use aryavarth_replication::{EntryIndex, GroupStatus, MemberStatus, Role, Timeout};
+use aryavarth_replication::{EntryIndex, GroupStatus, MemberStatus, Node, Role, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 
-use crate::member::Member;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
 use crate::tasks::{all, spawn};
 
 /// Interval between two purges.
@@ -99,19 +100,30 @@ impl SnapshotReceivers {
 
 /// The task that purges the Raft logs.
 pub(crate) struct LogPurger {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    node: Arc<Node>,
     receivers: SnapshotReceivers,
 }
 
 impl LogPurger {
-    pub(crate) fn new(member: &Arc<Member>) -> LogPurger {
-        LogPurger { member: Arc::clone(member), receivers: SnapshotReceivers::default() }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        node: &Arc<Node>,
+    ) -> LogPurger {
+        LogPurger {
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            node: Arc::clone(node),
+            receivers: SnapshotReceivers::default(),
+        }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() {
-            self.member.rest(INTERVAL).await;
-            if !self.member.is_stopping() {
+        while !self.lifetime.is_stopping() {
+            self.lifetime.rest(INTERVAL).await;
+            if !self.lifetime.is_stopping() {
                 self.purge_once().await;
             }
         }
@@ -119,29 +131,32 @@ impl LogPurger {
 
     /// Purges all groups, where it is worthwhile.
     pub(crate) async fn purge_once(&mut self) {
-        let keep = self.member.context.host.policy().log_keep;
-        let stats = self.member.context.store.stats();
+        let keep = self.context.host.policy().log_keep;
+        let stats = self.context.store.stats();
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
         // With some margin: otherwise a little would be purged each time.
         let (old, nearly_old) = (
-            self.member.context.store.entries_behind(old),
-            self.member.context.store.entries_behind(old / 4 * 3),
+            self.context.store.entries_behind(old),
+            self.context.store.entries_behind(old / 4 * 3),
         );
-        let keep = match self.member.context.store.fullness() {
+        let keep = match self.context.store.fullness() {
             // Compaction cannot free kept entries.
             Fullness::Tight | Fullness::Full => keep.min(LEAST),
             _ if crowded => keep / 10,
             _ => keep,
         };
         let mut purges = Vec::new();
-        for group in self.member.node.groups() {
+        for group in self.node.groups() {
             let keep = if group.shard() == META_GROUP { keep.min(META_KEEP) } else { keep };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
             let status = group.status();
-            let Some(goal) =
-                goal(&status, (keep, old), self.member.timing().of(SILENCE), &mut self.receivers)
-            else {
+            let Some(goal) = goal(
+                &status,
+                (keep, old),
+                self.context.options.timing.of(SILENCE),
+                &mut self.receivers,
+            ) else {
                 continue;
             };
             purges.push(spawn(async move {

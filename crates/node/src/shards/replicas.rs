@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::member::{Liveness, Member};
+use crate::health::local::Liveness;
+use crate::member::Member;
 use crate::peers::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::requests::PROMPT_TIMEOUT;
 use crate::shards::splitting;
@@ -72,14 +73,14 @@ impl ReplicaMaintainer {
     }
 
     pub(crate) async fn run(self) {
-        let mut epoch = self.member.epoch.subscribe();
-        while !self.member.is_stopping() {
+        let mut epoch = self.member.knowledge.epoch.subscribe();
+        while !self.member.lifetime.is_stopping() {
             epoch.borrow_and_update();
             self.clear_left_behind().await;
             if let Some(topology) = self.member.topology() {
                 self.apply_topology(&topology).await;
             }
-            let mut stopping = self.member.stopping.subscribe();
+            let mut stopping = self.member.lifetime.stopping.subscribe();
             tokio::select! {
                 biased;
                 _ = epoch.changed() => {}
@@ -91,7 +92,7 @@ impl ReplicaMaintainer {
 
     async fn apply_topology(&self, topology: &Topology) {
         if !self.member.node.groups().iter().any(is_stopped) {
-            self.member.is_disk_full.store(false, Ordering::Relaxed);
+            self.member.health.is_disk_full.store(false, Ordering::Relaxed);
         }
         for (shard, _) in topology.groups() {
             let wanted = names(topology, shard, self.member.id());
@@ -152,7 +153,7 @@ impl ReplicaMaintainer {
         // From before the request on, this node promises no other node to keep the group.
         let keeping = self.member.replica_changes.lock().await;
         let answer =
-            self.member.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
+            self.member.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
         let LeaderReport { voters, learners, changing: false, .. } = *led else {
             return Ok(());
@@ -174,14 +175,14 @@ impl ReplicaMaintainer {
     /// Reopens a group that has stopped, if the reason may be gone: the disk was full, and has
     /// space now.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
-        if self.member.end_if_failed() == Liveness::Ending
-            || !self.member.has_disk_space()
+        if self.member.health.end_if_failed() == Liveness::Ending
+            || !self.member.health.has_disk_space()
             || !self.relapses.may_reopen(shard)
         {
             return Ok(());
         }
         // It may have stopped because of corruption.
-        self.member.repairs.look();
+        self.member.corruption.repairs.look();
         let _keeping = self.member.replica_changes.lock().await;
         let group = self.member.node.reopen_group(shard).await?;
         self.member.follow_group(&group);

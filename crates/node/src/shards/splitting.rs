@@ -118,9 +118,9 @@ impl SplitAdopter {
 
     /// Adopts the replicas that splits create here.
     pub(crate) async fn run(self) {
-        while !self.member.is_stopping() {
+        while !self.member.lifetime.is_stopping() {
             self.adopt().await;
-            let mut stopping = self.member.stopping.subscribe();
+            let mut stopping = self.member.lifetime.stopping.subscribe();
             tokio::select! {
                 biased;
                 () = self.member.split.notified() => {}
@@ -223,7 +223,9 @@ async fn await_split(member: &Member, group: &Group, into: ShardId, term: Term) 
     let mut leadership = group.leadership();
     let leads =
         |now: &aryavarth_replication::Leadership| now.role == Role::Leader && now.term == term;
-    while leads(&leadership.borrow_and_update()) && !is_open(member, into) && !member.is_stopping()
+    while leads(&leadership.borrow_and_update())
+        && !is_open(member, into)
+        && !member.lifetime.is_stopping()
     {
         tokio::time::sleep(ELECTION).await;
     }

@@ -7,10 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aryavarth_replication::Node;
 use aryavarth_topology::{NodeId, NodeSet, NodeState, Reachability, ShardId};
 
-use crate::member::Member;
-use crate::shards::follower_reads;
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::shards::follower_reads::FollowerReads;
 use crate::tasks::spawn;
 
 /// Interval between two checks.
@@ -20,45 +23,68 @@ const NODES_PER_INTERVAL: usize = 6;
 
 /// The task that runs until all replicas have caught up.
 pub(crate) struct StartupCatchUp {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    health: Arc<LocalHealth>,
+    follower_reads: Arc<FollowerReads>,
 }
 
 impl StartupCatchUp {
-    pub(crate) fn new(member: &Arc<Member>) -> StartupCatchUp {
-        StartupCatchUp { member: Arc::clone(member) }
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        health: &Arc<LocalHealth>,
+        follower_reads: &Arc<FollowerReads>,
+    ) -> StartupCatchUp {
+        StartupCatchUp {
+            lifetime: Arc::clone(lifetime),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            health: Arc::clone(health),
+            follower_reads: Arc::clone(follower_reads),
+        }
     }
 
     /// Counts the replicas that have not caught up yet, and those that must still be created.
     pub(crate) async fn run(self) {
-        let groups = self.member.node.groups();
+        let groups = self.node.groups();
         let mut behind: Vec<ShardId> = groups.iter().map(|group| group.shard()).collect();
-        while !self.member.is_stopping() {
+        while !self.lifetime.is_stopping() {
             // All at once: each takes several round trips.
-            let check = |shard| (shard, spawn(is_back(Arc::clone(&self.member), shard)));
+            let check = |shard| {
+                (
+                    shard,
+                    spawn(is_back(Arc::clone(&self.node), Arc::clone(&self.follower_reads), shard)),
+                )
+            };
             for (shard, checked) in behind.drain(..).map(check).collect::<Vec<_>>() {
                 if !checked.await.unwrap_or(false) {
                     behind.push(shard);
                 }
             }
             let missing = behind.len() + self.replicas_to_come();
-            self.member.behind.store(missing, Ordering::Relaxed);
+            self.health.behind.store(missing, Ordering::Relaxed);
             if missing == 0 {
                 return;
             }
-            let nodes = self.member.topology().map_or(1, |topology| topology.nodes().len());
+            let nodes = self.knowledge.topology().map_or(1, |topology| topology.nodes().len());
             let interval = INTERVAL * nodes.div_ceil(NODES_PER_INTERVAL) as u32;
-            self.member.rest(interval).await;
+            self.lifetime.rest(interval).await;
         }
     }
 
     /// Replicas that this node should have and does not. Those that wait for an unreachable node do
     /// not count: that node may be restarted next, once this one is ready.
     fn replicas_to_come(&self) -> usize {
-        let (Some(topology), id) = (self.member.topology(), self.member.id()) else { return 1 };
+        let (Some(topology), id) = (self.knowledge.topology(), self.knowledge.id()) else {
+            return 1;
+        };
         if topology.node(id).is_none_or(|node| node.state == NodeState::Joining) {
             return 1;
         }
-        let (wanted, known) = (aryavarth_topology::wanted(&topology), self.member.known());
+        let (wanted, known) = (aryavarth_topology::wanted(&topology), self.knowledge.lock());
         // There may be no heartbeat of other nodes yet.
         let answers = |node: &NodeId| {
             *node == id
@@ -77,9 +103,9 @@ impl StartupCatchUp {
     }
 }
 
-async fn is_back(member: Arc<Member>, shard: ShardId) -> bool {
-    match member.node.group(shard) {
-        Ok(group) => group.is_leader() || follower_reads::catch_up(&member, shard).await.is_ok(),
+async fn is_back(node: Arc<Node>, reads: Arc<FollowerReads>, shard: ShardId) -> bool {
+    match node.group(shard) {
+        Ok(group) => group.is_leader() || reads.catch_up(shard).await.is_ok(),
         // The replica was dropped.
         Err(_) => true,
     }

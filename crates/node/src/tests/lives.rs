@@ -11,11 +11,9 @@ use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
 use super::harness::{Place, Running, await_stable, eventually, found, free, replicated, write};
 use crate::Start;
 use crate::heartbeat::receiver;
-use crate::leadership::transfer;
-use crate::member::stored_topology;
+use crate::meta_group::stored_topology;
 use crate::peers::messages::{Action, Heartbeat, Order};
 use crate::placement::orders;
-use crate::repair::rollback;
 use crate::reserved::{TOPOLOGY, clock_key, group_of};
 use crate::shards::log_purge::LogPurger;
 
@@ -85,7 +83,7 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_asks_for_replacement() {
     let store = rot(&places[2], TOPOLOGY);
     let running = places[2].start_on(store, Start::Resume).unwrap();
     assert_eq!(running.topology().nodes().len(), topology.nodes().len());
-    running.member().repairs.look();
+    running.member().corruption.repairs.look();
     eventually("it is replaced", || places[2].running().ended());
 }
 
@@ -116,7 +114,7 @@ fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
     let change = Change::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
     eventually("the topology is changed", || {
         let leads = places[leader(&places)?].running();
-        leads.node.handle().block_on(leads.member().log(&change)).ok()
+        leads.node.handle().block_on(leads.member().meta.log(&change)).ok()
     });
     eventually("all nodes have a valid topology", || {
         let read = |place: &Place| stored_topology(&place.running().store).ok().flatten();
@@ -145,8 +143,7 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
     eventually("leadership is transferred to the corrupt node", || {
         let leads = places[leader(&places)?].running();
         let to = places[corrupt].id();
-        let handed =
-            leads.node.handle().block_on(transfer::transfer_leadership(leads.member(), shard, to));
+        let handed = leads.node.handle().block_on(leads.member().transfers.transfer(shard, to));
         handed.ok()
     });
     let serves = eventually("another node leads", || leader(&places));
@@ -194,7 +191,7 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
     receive(7, 1, 100);
     // Process 7 may still run: process 8 is not accepted yet.
     receive(8, 1, 200);
-    assert_eq!(rollback::progress_of(&member, node).synced, 200);
+    assert_eq!(member.rollback.progress_of(node).synced, 200);
     let mut number = 0;
     let synced_before = eventually("the third process is accepted", || {
         number += 1;
@@ -244,11 +241,11 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
             .any(|(node, heartbeat)| node == place.id() && heartbeat.leaving);
         assert!(leaves, "who has others lead knows it by then");
         for shard in &groups {
-            let asked = other.running().node.handle().block_on(transfer::transfer_leadership(
-                member,
-                *shard,
-                place.id(),
-            ));
+            let asked = other
+                .running()
+                .node
+                .handle()
+                .block_on(member.transfers.transfer(*shard, place.id()));
             assert!(asked.is_err(), "it is not asked to lead");
         }
     }
@@ -313,7 +310,8 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
     for place in two {
         let member = Arc::clone(place.running().member());
         eventually("the log is purged", || {
-            place.running().node.handle().block_on(LogPurger::new(&member).purge_once());
+            let mut purger = LogPurger::new(&member.lifetime, &member.context, &member.node);
+            place.running().node.handle().block_on(purger.purge_once());
             let purged = member.node.group(shard).ok()?.status().purged?;
             (purged.index >= EntryIndex(200)).then_some(())
         });

@@ -11,8 +11,12 @@ use tokio::time::Instant;
 use super::{participants, progress};
 use crate::error::NodeError;
 use crate::heartbeat::FAILURE_TIMEOUT;
-use crate::member::Member;
-use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::meta_group::MetaGroup;
+use crate::node::NodeContext;
+use crate::peers::client::Peers;
+use crate::peers::messages::{PeerRequest, PeerResponse, UpgradeOffer};
 use crate::status::Upgrade;
 
 /// Interval between two checks whether an upgrade is due.
@@ -22,96 +26,126 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a node may take to write its version file.
 const WRITE_TIMEOUT: Timeout = Timeout::from_secs(5);
 
-/// The task that finalizes an upgrade after `finalize-after`. Ends once the cluster has the version of this release.
+/// Offers the version of this release, and raises the cluster to it.
 pub(crate) struct Finalizer {
-    member: Arc<Member>,
+    context: NodeContext,
+    knowledge: Arc<Knowledge>,
+    meta: Arc<MetaGroup>,
+    peers: Arc<Peers>,
 }
 
 impl Finalizer {
-    pub(crate) fn new(member: &Arc<Member>) -> Finalizer {
-        Finalizer { member: Arc::clone(member) }
-    }
-
-    pub(crate) async fn run(self) {
-        let member = &self.member;
-        while !member.is_stopping() && !has_newest_version(member) {
-            let is_due = upgrade(member).is_some_and(|upgrade| upgrade.due_in_seconds == Some(0));
-            if is_due
-                && member.leads_meta()
-                && let Err(error) = finalize(member).await
-            {
-                tracing::warn!(%error, "upgrade not finalized; retrying");
-                member.rest(RETRY_DELAY).await;
-            }
-            member.rest(INTERVAL).await;
+    pub(crate) fn new(
+        context: &NodeContext,
+        knowledge: &Arc<Knowledge>,
+        meta: &Arc<MetaGroup>,
+        peers: &Arc<Peers>,
+    ) -> Finalizer {
+        Finalizer {
+            context: context.clone(),
+            knowledge: Arc::clone(knowledge),
+            meta: Arc::clone(meta),
+            peers: Arc::clone(peers),
         }
     }
-}
 
-/// Raises the cluster version, as the leader of the meta group. Does nothing if there is no upgrade.
-///
-/// # Errors
-/// If a node runs the older release, or does not answer.
-pub(crate) async fn finalize(member: &Arc<Member>) -> Result<(), NodeError> {
-    let Some(upgrade) = upgrade(member) else {
-        return match has_newest_version(member) {
-            true => Ok(()),
-            false => Err(NodeError::Later(format!("node {} is starting or stopping", member.id()))),
+    /// Finalizes an upgrade after `finalize-after`. Ends once the cluster has the version of this release.
+    pub(crate) async fn run(self: Arc<Self>, lifetime: Arc<Lifetime>) {
+        while !lifetime.is_stopping() && !self.has_newest_version() {
+            let is_due = self.upgrade().is_some_and(|upgrade| upgrade.due_in_seconds == Some(0));
+            if is_due
+                && self.meta.is_led_here()
+                && let Err(error) = self.finalize().await
+            {
+                tracing::warn!(%error, "upgrade not finalized; retrying");
+                lifetime.rest(RETRY_DELAY).await;
+            }
+            lifetime.rest(INTERVAL).await;
+        }
+    }
+
+    /// What this node offers in its heartbeats. `None` if the cluster has the version of this release.
+    pub(crate) fn offer(&self, cluster: ClusterVersion) -> Option<UpgradeOffer> {
+        let version = self.context.options.newest_version;
+        (version > cluster).then(|| {
+            let after = self.context.host.policy().finalize_after;
+            let due_in = after.map(|after| after.saturating_sub(self.knowledge.since.elapsed()));
+            let due_in_seconds = due_in.map(|it| it.as_secs_f64().ceil() as u64);
+            UpgradeOffer {
+                version,
+                due_in_seconds,
+                is_required: self.meta.version_file.version() >= version,
+            }
+        })
+    }
+
+    /// Raises the cluster version, as the leader of the meta group. Does nothing if there is no upgrade.
+    ///
+    /// # Errors
+    /// If a node runs the older release, or does not answer.
+    pub(crate) async fn finalize(&self) -> Result<(), NodeError> {
+        let Some(upgrade) = self.upgrade() else {
+            return match self.has_newest_version() {
+                true => Ok(()),
+                false => Err(NodeError::Later(format!(
+                    "node {} is starting or stopping",
+                    self.knowledge.id()
+                ))),
+            };
         };
-    };
-    if let Some(why) = upgrade.obstacle().map(|obstacle| format!("cannot finalize: {obstacle}")) {
-        // An unreachable node may be starting.
-        let error =
-            if upgrade.not_upgraded.is_empty() { NodeError::Later } else { NodeError::Refused };
-        return Err(error(why));
+        if let Some(why) = upgrade.obstacle().map(|obstacle| format!("cannot finalize: {obstacle}"))
+        {
+            // An unreachable node may be starting.
+            let error =
+                if upgrade.not_upgraded.is_empty() { NodeError::Later } else { NodeError::Refused };
+            return Err(error(why));
+        }
+        let version = upgrade.to;
+        let nodes: BTreeSet<NodeId> = upgrade.upgraded.into_iter().map(NodeId).collect();
+        for node in &nodes {
+            self.ask_to_require(*node, version).await.map_err(|error| {
+                NodeError::Later(format!(
+                    "node {node} has not confirmed cluster version {version} ({error})"
+                ))
+            })?;
+        }
+        let raise =
+            |topology: &Topology| match participants(topology).find(|node| !nodes.contains(node)) {
+                Some(node) => Err(NodeError::Later(format!("node {node} has just joined"))),
+                None => Ok(version.max(topology.version()).change()),
+            };
+        self.meta.change(raise).await?;
+        tracing::info!(cluster_version = %version, "upgrade finalized");
+        Ok(())
     }
-    let version = upgrade.to;
-    let nodes: BTreeSet<NodeId> = upgrade.upgraded.into_iter().map(NodeId).collect();
-    for node in &nodes {
-        ask_to_require(member, *node, version).await.map_err(|error| {
-            NodeError::Later(format!(
-                "node {node} has not confirmed cluster version {version} ({error})"
-            ))
-        })?;
+
+    fn has_newest_version(&self) -> bool {
+        self.knowledge
+            .topology()
+            .is_some_and(|it| it.version() >= self.context.options.newest_version)
     }
-    let raise =
-        |topology: &Topology| match participants(topology).find(|node| !nodes.contains(node)) {
-            Some(node) => Err(NodeError::Later(format!("node {node} has just joined"))),
-            None => Ok(version.max(topology.version()).change()),
-        };
-    member.change(raise).await?;
-    tracing::info!(cluster_version = %version, "upgrade finalized");
-    Ok(())
-}
 
-fn has_newest_version(member: &Member) -> bool {
-    member.topology().is_some_and(|it| it.version() >= member.context.options.newest_version)
-}
-
-/// Answers [`PeerRequest::RequireVersion`].
-pub(crate) fn require(member: &Member, version: ClusterVersion) -> Result<(), NodeError> {
-    member.context.options.newest_version.check_runs_in(version)?;
-    member.version_file.raise(version)
-}
-
-async fn ask_to_require(
-    member: &Member,
-    node: NodeId,
-    version: ClusterVersion,
-) -> Result<(), NodeError> {
-    if node == member.id() {
-        return require(member, version);
+    /// Answers [`PeerRequest::RequireVersion`].
+    pub(crate) fn require(&self, version: ClusterVersion) -> Result<(), NodeError> {
+        self.context.options.newest_version.check_runs_in(version)?;
+        self.meta.version_file.raise(version)
     }
-    match member.ask(node, &PeerRequest::RequireVersion(version), WRITE_TIMEOUT).await? {
-        PeerResponse::Done => Ok(()),
-        other => Err(other.refusal()),
-    }
-}
 
-/// The upgrade, by the heartbeats that this node has received.
-fn upgrade(member: &Member) -> Option<Upgrade> {
-    let (known, now) = (member.known(), Instant::now());
-    progress(known.topology.as_ref()?, |node| {
-        known.last_seen.recent_heartbeat(node, now, known.timing.of(FAILURE_TIMEOUT))
-    })
+    async fn ask_to_require(&self, node: NodeId, version: ClusterVersion) -> Result<(), NodeError> {
+        if node == self.knowledge.id() {
+            return self.require(version);
+        }
+        match self.peers.ask(node, &PeerRequest::RequireVersion(version), WRITE_TIMEOUT).await? {
+            PeerResponse::Done => Ok(()),
+            other => Err(other.refusal()),
+        }
+    }
+
+    /// The upgrade, by the heartbeats that this node has received.
+    fn upgrade(&self) -> Option<Upgrade> {
+        let (known, now) = (self.knowledge.lock(), Instant::now());
+        progress(known.topology.as_ref()?, |node| {
+            known.last_seen.recent_heartbeat(node, now, known.timing.of(FAILURE_TIMEOUT))
+        })
+    }
 }

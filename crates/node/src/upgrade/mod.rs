@@ -18,26 +18,10 @@
 pub(crate) mod finalization;
 pub(crate) mod version_file;
 
-use aryavarth_topology::{ClusterVersion, NodeId, NodeState, Topology};
+use aryavarth_topology::{NodeId, NodeState, Topology};
 
-use crate::member::Member;
-use crate::peers::messages::{Heartbeat, UpgradeOffer};
+use crate::peers::messages::Heartbeat;
 use crate::status::Upgrade;
-
-/// What this node offers in its heartbeats. `None` if the cluster has the version of this release.
-pub(crate) fn offer(member: &Member, cluster: ClusterVersion) -> Option<UpgradeOffer> {
-    let version = member.context.options.newest_version;
-    (version > cluster).then(|| {
-        let after = member.context.host.policy().finalize_after;
-        let due_in = after.map(|after| after.saturating_sub(member.started.elapsed()));
-        let due_in_seconds = due_in.map(|it| it.as_secs_f64().ceil() as u64);
-        UpgradeOffer {
-            version,
-            due_in_seconds,
-            is_required: member.version_file.version() >= version,
-        }
-    })
-}
 
 /// How far an upgrade has come. `None` if no node offers one. `heartbeat` returns a node's last heartbeat,
 /// if the node is reachable.

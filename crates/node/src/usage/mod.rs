@@ -14,11 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Sequence;
-use aryavarth_topology::{Measure, Mode, ShardId, ShardMap, Topology, Usage};
+use aryavarth_topology::{Measure, Mode, ShardId, ShardMap, Topology, Usage, Usages};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::sizes::Sizes;
-use crate::member::Member;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
 use crate::tasks::blocking;
 
 /// Longest interval between two measurements of the load.
@@ -31,7 +34,10 @@ const DEVIATIONS: f64 = 3.0;
 
 /// The task that measures shards.
 pub(crate) struct UsageMeter {
-    member: Arc<Member>,
+    lifetime: Arc<Lifetime>,
+    context: NodeContext,
+    knowledge: Arc<Knowledge>,
+    usages: Arc<Mutex<Usages>>,
     sizes: Sizes,
     /// The last version and the live bytes of the store, and the shards here, at the last sample.
     sampled: Option<(Sequence, u64, Vec<ShardId>)>,
@@ -42,9 +48,17 @@ pub(crate) struct UsageMeter {
 }
 
 impl UsageMeter {
-    pub(crate) fn new(member: &Arc<Member>) -> UsageMeter {
+    pub(crate) fn new(
+        lifetime: &Arc<Lifetime>,
+        context: &NodeContext,
+        knowledge: &Arc<Knowledge>,
+        usages: &Arc<Mutex<Usages>>,
+    ) -> UsageMeter {
         UsageMeter {
-            member: Arc::clone(member),
+            lifetime: Arc::clone(lifetime),
+            context: context.clone(),
+            knowledge: Arc::clone(knowledge),
+            usages: Arc::clone(usages),
             sizes: Sizes::default(),
             sampled: None,
             next_sample: Instant::now(),
@@ -54,36 +68,38 @@ impl UsageMeter {
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.member.is_stopping() && self.member.context.options.mode == Mode::Sharded {
-            if let Some(topology) = self.member.topology() {
+        while !self.lifetime.is_stopping() && self.context.options.mode == Mode::Sharded {
+            if let Some(topology) = self.knowledge.topology() {
                 self.sample(&topology).await;
                 self.measure(topology.shards());
             }
-            let policy = self.member.context.host.policy();
-            self.member.rest(policy.sample_interval.min(INTERVAL)).await;
+            let policy = self.context.host.policy();
+            self.lifetime.rest(policy.sample_interval.min(INTERVAL)).await;
         }
     }
 
     /// Samples the records, if that is due and they have changed.
     async fn sample(&mut self, topology: &Topology) {
-        let (member, map, begun) = (Arc::clone(&self.member), topology.shards(), Instant::now());
+        let (map, begun) = (topology.shards(), Instant::now());
         if begun < self.next_sample {
             return;
         }
         let is_complete = |shard: &ShardId| {
-            let local = member.context.shards.of(*shard);
-            topology.replicas(*shard).is_some_and(|group| group.voters.contains(&member.id()))
+            let local = self.context.shards.of(*shard);
+            topology
+                .replicas(*shard)
+                .is_some_and(|group| group.voters.contains(&self.knowledge.id()))
                 && local.group().is_some_and(|group| group.applied().is_some())
                 && !local.is_receiving()
         };
         let held: Vec<ShardId> = map.shards().filter(is_complete).collect();
-        let store = &member.context.store;
+        let store = &self.context.store;
         let state = Some((store.last_version(), store.live_bytes(), held.clone()));
         if state == self.sampled {
             return;
         }
-        let sample =
-            move || Sizes::sample(&member.context.store, map, &held, &|| member.is_stopping());
+        let (store, lifetime) = (store.clone(), Arc::clone(&self.lifetime));
+        let sample = move || Sizes::sample(&store, map, &held, &|| lifetime.is_stopping());
         match blocking("measure the shards", sample).await.and_then(|sizes| Ok(sizes?)) {
             Ok(sizes) => (self.sizes, self.sampled) = (sizes, state),
             Err(error) => tracing::debug!(%error, "sizes of shards not measured"),
@@ -92,7 +108,7 @@ impl UsageMeter {
     }
 
     fn measure(&mut self, map: ShardMap) {
-        let shards = &self.member.context.shards;
+        let shards = &self.context.shards;
         let seconds = std::mem::replace(&mut self.measured, Instant::now()).elapsed().as_secs_f64();
         let rate = |count: f64| (count / seconds).round() as u64;
         let terms_before = std::mem::take(&mut self.terms);
@@ -109,6 +125,6 @@ impl UsageMeter {
             });
             Some((shard, Usage { width: map.width(shard), bytes: self.sizes.of(map, shard), load }))
         });
-        *self.member.usages.lock() = usages.collect();
+        *self.usages.lock() = usages.collect();
     }
 }

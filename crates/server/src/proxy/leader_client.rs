@@ -120,15 +120,17 @@ pub(crate) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -
         harm,
         skipped: 0,
     };
-    member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
+    member.peers.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
 /// Asks a node to end the waits of the commands that this node has forwarded. Each gets its reply,
 /// whereas a dropped request could lose an element that was just popped.
 pub(crate) async fn recall_waiting(member: &Member, node: NodeId) {
     // The caller repeats it.
-    let _ =
-        member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
+    let _ = member
+        .peers
+        .pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT)
+        .await;
 }
 
 /// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
@@ -234,6 +236,7 @@ async fn ask(
         Ok(answer_peer_requests(server, leader, &body[1..]).await)
     } else {
         member
+            .peers
             .pass_on(leader, body.clone(), longest)
             .await
             .map(|it| peer_replies::count(server, it))

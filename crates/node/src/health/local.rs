@@ -1,16 +1,20 @@
-//! The condition of this node: its disk, its replicas, and corruption that was found here.
+//! The condition of this node: its disk, its network, its clock and its replicas.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth::Fullness;
+use aryavarth_replication::Node;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Member;
+use crate::clock::shared_clock::SharedClock;
 use crate::error::NodeError;
+use crate::health::disk_speed::DiskSpeed;
 use crate::health::packet_loss::LargePackets;
+use crate::lifetime::Lifetime;
+use crate::node::NodeContext;
 use crate::peers::messages::Health;
-use crate::repair::RepairCounts;
-use crate::repair::replacement_request::is_corrupt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Liveness {
@@ -18,14 +22,59 @@ pub(crate) enum Liveness {
     Ending,
 }
 
-impl Member {
+/// What this node has found out about itself.
+pub struct LocalHealth {
+    context: NodeContext,
+    node: Arc<Node>,
+    lifetime: Arc<Lifetime>,
+    shared_clock: Arc<SharedClock>,
+    disk_speed: Arc<DiskSpeed>,
+    /// Replicas that have not caught up yet since the start.
+    pub(crate) behind: AtomicUsize,
+    pub(crate) is_disk_full: AtomicBool,
+    pub(crate) large_packets: Mutex<LargePackets>,
+    /// Why the backup of the shards that this node leads is failing or stale.
+    pub(crate) backup_problem: Mutex<Option<String>>,
+}
+
+impl LocalHealth {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        lifetime: &Arc<Lifetime>,
+        shared_clock: &Arc<SharedClock>,
+        disk_speed: &Arc<DiskSpeed>,
+    ) -> LocalHealth {
+        LocalHealth {
+            context: context.clone(),
+            node: Arc::clone(node),
+            lifetime: Arc::clone(lifetime),
+            shared_clock: Arc::clone(shared_clock),
+            disk_speed: Arc::clone(disk_speed),
+            behind: AtomicUsize::new(0),
+            is_disk_full: AtomicBool::new(false),
+            large_packets: Mutex::default(),
+            backup_problem: Mutex::default(),
+        }
+    }
+
+    /// Whether this node must hand over the shards that it leads.
+    pub(crate) fn forbids_leading(&self) -> bool {
+        self.shared_clock.reading().is_wrong() || self.loses_large_packets()
+    }
+
+    /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
+    pub fn clock_error(&self) -> Option<i64> {
+        self.shared_clock.wall_error()
+    }
+
     /// What this node reports about its own fitness.
-    pub(crate) fn health(&self) -> Health {
+    pub(crate) fn report(&self) -> Health {
         let space = self.context.store.space();
         let groups = self.node.groups();
         let blocked = groups.iter().filter(|group| group.is_blocked());
         Health {
-            leaving: self.is_leaving(),
+            leaving: self.lifetime.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_wrong(),
             loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
             disk_full: space.is_ok_and(|space| space.fullness == Fullness::Full),
@@ -79,34 +128,11 @@ impl Member {
     /// Ends the node if its store accepts no more writes: after a failed sync nothing is durable
     /// until the store is reopened.
     pub(crate) fn end_if_failed(&self) -> Liveness {
-        if self.is_stopping() {
+        if self.lifetime.is_stopping() {
             return Liveness::Ending;
         }
         let Some(error) = self.node.failure() else { return Liveness::Running };
         self.context.host.end(NodeError::DiskFailed(error));
         Liveness::Ending
-    }
-
-    pub fn repair_counts(&self) -> &RepairCounts {
-        &self.repairs.counts
-    }
-
-    /// Reports that a read found a corrupt record.
-    pub fn note_corruption(&self, key: &[u8]) {
-        if self.repairs.note(key) {
-            tracing::error!("corrupt record found by a read; repairing it from another replica");
-        }
-    }
-
-    /// Reports that a record could not be read. A part of the disk may be bad.
-    pub fn note_unreadable(&self) {
-        if !self.waits_to_be_replaced() {
-            self.repairs.look();
-        }
-    }
-
-    /// Whether this node needs a replacement.
-    pub(crate) fn waits_to_be_replaced(&self) -> bool {
-        is_corrupt(&self.identity_file.lock())
     }
 }

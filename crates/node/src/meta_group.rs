@@ -8,24 +8,59 @@
 use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
-use aryavarth_replication::{Basis, EntryIndex, Error, Group, Roster};
+use aryavarth_replication::{Basis, EntryIndex, Error, Group, Node, Roster};
 use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
 use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Quantity, Topology};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::Member;
 use crate::error::NodeError;
 use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::knowledge::Knowledge;
 use crate::membership::saved_topology;
+use crate::node::NodeContext;
+use crate::peers::client::Peers;
 use crate::peers::messages::PeerRequest;
 use crate::peers::requests::MAJORITY_TIMEOUT;
 use crate::recovery::exclusion;
 use crate::reserved;
 use crate::tasks::{all, spawn};
+use crate::upgrade::version_file::VersionFile;
 
-impl Member {
+/// Follows the topology, and changes it if this node leads the meta group.
+pub(crate) struct MetaGroup {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+    pub version_file: VersionFile,
+    /// Held while the topology is changed: from reading it until the change is applied.
+    changing: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the reconciler.
+    pub reconcile_now: Notify,
+}
+
+impl MetaGroup {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+        version_file: VersionFile,
+    ) -> MetaGroup {
+        MetaGroup {
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+            version_file,
+            changing: Arc::default(),
+            reconcile_now: Notify::new(),
+        }
+    }
+
     /// Reads the topology whenever the meta group has applied an entry.
-    pub(super) async fn follow_topology(self: Arc<Self>, group: Group) {
+    pub(crate) async fn follow_topology(self: Arc<Self>, group: Group) {
         loop {
             let applied = group.applied().map_or(0, |id| id.index.0 + 1);
             match stored_topology(&self.context.store) {
@@ -33,7 +68,9 @@ impl Member {
                 Ok(None) => {}
                 Err(error) => tracing::error!(%error, "the topology cannot be read"),
             }
-            match group.wait_applied(EntryIndex(applied), self.timing().of(MAJORITY_TIMEOUT)).await
+            match group
+                .wait_applied(EntryIndex(applied), self.knowledge.timing().of(MAJORITY_TIMEOUT))
+                .await
             {
                 Ok(()) | Err(Error::Timeout) => {}
                 Err(_) => return,
@@ -56,7 +93,7 @@ impl Member {
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
         {
-            let mut known = self.known();
+            let mut known = self.knowledge.lock();
             if known.topology.as_ref().is_some_and(|known| known.epoch() >= topology.epoch()) {
                 return;
             }
@@ -75,17 +112,19 @@ impl Member {
             }
             self.context.shards.slots().open(topology.shards().shards());
             known.topology = Some(Arc::clone(&topology));
-            self.publish(&known);
+            self.knowledge.publish(&known);
             // Under the lock, so that the newest topology is written last.
             saved_topology::write(&self.context.options.home, &topology);
         }
-        self.epoch.send_replace(topology.epoch().0);
+        self.knowledge.epoch.send_replace(topology.epoch().0);
         self.reconcile_now.notify_one();
         // The other way round is the first step towards a sharded cluster.
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
             self.context.host.end(NodeError::other_mode(Mode::Sharded));
         }
-        if topology.node(self.id()).is_none() && topology.next_node() > self.id() {
+        if topology.node(self.knowledge.id()).is_none()
+            && topology.next_node() > self.knowledge.id()
+        {
             let why =
                 "this node was removed from the cluster: empty the directory and let it join again";
             self.context.host.end(NodeError::Refused(why.to_owned()));
@@ -111,7 +150,7 @@ impl Member {
         let stored = stored_topology(&self.context.store);
         let is_overwritten = matches!(stored, Err(NodeError::OverwrittenTopology(_)));
         let topology = match is_overwritten {
-            true => self.topology().map(|known| Topology::clone(&known)),
+            true => self.knowledge.topology().map(|known| Topology::clone(&known)),
             false => stored?,
         };
         let mut topology = topology.ok_or(NodeError::NoCluster)?;
@@ -155,14 +194,15 @@ impl Member {
 
     /// Sends the known topology to the other nodes, and waits for the reachable ones. A node that
     /// misses it gets it with the answer to its next heartbeat.
-    pub async fn broadcast_topology(self: &Arc<Self>) {
-        let Some(topology) = self.topology() else { return };
+    pub async fn broadcast_topology(&self) {
+        let Some(topology) = self.knowledge.topology() else { return };
         let request = Arc::new(PeerRequest::Adopt(topology.encode()));
         let mut awaited = Vec::new();
-        for node in topology.nodes().map(|node| node.id).filter(|node| *node != self.id()) {
-            let (member, request) = (Arc::clone(self), Arc::clone(&request));
-            let sent = spawn(async move { member.ask(node, &request, FAILURE_TIMEOUT).await });
-            if self.known().is_reachable(node) {
+        for node in topology.nodes().map(|node| node.id).filter(|node| *node != self.knowledge.id())
+        {
+            let (peers, request) = (Arc::clone(&self.peers), Arc::clone(&request));
+            let sent = spawn(async move { peers.ask(node, &request, FAILURE_TIMEOUT).await });
+            if self.knowledge.lock().is_reachable(node) {
                 awaited.push(sent);
             }
         }
@@ -172,23 +212,23 @@ impl Member {
     /// Whether the known topology has all changes from before the start of this node.
     pub fn confirm_topology(&self) -> bool {
         // A leader with a lease has applied everything that was acknowledged.
-        if self.leads_meta()
+        if self.is_led_here()
             && let Ok(Some(topology)) = stored_topology(&self.context.store)
         {
             self.note_topology(topology);
             return true;
         }
-        let has_leader_answered = self.known().summarized.is_some();
-        has_leader_answered || self.is_alone()
+        let has_leader_answered = self.knowledge.lock().summarized.is_some();
+        has_leader_answered || self.knowledge.is_alone()
     }
 
-    pub(crate) fn leads_meta(&self) -> bool {
+    pub(crate) fn is_led_here(&self) -> bool {
         self.context.shards.of(META_GROUP).lease().is_some()
     }
 }
 
 /// Accepts the nodes of a topology, and records where they are.
-pub(super) fn fill(roster: &Roster, topology: &Topology) {
+pub(crate) fn fill(roster: &Roster, topology: &Topology) {
     roster.exclude(exclusion::of(topology));
     for node in topology.nodes() {
         roster.expect(node.id, node.incarnation);
