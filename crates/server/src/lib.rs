@@ -34,7 +34,6 @@ mod proxy;
 mod psync;
 mod rdb_files;
 mod replacement;
-mod replay;
 pub mod restore;
 pub mod run;
 mod scripting;

@@ -85,7 +85,7 @@ pub struct Server {
     /// Sends clients messages without a request.
     pub notifier: Arc<Notifier>,
     /// Sends messages to other nodes.
-    pub(crate) relay: Relay,
+    pub(crate) relay: Arc<Relay>,
     /// Threads for long work.
     pub jobs: Jobs,
     pub scripting: Scripting,

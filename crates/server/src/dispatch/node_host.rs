@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use aryavarth_node::{Host, Later, NodeError, Policy};
 use aryavarth_replication::Messages;
-use aryavarth_resp::Protocol;
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
 use aryavarth_topology::{Database, META_GROUP, NodeId, ShardId, Topology};
@@ -13,8 +12,7 @@ use aryavarth_write_path::QueueId;
 use bytes::Bytes;
 
 use crate::cluster_wide::{adopt, compare};
-use crate::proxy::leader_client::{ForwardedRequests, Harm, answer_peer_requests, forward};
-use crate::proxy::replicated;
+use crate::proxy::{ForwardedRequests, Harm, answer_peer_requests, forward, replicated};
 use crate::server::Server;
 
 pub(crate) struct ServerHost(pub Weak<Server>);
@@ -47,17 +45,8 @@ impl Host for ServerHost {
         let Some(server) = self.0.upgrade() else {
             return Box::pin(std::future::ready(Vec::new()));
         };
-        let (protocol, database, harm) = (Protocol::Two, Database::FIRST, Harm::None);
-        let forwarded = ForwardedRequests {
-            shard,
-            requests: request,
-            protocol,
-            database,
-            user: None,
-            harm,
-            skipped: 0,
-        };
-        Box::pin(forward(server, forwarded))
+        let forwarded = ForwardedRequests::of_node(Database::FIRST, Harm::None, request);
+        Box::pin(forward(server, shard, forwarded))
     }
 
     fn policy(&self) -> Policy {

@@ -26,10 +26,11 @@ use aryavarth_topology::{NodeId, ShardId, Slot};
 use aryavarth_write_path::{QueueId, Readiness};
 
 use super::evaluate::Wait;
-use super::forward::{Part, parts};
+use super::forward::parts;
 use super::replicated::{self, Router};
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
+use crate::proxy::scatter::Part;
 use crate::run::Turn;
 use crate::server::Server;
 use crate::session::Session;

@@ -1,6 +1,26 @@
-//! The way of requests and messages to other nodes.
+//! The way to the leader, and to other nodes. `dispatch` decides what takes it.
+//!
+//! ```text
+//!  a command ─┬────────────┐
+//!             └▶ scatter ──┼─▶ client ═ one call ═▶ answer ─────────┐
+//!  a source ───▶ replay ───┤   finds the leader, retries            ├─▶ a connection of a worker
+//!  PUBLISH ────▶ relay ────┘                                        │
+//!  a whole connection ───────▶ replicated ═ tunnel, no retries ═════┘
+//! ```
+//!
+//! `requests` and `replies` have the bytes of a call, and `peer_replies` counts their memory. `net` has the
+//! two kinds of sockets. `docs/decisions/0096-calls-and-tunnels.md` says why there are two.
 
-pub(crate) mod leader_client;
-pub(crate) mod peer_replies;
+mod answer;
+mod client;
+mod peer_replies;
 pub(crate) mod relay;
+pub(crate) mod replay;
 pub(crate) mod replicated;
+mod replies;
+mod requests;
+pub(crate) mod scatter;
+
+pub(crate) use self::answer::answer_peer_requests;
+pub(crate) use self::client::{forward, forward_waiting, read_at_node, recall_waiting};
+pub(crate) use self::requests::{ForwardedRequests, Harm};

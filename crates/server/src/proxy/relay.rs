@@ -10,12 +10,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aryavarth_node::{Member, tasks};
+use aryavarth_node::{Clustered, Peers, tasks};
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
-use super::leader_client::send_own;
-use crate::server::Server;
+use super::client::send_own;
 
 /// Maximum bytes of messages that wait for a node. Further ones are lost.
 const MAX_WAITING: usize = 32 << 20;
@@ -37,8 +36,7 @@ struct Queue {
 
 impl Relay {
     /// Sends a request to all other nodes.
-    pub fn send(&self, server: &Arc<Server>, request: &[u8]) {
-        let Some(cluster) = &server.cluster else { return };
+    pub fn send(self: &Arc<Self>, cluster: &Clustered, request: &[u8]) {
         let Some(member) = cluster.member() else { return };
         let Some(topology) = member.topology() else { return };
         let mut queues = self.queues.lock();
@@ -53,7 +51,7 @@ impl Relay {
             }
             queue.waiting.extend_from_slice(request);
             if !std::mem::replace(&mut queue.is_served, true) {
-                let serve = serve(Arc::clone(server), Arc::clone(member), node);
+                let serve = serve(Arc::clone(self), Arc::clone(&member.peers), node);
                 tasks::begin(&cluster.runtime, serve);
             }
         }
@@ -73,9 +71,9 @@ impl Relay {
     }
 }
 
-async fn serve(server: Arc<Server>, member: Arc<Member>, node: NodeId) {
-    while let Some(requests) = server.relay.take(node) {
-        if !send_own(&member, node, requests).await {
+async fn serve(relay: Arc<Relay>, peers: Arc<Peers>, node: NodeId) {
+    while let Some(requests) = relay.take(node) {
+        if !send_own(&peers, node, requests).await {
             tracing::debug!(%node, "messages lost: the node does not answer");
         }
     }

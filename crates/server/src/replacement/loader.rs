@@ -13,8 +13,8 @@ use aryavarth_write_path::Commands;
 
 use super::mark::{self, Mark, Phase};
 use super::step::InPhase;
+use crate::proxy::replay;
 use crate::rdb_files::{Applier, Refused};
-use crate::replay;
 use crate::scripting::functions::MAX_BYTES;
 use crate::server::Server;
 use crate::session::staging::Staging;

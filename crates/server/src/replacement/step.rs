@@ -11,7 +11,7 @@ use aryavarth_topology::Database;
 
 use super::mark::{self, Mark, Phase};
 use crate::databases::swap::copy_entry;
-use crate::replay::{Duty, Leaders};
+use crate::proxy::replay::{Duty, Leaders};
 use crate::server::Server;
 
 /// Maximum bytes of keys and values that are moved at once. A longer value is moved alone.

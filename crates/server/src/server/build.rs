@@ -27,7 +27,6 @@ use crate::jobs::Jobs;
 use crate::loading::Loading;
 use crate::notify::Notifier;
 use crate::os::process;
-use crate::proxy::relay::Relay;
 use crate::proxy::replicated::Replicated;
 use crate::psync::primary::feed::Feed;
 use crate::psync::primary::state::Primary;
@@ -114,7 +113,7 @@ pub(crate) fn build(
         clients: Clients::default(),
         stats,
         notifier,
-        relay: Relay::default(),
+        relay: Arc::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
         functions: FunctionStore::default(),

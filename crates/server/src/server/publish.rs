@@ -14,9 +14,9 @@ impl Server {
     /// Sends a message to its subscribers on all nodes and replicas.
     pub(crate) fn publish(self: &Arc<Server>, mut publication: Publication) {
         if let Some(request) = publication.relayed.take() {
-            match self.data.is_sharded() {
-                true => self.relay.send(self, &request),
-                false => self.primary.feed.signal(&request),
+            match self.cluster.as_ref().filter(|_| self.data.is_sharded()) {
+                Some(cluster) => self.relay.send(cluster, &request),
+                None => self.primary.feed.signal(&request),
             }
         }
         self.notifier.send(publication);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aryavarth_node::{clock, tasks};
 
-use crate::proxy::leader_client::recall_waiting;
+use crate::proxy::recall_waiting;
 use crate::server::Server;
 
 /// Time without a request after which all clients have moved, and the maximum time to wait for

@@ -22,7 +22,7 @@ use super::allowed::{self, Effect};
 use super::browser::Browser;
 use super::json::{self, Answer, Json, Refusal};
 use super::{Console, connection};
-use crate::proxy::leader_client::read_at_node;
+use crate::proxy::read_at_node;
 use crate::server::Server;
 
 /// Maximum length of a request, in bytes.

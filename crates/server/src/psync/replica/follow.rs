@@ -19,8 +19,8 @@ use super::link::{Answer, Beat, Conversation, Input, Length, Link};
 use super::round::Round;
 use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::os::process::memory_for_input;
+use crate::proxy::replay::{self, Duty};
 use crate::rdb_files::{Applier, Refused};
-use crate::replay::{self, Duty};
 use crate::server::Server;
 
 /// Time between two attempts to connect.

@@ -13,8 +13,8 @@ use aryavarth_resp::{Args, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_write_path::Commands;
 
-use super::leaders::{Leaders, TIMEOUT, own_requests};
-use crate::proxy::leader_client::{ForwardedRequests, forward};
+use super::leaders::{Leaders, TIMEOUT};
+use crate::proxy::{ForwardedRequests, Harm, forward};
 use crate::rdb_files::{Destination, OwnConnection, Refused, cause_of, first_error};
 use crate::server::Server;
 
@@ -136,9 +136,10 @@ impl<'s> Shards<'s> {
         while !units.is_empty() {
             let mut is_done = vec![false; units.len()];
             let parts = self.next_parts(units, most, &mut is_done);
-            let requests = parts.iter().map(|(key, numbers)| transaction(*key, numbers, units));
-            let replies =
-                self.leaders.ask(requests.map(|it| forward(Arc::clone(self.server), it)))?;
+            let requests = parts.iter().map(|((shard, database), numbers)| {
+                forward(Arc::clone(self.server), *shard, transaction(*database, numbers, units))
+            });
+            let replies = self.leaders.ask(requests)?;
             let mut passing = None;
             for (numbers, reply) in parts.values().zip(replies) {
                 if let Some(why) = passing_failure(&reply)? {
@@ -197,18 +198,12 @@ fn number(word: Option<&[u8]>) -> Option<i64> {
 }
 
 /// The requests that apply these units as a whole.
-fn transaction(
-    key: (ShardId, Database),
-    numbers: &[usize],
-    units: &[Unit<'_>],
-) -> ForwardedRequests {
-    if let [only] = numbers {
-        return own_requests(key, units[*only].packed.to_vec(), 0);
+fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> ForwardedRequests {
+    let own = |request| ForwardedRequests::of_node(database, Harm::Twice, request);
+    match numbers {
+        [only] => own(units[*only].packed.to_vec()),
+        _ => own(cmd("EXEC").packed()).after_queueing(numbers.iter().map(|at| &units[*at].packed)),
     }
-    let mut requests = cmd("MULTI").packed();
-    numbers.iter().for_each(|number| requests.extend_from_slice(&units[*number].packed));
-    cmd("EXEC").pack_into(&mut requests);
-    own_requests(key, requests, numbers.len() + 1)
 }
 
 /// The error of requests that had no effect and may be sent again.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_node::{Clustered, clock};
-use aryavarth_resp::{Command, Protocol, ReplyDecoder, Value};
-use aryavarth_topology::{Database, ShardId, ShardSlots};
+use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_topology::{Database, ShardSlots};
 use tokio::task::JoinSet;
 
-use crate::proxy::leader_client::{ForwardedRequests, Harm, forward_waiting};
+use crate::proxy::{ForwardedRequests, Harm, forward_waiting};
 use crate::rdb_files::first_error;
 use crate::server::Server;
 
@@ -61,8 +61,8 @@ impl<'s> Leaders<'s> {
             }
             let requests = by_leader.values().map(|shards| {
                 let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
-                let requests = own_requests((shards[0].shard, database), request.packed(), 0);
-                forward_waiting(Arc::clone(self.server), requests)
+                let requests = ForwardedRequests::of_node(database, Harm::Twice, request.packed());
+                forward_waiting(Arc::clone(self.server), shards[0].shard, requests)
             });
             for (shards, reply) in by_leader.values().zip(self.ask(requests)?) {
                 match first_error(&reply) {
@@ -115,13 +115,4 @@ impl<'s> Leaders<'s> {
             false => Ok(()),
         }
     }
-}
-
-pub(super) fn own_requests(
-    (shard, database): (ShardId, Database),
-    requests: Vec<u8>,
-    skipped: usize,
-) -> ForwardedRequests {
-    let (protocol, harm) = (Protocol::Two, Harm::Twice);
-    ForwardedRequests { shard, requests, protocol, database, user: None, harm, skipped }
 }

@@ -1,0 +1,91 @@
+//! Takes the replies of another node apart. The client gets their bytes unchanged.
+
+/// The reply that follows the skipped lines, or a single error that refuses all requests. `None` if
+/// there are fewer replies than requests.
+pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
+    if replies.starts_with(b"-") && after_line(replies).is_some_and(<[u8]>::is_empty) {
+        return Some(replies);
+    }
+    let rest = (0..skipped).try_fold(replies, |rest, _| after_line(rest))?;
+    (!rest.is_empty()).then_some(rest)
+}
+
+/// The reply for the client. If the leader has refused a queued command, the client has not seen that
+/// error, so the reply to `EXEC` names it.
+pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
+    let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
+    match lines.find_map(|line| line.strip_prefix(b"-")) {
+        Some(error)
+            if reply.starts_with(b"-EXECABORT Transaction discarded because of previous") =>
+        {
+            [b"-EXECABORT Transaction discarded because of: ", error].concat()
+        }
+        _ => reply.to_vec(),
+    }
+}
+
+/// What follows the first line; `None` if that has no end.
+fn after_line(bytes: &[u8]) -> Option<&[u8]> {
+    let end = bytes.iter().position(|byte| *byte == b'\n')?;
+    Some(&bytes[end + 1..])
+}
+
+/// The number in a line that begins with `tag`.
+pub(super) fn number(reply: &[u8], tag: u8) -> Option<i64> {
+    let line = reply.strip_prefix(&[tag])?;
+    let end = line.iter().position(|byte| *byte == b'\r')?;
+    std::str::from_utf8(&line[..end]).ok()?.parse().ok()
+}
+
+/// The elements of a list of strings and nulls, as they are written.
+pub(super) fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
+    let count = number(reply, b'*')?;
+    let mut rest = after_line(reply)?;
+    let mut found = Vec::new();
+    for _ in 0..count {
+        let length = match rest.first()? {
+            b'_' => None,
+            _ => usize::try_from(number(rest, b'$')?).ok(),
+        };
+        let line = rest.len() - after_line(rest)?.len();
+        let whole = line + length.map_or(0, |length| length + 2);
+        found.push(rest.get(..whole)?);
+        rest = &rest[whole..];
+    }
+    rest.is_empty().then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reply_of_a_transaction_stands_behind_those_of_its_commands() {
+        let replies = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:2\r\n";
+        assert_eq!(last_reply(replies, 3), Some(&b"*2\r\n:1\r\n:2\r\n"[..]));
+        assert_eq!(last_reply(b"+OK\r\n", 0), Some(&b"+OK\r\n"[..]));
+        assert_eq!(last_reply(b"+OK\r\n", 1), None, "it was stopped meanwhile");
+        assert_eq!(last_reply(b"+OK\r\n", 2), None);
+        assert_eq!(last_reply(b"-NOPERM\r\n", 3), Some(&b"-NOPERM\r\n"[..]));
+        assert_eq!(last_reply(b"-NOPERM\r\n+QUEUED\r\n", 3), None);
+    }
+
+    #[test]
+    fn a_discarded_transaction_names_the_error_of_its_command() {
+        let aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n";
+        let replies = [&b"+OK\r\n-OOM no memory\r\n"[..], aborted].concat();
+        let expected = b"-EXECABORT Transaction discarded because of: OOM no memory\r\n";
+        assert_eq!(with_reason(aborted, &replies, 2), expected);
+        assert_eq!(with_reason(b"*0\r\n", b"+OK\r\n*0\r\n", 1), b"*0\r\n");
+    }
+
+    #[test]
+    fn lists_are_taken_apart_and_nothing_else_is() {
+        let reply = b"*3\r\n$1\r\na\r\n$-1\r\n$2\r\n\r\n\r\n";
+        assert_eq!(elements(reply).unwrap(), [&b"$1\r\na\r\n"[..], b"$-1\r\n", b"$2\r\n\r\n\r\n"]);
+        assert_eq!(elements(b"*2\r\n_\r\n$0\r\n\r\n").unwrap(), [&b"_\r\n"[..], b"$0\r\n\r\n"]);
+        for wrong in [&b"*2\r\n$1\r\na\r\n"[..], b"*1\r\n$5\r\nab\r\n", b":1\r\n", b"*1\r\n"] {
+            assert_eq!(elements(wrong), None);
+        }
+    }
+}
