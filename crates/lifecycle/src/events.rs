@@ -56,6 +56,7 @@ pub static EVENTS: &[Event] = &[
     event("kill-while-loading", &[], interruption::kill_while_loading),
     event("be-followed", UNSHARDED, following::be_followed),
     event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain),
+    event("be-resumed", &["changes-keep=yes", "topology!=sharded"], following::be_resumed),
     event("migrate", &[], migration::from_redis),
     event("migrate-from-us", UNSHARDED, migration::from_us),
     event("migrate-from-sentinel", &[], migration::from_sentinel),

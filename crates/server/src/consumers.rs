@@ -147,15 +147,7 @@ pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, Comm
     if !server.data.leads(&mut state) {
         return Err(NOT_LED);
     }
-    if state.gathered().0 > 0 {
-        state.propose_gathered();
-    }
-    commit_bookkeeping(server, state, |state| {
-        state.stage_head();
-        let batch = state.open_batch();
-        state.propose_gathered();
-        batch
-    })?;
+    commit_bookkeeping(server, state, |state| state.propose_head(Vec::new()))?;
     Ok(true)
 }
 

@@ -30,6 +30,8 @@ impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// Chunks of snapshots are compressed with LZ4.
     pub const COMPRESSED_SNAPSHOTS: ClusterVersion = ClusterVersion(2);
+    /// The change stream has the offsets of Redis replicas.
+    pub const STORED_OFFSETS: ClusterVersion = ClusterVersion(2);
     /// The version of this release.
     pub const NEWEST: ClusterVersion = ClusterVersion(2);
 

@@ -63,7 +63,7 @@ pub use self::elements::{ElementChange, ElementOrder, Summary};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::locks::{Locked, Locks};
 pub use self::log::{Accepted, Log, Order, Proposed};
-pub use self::observer::{ClientId, Commands, Note, Observed, Observer, Recorder};
+pub use self::observer::{ClientId, Commands, Note, Observed, Observer, Recorder, Signal};
 pub use self::open_batch::{Savepoint, Staged};
 pub use self::outcomes::{BatchError, BatchNumber, Outcomes};
 use self::overlay::Overlay;

@@ -33,6 +33,19 @@ pub enum Note {
     CoveredElements,
     /// A change has no description, so replicas need a snapshot.
     Undescribed,
+    /// Encoded commands that only replicas get. The batch has no effects on keys.
+    Signal { kind: Signal, commands: Vec<u8> },
+}
+
+/// The purpose of a [`Note::Signal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// It changes nothing, as `PING` and `PUBLISH`.
+    Message,
+    /// It changes the replica, so `WAIT` waits for it.
+    Change,
+    /// The change stream keeps the offsets of replicas from now on. New ones begin after `offset`.
+    Start { offset: u64 },
 }
 
 /// Encoded commands.
@@ -72,6 +85,7 @@ impl Note {
                 key.len()
             }
             Note::Described { commands, .. } => commands.packed.len(),
+            Note::Signal { commands, .. } => commands.len(),
             Note::Covered { .. } | Note::CoveredElements | Note::Undescribed => 0,
         };
         size_of::<Note>() + owned

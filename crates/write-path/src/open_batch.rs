@@ -174,6 +174,13 @@ impl State {
         self.open.batch.in_keyspace(CHANGES.number).remove(head);
     }
 
+    /// Proposes a batch with only these notes and the head of the change stream, after the open batch.
+    pub fn propose_head(&mut self, notes: Vec<Note>) -> BatchId {
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(CHANGES.number).remove(changes_head(self.queue_id.shard()));
+        self.propose_noted(batch, notes)
+    }
+
     /// The end of the open batch.
     pub fn savepoint(&mut self) -> Savepoint {
         self.open.fixed = self.open.batch.len();

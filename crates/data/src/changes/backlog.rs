@@ -18,6 +18,11 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    /// An empty backlog whose first byte follows `offset`.
+    pub fn after(offset: u64) -> Backlog {
+        Backlog { pieces: VecDeque::new(), start: offset, end: offset }
+    }
+
     pub fn end(&self) -> u64 {
         self.end
     }

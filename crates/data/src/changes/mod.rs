@@ -1,13 +1,13 @@
 //! The change stream: the descriptions of changes, stored in the batch that makes them.
 //!
 //! ```text
-//!  batch:  effects │ record │ record │ head          in the keyspace `changes`
+//!  batch:  effects │ record │ record │ span │ head   in the keyspace `changes`
 //!                      ▲                 └ the last position; the next record names it as its predecessor
 //!  CHANGES position ───┘ reads on while each record names the one before it
 //! ```
 //!
-//! Records expire after `changes-keep`. Each shard has its own stream. `server::consumers` has the clients
-//! that wait.
+//! Records expire after `changes-keep`. Each shard has its own stream. The server's `consumers` has the
+//! clients that wait. Replicas of Redis read the same records: [`spans`] maps their offsets to positions.
 //!
 //! # Invariants
 //! - A change and its record are in one batch. So both are committed, replicated and recovered together.
@@ -18,6 +18,7 @@ mod read;
 mod record;
 mod recorder;
 pub mod records;
+pub mod spans;
 pub mod translate;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub use aryavarth_topology::Position;
 use parking_lot::{Condvar, Mutex};
 
 pub use self::read::{Change, Page, Query, ReadError, Start};
+use self::spans::Writer;
 use crate::databases::Databases;
 
 pub struct ChangeStream {
@@ -41,6 +43,7 @@ pub struct ChangeStream {
     keep: Duration,
     /// Whether data is being replaced. Records say so, as a backup must not restore such a moment.
     is_loading: Arc<AtomicBool>,
+    writer: Writer,
     pub news: News,
 }
 
@@ -54,7 +57,7 @@ pub struct News {
 }
 
 impl ChangeStream {
-    /// Creates the keyspace if there is none.
+    /// Creates the keyspace if there is none. `random` differs from process to process.
     ///
     /// # Errors
     /// If the store cannot create it.
@@ -63,6 +66,7 @@ impl ChangeStream {
         databases: &Arc<Databases>,
         keep: Duration,
         is_loading: Arc<AtomicBool>,
+        random: &str,
     ) -> aryavarth::Result<ChangeStream> {
         let keyspace =
             store.numbered_keyspace(CHANGES.number, CHANGES.name, Keyspace::ordered())?;
@@ -72,7 +76,15 @@ impl ChangeStream {
             return Err(aryavarth::Error::InvalidOption { name: "changes-keep", value, allowed });
         }
         let (store, databases) = (store.clone(), Arc::clone(databases));
-        Ok(ChangeStream { store, databases, keyspace, keep, is_loading, news: News::default() })
+        Ok(ChangeStream {
+            store,
+            databases,
+            keyspace,
+            keep,
+            is_loading,
+            writer: Writer::new(random),
+            news: News::default(),
+        })
     }
 
     pub fn keyspace(&self) -> &Keyspace {

@@ -82,7 +82,7 @@ impl ChangeStream {
         let (mut position, mut bytes) = (start, 0);
         for entry in self.keyspace.range(record::keys_after(query.shard, start)) {
             let entry = entry?;
-            let record = Record::decode(&entry).ok_or(ReadError::Malformed)?;
+            let record = Record::decode(&entry.key, &entry.value).ok_or(ReadError::Malformed)?;
             let follows = position == Position::ZERO || record.follows(position);
             if !follows && bytes == 0 {
                 return Err(ReadError::Lost { after: start, resumes_after: record.previous });

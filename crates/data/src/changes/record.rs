@@ -2,9 +2,13 @@
 //!
 //! ```text
 //!  head     key    prefix │ shard u16
-//!           value  last position │ offset u64 │ 1 if a change may be missing, or else 0
+//!           value  last position │ offset u64 │ 1 if a change may be missing, or else 0 │ cursor, if any
 //!  record   key    prefix │ shard u16 │ position of its last change
 //!           value  position before it │ first number u64 │ last number of its batch u64 │ offset u64 │ commands
+//!  cursor          replication id, 40 digits │ replication offset u64 │ deadline u64
+//!  span     key    prefix │ shard u16 │ 16 bytes 0xff │ replication offset at its end u64
+//!           value  replication id │ replication offset at its start u64 │ position before it │ last position │
+//!                  flags u8 │ commands for replicas only
 //! ```
 //!
 //! A split gives the new shard an empty head, which stands for the position `0-1`.
@@ -12,9 +16,9 @@
 //! The commands are in the protocol of Redis, and begin with `SELECT`. An offset counts the bytes of all
 //! earlier records. While data is being replaced, `SELECT` has the further word [`OF_LOAD`].
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
-use aryavarth::Entry;
+use aryavarth::UnixMillis;
 use aryavarth_topology::ShardId;
 use aryavarth_topology::reserved::changes_head;
 
@@ -23,6 +27,9 @@ use super::Position;
 /// Bytes of a record in the log besides its commands, without padding: the engine's header, the key, and the
 /// start of the value.
 const OVERHEAD: u64 = 36 + 37 + 40;
+
+/// No record has this position. The keys of spans follow it.
+pub(super) const END: Position = Position { time: u64::MAX, number: u64::MAX };
 
 pub(super) const OF_LOAD: &str = "LOADING";
 
@@ -34,6 +41,36 @@ pub(super) struct Head {
     pub offset: u64,
     /// Set during a change that is in no batch. If it remains, the next record begins a new stream.
     pub is_in_doubt: bool,
+    /// `None` unless replicas can resume from this stream.
+    pub cursor: Option<Cursor>,
+}
+
+/// 40 hexadecimal digits.
+pub type ReplicationId = [u8; 40];
+
+/// The end of a stream as replicas know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    pub id: ReplicationId,
+    pub offset: u64,
+    /// When spans end, unless another signal is sent to replicas.
+    pub(super) deadline: UnixMillis,
+}
+
+/// The bytes that replicas get for one batch: `own`, and then the commands of its records.
+pub struct Span<'s> {
+    pub id: ReplicationId,
+    pub offsets: Range<u64>,
+    /// The positions of the head before and after the batch.
+    pub(super) previous: Position,
+    pub(super) last: Position,
+    /// Flag 1: `MULTI` and `EXEC` enclose the records.
+    pub(super) is_transaction: bool,
+    /// Flag 2: it has more than messages.
+    pub has_changes: bool,
+    /// Flag 4.
+    pub has_field_deadlines: bool,
+    pub(super) own: &'s [u8],
 }
 
 /// Some changes of one batch.
@@ -51,8 +88,13 @@ pub(super) struct Record<'r> {
 
 impl Head {
     pub fn encode(self) -> Vec<u8> {
-        [&self.last.encode()[..], &self.offset.to_be_bytes(), &[u8::from(self.is_in_doubt)]]
-            .concat()
+        let is_in_doubt = [u8::from(self.is_in_doubt)];
+        let mut value =
+            [&self.last.encode()[..], &self.offset.to_be_bytes(), &is_in_doubt].concat();
+        if let Some(Cursor { id, offset, deadline }) = self.cursor {
+            value.extend([&id[..], &offset.to_be_bytes(), &deadline.0.to_be_bytes()].concat());
+        }
+        value
     }
 
     pub fn decode(value: &[u8]) -> Option<Head> {
@@ -61,12 +103,52 @@ impl Head {
                 last: Position { time: 0, number: 1 },
                 offset: 0,
                 is_in_doubt: false,
+                cursor: None,
             });
         }
         let (last, rest) = value.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (last, offset) = (Position::decode(*last), u64::from_be_bytes(*offset));
-        Some(Head { last, offset, is_in_doubt: rest != [0] })
+        let cursor = rest.get(1..).and_then(Cursor::decode);
+        Some(Head { last, offset, is_in_doubt: rest.first() != Some(&0), cursor })
+    }
+}
+
+impl Cursor {
+    fn decode(bytes: &[u8]) -> Option<Cursor> {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let (offset, deadline) = rest.split_first_chunk()?;
+        let deadline = UnixMillis(u64::from_be_bytes(deadline.try_into().ok()?));
+        Some(Cursor { id: *id, offset: u64::from_be_bytes(*offset), deadline })
+    }
+}
+
+impl<'s> Span<'s> {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let flags = u8::from(self.is_transaction)
+            + 2 * u8::from(self.has_changes)
+            + 4 * u8::from(self.has_field_deadlines);
+        let (previous, last) = (self.previous.encode(), self.last.encode());
+        [&self.id[..], &self.offsets.start.to_be_bytes(), &previous, &last, &[flags], self.own]
+            .concat()
+    }
+
+    pub(super) fn decode(key: &[u8], value: &'s [u8]) -> Option<Span<'s>> {
+        let (id, rest) = value.split_first_chunk()?;
+        let (start, rest) = rest.split_first_chunk()?;
+        let (previous, rest) = rest.split_first_chunk()?;
+        let (last, rest) = rest.split_first_chunk()?;
+        let (flags, own) = rest.split_first()?;
+        Some(Span {
+            id: *id,
+            offsets: u64::from_be_bytes(*start)..u64::from_be_bytes(*key.last_chunk()?),
+            previous: Position::decode(*previous),
+            last: Position::decode(*last),
+            is_transaction: flags & 1 != 0,
+            has_changes: flags & 2 != 0,
+            has_field_deadlines: flags & 4 != 0,
+            own,
+        })
     }
 }
 
@@ -76,13 +158,13 @@ impl<'r> Record<'r> {
         [&self.previous.encode()[..], &first, &end, &offset, self.commands].concat()
     }
 
-    pub fn decode(entry: &'r Entry) -> Option<Record<'r>> {
-        let (previous, rest) = entry.value.split_first_chunk()?;
+    pub fn decode(key: &[u8], value: &'r [u8]) -> Option<Record<'r>> {
+        let (previous, rest) = value.split_first_chunk()?;
         let (first, rest) = rest.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
         let (offset, commands) = rest.split_first_chunk()?;
         let [first, batch_end, offset] = [*first, *end, *offset].map(u64::from_be_bytes);
-        let (previous, last) = (*previous, *entry.key.last_chunk()?);
+        let (previous, last) = (*previous, *key.last_chunk()?);
         let (previous, last) = (Position::decode(previous), Position::decode(last));
         Some(Record { previous, first, last, batch_end, offset, commands })
     }
@@ -107,6 +189,24 @@ pub(super) fn key(shard: ShardId, last: Position) -> Vec<u8> {
 
 /// The keys of the records that have changes after `position`.
 pub(super) fn keys_after(shard: ShardId, position: Position) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    let end = Position { time: u64::MAX, number: u64::MAX };
-    (Bound::Excluded(key(shard, position)), Bound::Included(key(shard, end)))
+    (Bound::Excluded(key(shard, position)), Bound::Included(key(shard, END)))
+}
+
+pub(super) fn span_key(shard: ShardId, end: u64) -> Vec<u8> {
+    [&key(shard, END)[..], &end.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_head_without_a_cursor_has_the_bytes_of_earlier_builds() {
+        let last = Position { time: 1, number: 2 };
+        let mut head = Head { last, offset: 8, is_in_doubt: false, cursor: None };
+        let old = [&[1, 2, 8].map(u64::to_be_bytes).concat()[..], &[0]].concat();
+        assert_eq!((Head::decode(&old), head.encode()), (Some(head), old));
+        head.cursor = Some(Cursor { id: [b'a'; 40], offset: 3, deadline: UnixMillis(4) });
+        assert_eq!(Head::decode(&head.encode()), Some(head));
+    }
 }

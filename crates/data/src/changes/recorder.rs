@@ -27,6 +27,22 @@ const SHORTENED_ABOVE: [usize; 3] = [1 << 20, 1 << 10, 0];
 
 type Change<'n> = (Database, Cow<'n, Commands>);
 
+/// The changes of a batch.
+pub(super) struct Changes<'n> {
+    pub of_keys: Vec<Change<'n>>,
+    /// Encoded commands. Only replicas get them.
+    pub of_functions: Vec<u8>,
+    /// Whether some were shortened to `CHANGED`, or belong to a load. A replica cannot run their records.
+    pub are_inexact: bool,
+    is_of_load: bool,
+}
+
+impl Changes<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.of_keys.is_empty() && self.of_functions.is_empty()
+    }
+}
+
 impl Recorder for ChangeStream {
     fn record(
         &self,
@@ -52,7 +68,12 @@ impl Recorder for ChangeStream {
         added.in_keyspace(CHANGES.number);
         match changes {
             Some(changes) if changes.is_empty() && !asks_for_head(batch) => return,
-            Some(changes) => self.add_records(shard, head(), &changes, &mut added),
+            Some(changes) => {
+                let before = self.head_or_start(shard, head());
+                let mut head = self.add_records(shard, before, &changes, &mut added);
+                head.cursor = self.add_span(before, head.last, &changes, notes, &mut added);
+                added.set(changes_head(shard), head.encode());
+            }
             None => {
                 tracing::warn!(%shard, "change stream interrupted: a write is not recorded");
                 added.remove(changes_head(shard));
@@ -85,40 +106,49 @@ impl ChangeStream {
         }))
     }
 
-    /// The changes of keys in a batch. `None` if one has no description, or they do not fit into the batch.
-    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Vec<Change<'n>>> {
-        let mut changes = Vec::new();
+    /// The changes of a batch. `None` if one has no description, or they do not fit into the batch.
+    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Changes<'n>> {
+        let (mut changes, mut of_functions) = (Vec::new(), Vec::new());
         for (keyspace, commands) in translate::changes(&self.store, batch, notes)? {
-            // Changes of functions have no keyspace.
-            let Some(keyspace) = keyspace else { continue };
-            changes.push((self.databases.of_keyspace(keyspace)?, commands));
+            match keyspace {
+                Some(keyspace) => changes.push((self.databases.of_keyspace(keyspace)?, commands)),
+                None => of_functions.extend_from_slice(&commands.packed),
+            }
         }
         let room = ROOM.saturating_sub(length(batch)).max(LEAST_ROOM);
         let fits = |changes: &[Change<'_>]| {
             changes.iter().map(|(_, it)| it.packed.len() as u64).sum::<u64>() <= room
         };
+        let is_of_load = self.is_loading.load(Ordering::Relaxed);
+        let mut are_inexact = is_of_load && !changes.is_empty();
         for longest in SHORTENED_ABOVE {
             if fits(&changes) {
                 break;
             }
+            are_inexact = true;
             for (_, commands) in changes.iter_mut().filter(|(_, it)| it.packed.len() > longest) {
                 *commands = Cow::Owned(shortened(commands));
             }
         }
-        fits(&changes).then_some(changes)
+        fits(&changes).then_some(Changes {
+            of_keys: changes,
+            of_functions,
+            are_inexact,
+            is_of_load,
+        })
     }
 
-    /// Adds the records of `changes` and the new head to `batch`.
+    /// Adds the records of `changes` to `batch`. Returns the head after them.
     fn add_records(
         &self,
         shard: ShardId,
-        head: Option<Head>,
-        changes: &[Change<'_>],
+        mut head: Head,
+        changes: &Changes<'_>,
         batch: &mut WriteBatch,
-    ) {
+    ) -> Head {
+        let Changes { of_keys: changes, is_of_load, .. } = changes;
         let now = self.store.clock().running();
-        let expires_at = Some(UnixMillis(now.0.saturating_add(self.keep.as_millis() as u64)));
-        let mut head = self.head_or_start(shard, head);
+        let expires_at = Some(self.kept_until(now));
         let time = self.store.clock().time_of_day(now).0;
         let mut last = Position { time, number: 0 }.max(head.last);
         let batch_end = last.number + changes.iter().map(|(_, it)| it.count as u64).sum::<u64>();
@@ -126,8 +156,7 @@ impl ChangeStream {
         for (database, change) in changes {
             if selected.replace(*database) != Some(*database) {
                 let select = cmd("SELECT").number(database.0.into());
-                let is_loading = self.is_loading.load(Ordering::Relaxed);
-                if is_loading { select.arg(record::OF_LOAD) } else { select }
+                if *is_of_load { select.arg(record::OF_LOAD) } else { select }
                     .pack_into(&mut commands);
             }
             commands.extend_from_slice(&change.packed);
@@ -139,18 +168,23 @@ impl ChangeStream {
             let record = Record { previous, first, last, batch_end, offset, commands: &commands };
             let (value, tag) = (&record.encode(), ValueTag::PLAIN);
             batch.push(&record::key(shard, last), Effect::Set { value, tag, expires_at });
-            head = Head { last, offset: record.end_offset(), is_in_doubt: false };
+            head = Head { last, offset: record.end_offset(), ..head };
             (selected, first) = (None, last.number + 1);
             commands.clear();
         }
-        batch.set(changes_head(shard), head.encode());
+        head
+    }
+
+    pub(super) fn kept_until(&self, now: UnixMillis) -> UnixMillis {
+        UnixMillis(now.0.saturating_add(self.keep.as_millis() as u64))
     }
 
     /// The head if the stream can continue, or else that of a new one after all records.
     fn head_or_start(&self, shard: ShardId, head: Option<Head>) -> Head {
         head.filter(|head| !head.is_in_doubt).unwrap_or_else(|| {
             let entry = self.keyspace.last_in(record::keys_after(shard, Position::ZERO));
-            let record = entry.as_ref().ok().and_then(Option::as_ref).and_then(Record::decode);
+            let record = entry.as_ref().ok().and_then(Option::as_ref);
+            let record = record.and_then(|it| Record::decode(&it.key, &it.value));
             let (time, offset) = record.map_or((0, 0), |it| (it.last.time, it.end_offset()));
             let time = head.map_or(time, |head| head.last.time.max(time));
             let now = self.store.clock().time_of_day(self.store.clock().running());
@@ -160,6 +194,7 @@ impl ChangeStream {
                 last: Position { time: now.0.max(time + 1), number },
                 offset,
                 is_in_doubt: false,
+                cursor: None,
             }
         })
     }

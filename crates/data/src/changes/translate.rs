@@ -21,6 +21,9 @@ use super::backlog::Backlog;
 use super::records;
 use crate::databases::Databases;
 
+pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
 /// Commands, and the keyspace of their keys if they have any.
 type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, Commands>);
 
@@ -49,7 +52,7 @@ pub fn changes<'n>(
             Note::Changed { .. } => uncovered_collections += 1,
             Note::CoveredElements => uncovered_collections -= 1,
             Note::Undescribed => return None,
-            Note::Event { .. } | Note::Author { .. } => {}
+            Note::Event { .. } | Note::Author { .. } | Note::Signal { .. } => {}
         }
     }
     add_records(&mut changes, next..batch.len())?;
@@ -93,12 +96,12 @@ pub fn append(
             *selected = Some(keyspace);
         }
         if are_several && number == 0 {
-            backlog.append(b"*1\r\n$5\r\nMULTI\r\n");
+            backlog.append(MULTI);
         }
         backlog.append(&commands.packed);
     }
     if are_several {
-        backlog.append(b"*1\r\n$4\r\nEXEC\r\n");
+        backlog.append(EXEC);
     }
     Some(())
 }

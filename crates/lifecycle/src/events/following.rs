@@ -1,5 +1,6 @@
 //! Events in which we follow a Redis, or a Redis follows us.
 
+use super::operation;
 use crate::arguments::expand;
 use crate::client::{Client, call, info};
 use crate::failure::{Result, eventually, fault, linger};
@@ -104,12 +105,36 @@ pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(before)?;
     call(replica.port, "CLIENT KILL TYPE master")?;
     world.write(&after)?;
+    compare_replica(world, &replica)
+}
+
+/// Our leader, or our only server, is killed. The Redis that follows must need no second snapshot.
+pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
+    let (leader, nodes) = (world.site.leader()?, &world.site.nodes);
+    let replica = world.replica_of(nodes[(leader + 1) % nodes.len()].port)?;
+    let snapshots = || replica.log().matches("Finished with success").count();
+    eventually("the first snapshot", || Ok(snapshots() == 1))?;
+    if world.configuration.has("topology=single") {
+        let (before, after) = halves(lines);
+        operation::kill(world, before)?;
+        world.write(&after)?;
+    } else {
+        operation::failover(world, lines)?;
+    }
+    compare_replica(world, &replica)?;
+    match snapshots() {
+        1 => Ok(()),
+        count => fault(format!("the replica has loaded {count} snapshots")),
+    }
+}
+
+fn compare_replica(world: &mut World<'_>, replica: &Server) -> Result {
     // The replica learns from us that keys have expired.
     world.wanted()?;
-    world.await_replica(&world.site.endpoint(), &Endpoint::of(&replica))?;
+    world.await_replica(&world.site.endpoint(), &Endpoint::of(replica))?;
     call(replica.port, "REPLICAOF NO ONE")?;
-    require_no_refusal(&replica)?;
-    world.compare("the Redis that followed", &Endpoint::of(&replica))
+    require_no_refusal(replica)?;
+    world.compare("the Redis that followed", &Endpoint::of(replica))
 }
 
 /// Our site, a Redis, and another server of ours.

@@ -20,7 +20,13 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
             server.notifier.flush(|| remove_all(&server.data, &Led::now(&server.data)?, databases))
         };
         server.checkpoints.note_unlogged_change();
-        server.primary.feed.described_as(&commands, remove)
+        let feed = &server.primary.feed;
+        feed.described_as(&commands, remove)?;
+        if feed.is_stored() {
+            // Replicas have got `DEL` for each key. This only frees their expired ones, so it may fail.
+            let _ = feed.add_change(&server.data, &commands);
+        }
+        Ok(())
     })
 }
 

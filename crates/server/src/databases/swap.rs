@@ -114,6 +114,7 @@ fn swap_keyspaces(
         let notes = notes(description, &after);
         if let Err(error) = commit(after, notes) {
             tracing::warn!(?error, "change stream interrupted: SWAPDB is not recorded");
+            server.primary.feed.restart("SWAPDB is not recorded");
         }
         Ok(())
     })

@@ -31,7 +31,14 @@ pub struct FunctionStore {
     /// Held while the libraries are changed.
     changing: Mutex<()>,
     /// On a replicated server: the setting that the feed has got last.
-    described: Mutex<Option<String>>,
+    described: Mutex<Described>,
+}
+
+#[derive(Default)]
+struct Described {
+    setting: Option<String>,
+    /// Whether replicas may have other libraries, from an earlier leader.
+    is_in_doubt: bool,
 }
 
 struct Known {
@@ -126,11 +133,20 @@ impl FunctionStore {
         let mut described = self.described.lock();
         let view = cluster.views.newest();
         let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
-        if described.as_ref() != setting {
-            *described = setting.cloned();
+        if described.is_in_doubt || described.setting.as_ref() != setting {
             let dump = setting.and_then(|text| BASE64.decode(text).ok());
-            server.primary.feed.add_change(&records::functions(dump.as_deref()));
+            let added = server
+                .primary
+                .feed
+                .add_change(&server.data, &[records::functions(dump.as_deref())]);
+            *described = Described { setting: setting.cloned(), is_in_doubt: added.is_err() };
         }
+    }
+
+    /// Adds the libraries to a feed that continues that of an earlier leader.
+    pub(crate) fn describe_again(&self, server: &Server) {
+        self.described.lock().is_in_doubt = true;
+        self.describe(server);
     }
 
     /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
@@ -140,7 +156,7 @@ impl FunctionStore {
             return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));
         }
         self.describe(server);
-        Ok(self.described.lock().as_ref().and_then(|text| BASE64.decode(text).ok()))
+        Ok(self.described.lock().setting.as_ref().and_then(|text| BASE64.decode(text).ok()))
     }
 }
 

@@ -145,7 +145,8 @@ fn open_changes(
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);
     }
-    let stream = Arc::new(ChangeStream::open(store, databases, keep, loading.flag())?);
+    let stream =
+        Arc::new(ChangeStream::open(store, databases, keep, loading.flag(), &random_id()?)?);
     observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
     if stream.is_on() {
         observed.begin_recording();

@@ -88,3 +88,36 @@ fn a_replica_gets_the_writes_of_every_leader() {
     replica.process.signal("-CONT");
     replica.await_reply("LRANGE list 0 -1", "[first second third]");
 }
+
+#[test]
+fn a_replica_resumes_from_the_change_stream_of_each_leader() {
+    let mut cluster =
+        Cluster::plan(3, None).with(&["--replicated", "--changes-keep", "1h"]).begun();
+    let [leader, next, last] = roles(&cluster);
+    let replica = Replica::of(&cluster, last);
+    expect(&mut connect(&cluster, leader), &[("RPUSH list first", "1"), ("WAIT 3 0", "3")]);
+
+    replica.process.signal("-STOP");
+    for (node, push, length) in
+        [(next, "RPUSH list second", "2"), (leader, "RPUSH list third", "3")]
+    {
+        let (code, said) = cluster.operate(node, &["transfer", cluster.address(node)]);
+        assert_eq!(code, Some(0), "{said}");
+        await_that("it does not lead", || roles(&cluster)[0] == node);
+        expect(&mut connect(&cluster, node), &[(push, length)]);
+    }
+    connect(&cluster, leader).ask(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+    replica.process.signal("-CONT");
+    replica.await_reply("LRANGE list 0 -1", "[first second third]");
+    expect(&mut connect(&cluster, leader), &[("RPUSH list fourth", "4"), ("WAIT 3 0", "3")]);
+    assert!(ask(&mut replica.connect(), "FUNCTION LIST").contains("numbers"));
+
+    cluster.kill(leader);
+    let leads = |node: &usize| ask(&mut connect(&cluster, *node), "ROLE").starts_with("[master");
+    await_that("no node leads", || [next, last].iter().any(leads));
+    let mut client = connect(&cluster, [next, last].into_iter().find(leads).unwrap());
+    expect(&mut client, &[("RPUSH list fifth", "5"), ("WAIT 2 0", "2")]);
+    expect(&mut replica.connect(), &[("LRANGE list 0 -1", "[first second third fourth fifth]")]);
+    let snapshots = (0..3).map(|node| cluster.has_said(node, "replica has got a snapshot"));
+    assert_eq!(snapshots.sum::<usize>(), 1);
+}

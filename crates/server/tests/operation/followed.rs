@@ -1,6 +1,7 @@
 //! Replicas follow the server. These tests play them; those of `generated` use a second server.
 
 mod generated;
+mod resuming;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -11,9 +11,10 @@
 //! - A snapshot and its offset are taken while no write is in flight. So the stream has exactly the changes that
 //!   the snapshot lacks.
 //! - No writer waits for a replica.
-//! - Only the leader of a replicated server has replicas, and each of them gets the changes of one term.
+//! - Only the leader of a replicated server has replicas, and their connections end with its term.
 
 pub(crate) mod feed;
+mod resume;
 mod snapshot;
 pub(crate) mod state;
 mod upkeep;
@@ -83,14 +84,9 @@ fn send(
             false => Err(io::Error::other("the leader has changed")),
         };
     server.primary.feed.set_term(term);
-    match &request {
-        Request::After { id, offset: Some(offset) }
-            if server.primary.feed.resume(client.id, id, *offset) =>
-        {
-            to.write_all(&[b"+CONTINUE ", &id[..], b"\r\n"].concat())?;
-            tracing::info!(replica, offset, "replica continues");
-        }
-        _ => {
+    match resume::resume(server, client, (announced, &request), to)? {
+        Some(offset) => tracing::info!(replica, offset, "replica continues"),
+        None => {
             let (dump, (id, offset)) = begin(server, client)?;
             let format = snapshot::format(server, announced, &dump, to)?;
             check_term()?;

@@ -78,14 +78,14 @@ pub(super) fn send(
 }
 
 /// Counts bytes, and shows a replica by empty lines that the server is alive.
-struct Counter<'r, W> {
+pub(super) struct Counter<'r, W> {
     bytes: u64,
     replica: &'r mut W,
     last_beat: Duration,
 }
 
 impl<'r, W: Write> Counter<'r, W> {
-    fn new(replica: &'r mut W) -> Self {
+    pub fn new(replica: &'r mut W) -> Self {
         Counter { bytes: 0, replica, last_beat: clock::monotonic() }
     }
 

@@ -11,6 +11,7 @@ use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
+use crate::consumers::commit_bookkeeping;
 use crate::net::{JobDone, Message};
 use crate::notify::expired_keys;
 use crate::psync::primary::feed::Wait;
@@ -38,6 +39,7 @@ fn run(server: &Server) {
         waits.extend(server.primary.feed.await_news(patience));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
+        store_messages(server);
         let (has_more, now) =
             (expired_keys::describe_some(&server.data, &server.notifier), clock::monotonic());
         let pauses = waits.iter().map(|wait| match wait.offset {
@@ -48,6 +50,20 @@ fn run(server: &Server) {
     }
     waits.extend(server.primary.feed.await_news(Duration::ZERO));
     answer_waits(server, &mut waits);
+}
+
+/// Commits the messages of a stored feed. Those that arrive meanwhile share the next batch.
+fn store_messages(server: &Server) {
+    let feed = &server.primary.feed;
+    if feed.has_messages()
+&& let Some(mut state) = feed.lock_queue(&server.data)
+// `SWAPDB` allows no other write of the stream's head.
+&& !state.locks().cover_all()
+&& let Some(note) = feed.take_messages()
+&& let Err(error) = commit_bookkeeping(server, state, |state| state.propose_head(vec![note]))
+    {
+        tracing::debug!(%error, "messages for replicas lost");
+    }
 }
 
 /// Answers the clients whose wait is over, and removes them.

@@ -157,8 +157,18 @@ fn every_command_that_writes_is_generated() {
 /// `SEED=n` runs other commands.
 #[test]
 fn a_replica_has_the_same_data_after_any_commands() {
+    compare_with_replica("0s");
+}
+
+#[test]
+fn a_replica_of_the_change_stream_has_the_same_data() {
+    compare_with_replica("1h");
+}
+
+fn compare_with_replica(changes_keep: &str) {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    let [source, replica] = [(); 2].map(|()| Service::start(&[("durability", "os")]));
+    let [source, replica] = [changes_keep, "0s"]
+        .map(|keep| Service::start(&[("durability", "os"), ("changes-keep", keep)]));
     let (mut writer, mut readers) = (client(&source), [client(&source), client(&replica)]);
     let () = run(&mut writer, "HIMPORT PREPARE fields a b");
     let mut generator = Generator { random: fastrand::Rng::with_seed(seed), dump: Vec::new() };

@@ -5,17 +5,20 @@
 //!                                                  └ a record without a note: its whole value
 //! ```
 //!
-//! The feed is off until the first replica asks for it. The module `replicas` has the threads.
+//! The feed is off until the first replica asks for it. With `changes-keep`, it is [`stored`]: the
+//! backlog is then only the end of the change stream.
 //!
 //! # Invariants
 //! - Batches are added while their queue is locked, so in the order of their commits.
 //! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
 //!   another id, and each replica needs a snapshot again.
-//! - On a replicated server, an id belongs to one term of one leader: this node does not describe what other
-//!   leaders write.
+//! - On a replicated server, the feed ends with the term of its leader: it does not get the batches of other
+//!   leaders.
 
 mod progress;
+mod reading;
 mod redis_6;
+mod stored;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,15 +27,16 @@ use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
 use aryavarth_data::changes::backlog::Backlog;
+use aryavarth_data::changes::spans::Span;
 use aryavarth_data::changes::{records, translate};
 use aryavarth_data::databases::Databases;
-use aryavarth_node::clock;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::{Config, ReplicaFormat};
-use aryavarth_write_path::{Note, Observed, Observer};
+use aryavarth_write_path::{Note, Observed, Observer, Signal};
 use parking_lot::{Condvar, Mutex};
 
 pub(crate) use self::progress::{Phase, Progress, Wait};
+use self::stored::Stored;
 use crate::clients::ClientId;
 
 /// Maximum number of replicas. Each has a thread.
@@ -70,6 +74,12 @@ pub(crate) struct Settings {
 struct History {
     /// 40 hexadecimal digits.
     id: String,
+    /// The last id that the feed has chosen itself. A stored feed has that of the change stream.
+    own_id: String,
+    /// `None` while the feed is only in memory.
+    stored: Option<Stored>,
+    /// The offset at which the feed has joined the change stream. Any earlier write may lie just before it.
+    joined_at: u64,
     /// The term in which this node leads a replicated server.
     term: Option<Term>,
     backlog: Backlog,
@@ -113,7 +123,10 @@ impl Feed {
         id: String,
     ) -> Arc<Feed> {
         let history = History {
+            own_id: id.clone(),
             id,
+            stored: None,
+            joined_at: 0,
             term: None,
             backlog: Backlog::default(),
             changed_until: 0,
@@ -194,12 +207,11 @@ impl Feed {
     /// Adds an encoded command that changes nothing, such as `PING` or `PUBLISH`.
     pub fn signal(&self, command: &[u8]) {
         let mut history = self.history.lock();
-        if self.is_on() {
-            match history.format {
-                ReplicaFormat::Redis6 => history.backlog.append(&redis_6::commands(command).packed),
-                _ => history.backlog.append(command),
-            }
-            history.trim();
+        if history.stored.is_some() {
+            history.queue_message(command);
+            self.acknowledged.notify_all();
+        } else if self.is_on() {
+            history.append_signal(Signal::Message, command);
             self.grown.notify_all();
         }
     }
@@ -207,13 +219,6 @@ impl Feed {
     /// Asks the replicas how much they have.
     pub fn ask_replicas(&self) {
         self.signal(&cmd("REPLCONF").arg("GETACK").arg("*").packed());
-    }
-
-    /// Adds a committed change that is in no batch.
-    pub fn add_change(&self, command: &Command) {
-        self.signal(&command.packed());
-        let mut history = self.history.lock();
-        history.changed_until = history.backlog.end();
     }
 
     /// Sets the term in which this node leads a replicated server; `None`: it does not. A change switches
@@ -227,7 +232,8 @@ impl Feed {
         }
     }
 
-    /// Runs `work`, for whose batches these commands stand. The caller must have locked all keys.
+    /// Runs `work`, for whose batches these commands stand, unless the feed is stored.
+    /// The caller must have locked all keys.
     ///
     /// # Errors
     /// That of `work`. A part of it may be done then, so replicas need a snapshot.
@@ -236,17 +242,15 @@ impl Feed {
         commands: &[Command],
         work: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        self.history.lock().skips_batches = true;
+        let skips_batches = !self.is_stored();
+        self.history.lock().skips_batches = skips_batches;
         let outcome = work();
         let mut history = self.history.lock();
         history.skips_batches = false;
         if self.is_on() {
             match outcome {
-                Ok(()) => {
-                    commands.iter().for_each(|command| history.backlog.append(&command.packed()));
-                    (history.changed_until, history.selected) = (history.backlog.end(), None);
-                    history.trim();
-                }
+                Ok(()) if skips_batches => history.append_signal(Signal::Change, &packed(commands)),
+                Ok(()) => {}
                 Err(_) => history.restart("a command on whole databases has failed"),
             }
             self.grown.notify_all();
@@ -269,10 +273,42 @@ impl Observer for Feed {
         if history.skips_batches || !self.is_on() {
             return;
         }
-        let History { backlog, selected, changed_until, format, .. } = &mut *history;
+        // A batch whose outcome is unknown has its span, but no description.
+        let may_have_span = history.stored.is_some() && notes != [Note::Undescribed];
+        let before = history.backlog.end();
+        if let Some(span) = may_have_span.then(|| Span::of(batch)).flatten() {
+            history.append_span(&span, batch);
+        } else {
+            match notes.last() {
+                Some(Note::Signal { kind, commands }) => history.append_signal(*kind, commands),
+                _ => history.append_changes(&self.store, &self.databases, batch, notes),
+            }
+            if history.backlog.end() != before {
+                history.leave_stream();
+            }
+        }
+        history.trim();
+        self.grown.notify_all();
+    }
+}
+
+impl History {
+    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
+        self.replicas.iter_mut().find(|replica| replica.client.id == client)
+    }
+
+    /// Appends the changes of a batch that has no span.
+    fn append_changes(
+        &mut self,
+        store: &KvStore,
+        databases: &Databases,
+        batch: &WriteBatch,
+        notes: &[Note],
+    ) {
+        let History { backlog, selected, changed_until, format, .. } = self;
         let before = backlog.end();
         let mut needs_announcement = false;
-        let added = translate::changes(&self.store, batch, notes).and_then(|mut changes| {
+        let added = translate::changes(store, batch, notes).and_then(|mut changes| {
             for (_, commands) in &mut changes {
                 match format {
                     ReplicaFormat::Auto => {
@@ -286,126 +322,27 @@ impl Observer for Feed {
                     }
                 }
             }
-            translate::append(&changes, &self.databases, selected, backlog)
+            translate::append(&changes, databases, selected, backlog)
         });
         match added {
             Some(()) if backlog.end() == before => return,
             Some(()) => *changed_until = backlog.end(),
-            None => history.restart("a change is too long for the stream, or has no description"),
+            None => self.restart("a change is too long for the stream, or has no description"),
         }
         if needs_announcement {
-            history.drop_replicas_without_field_deadlines();
-        }
-        history.trim();
-        self.grown.notify_all();
-    }
-}
-
-/// The side of a replica's connection and thread.
-impl Feed {
-    /// Admits a replica. Returns `false` if there are too many.
-    pub fn admit(&self, replica: Progress) -> bool {
-        let mut history = self.history.lock();
-        let has_room = history.replicas.len() < MAX_REPLICAS;
-        if has_room {
-            history.replicas.push(replica);
-        }
-        has_room
-    }
-
-    /// Continues after `offset`, if the backlog has all that follows. Returns whether it does.
-    pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> bool {
-        let mut history = self.history.lock();
-        let is_readable = offset >= history.field_deadlines_until
-            || history.replica(client).is_some_and(|replica| replica.format.is_some());
-        let is_kept = self.is_on() && history.id.as_bytes() == id && history.backlog.has(offset);
-        let is_kept = is_kept && is_readable;
-        if is_kept && let Some(replica) = history.replica(client) {
-            (replica.phase, replica.sent) = (Phase::Online, offset);
-        }
-        is_kept
-    }
-
-    /// Switches the feed on, and keeps all that follows for a replica. Returns the id and the offset of
-    /// its snapshot. The caller must have locked all keys.
-    pub fn begin(&self, client: ClientId) -> (String, u64) {
-        let mut history = self.history.lock();
-        self.observed.switch_feed(true);
-        history.selected = None;
-        if history.backlog.end() == 0 {
-            // RedisShake does not acknowledge the offset 0, so it would get no stream.
-            history.backlog.append(&cmd("PING").packed());
-        }
-        let offset = history.backlog.end();
-        if let Some(replica) = history.replica(client) {
-            (replica.phase, replica.sent) = (Phase::Snapshot, offset);
-        }
-        (history.id.clone(), offset)
-    }
-
-    /// Called before the last bytes of a snapshot are sent. `phase` is the next one.
-    pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
-        if let Some(replica) = self.history.lock().replica(client)
-            && replica.phase == Phase::Snapshot
-        {
-            replica.phase = phase;
+            self.drop_replicas_without_field_deadlines();
         }
     }
 
-    /// The next bytes for a replica: none if there are none within `patience`.
-    ///
-    /// # Errors
-    /// Why the replica was dropped.
-    pub fn read(&self, client: ClientId, patience: Duration) -> Result<Vec<u8>, &'static str> {
-        let mut history = self.history.lock();
-        let must_wait = |history: &mut History| {
-            let end = history.backlog.end();
-            history.replica(client).is_some_and(|replica| match replica.phase {
-                Phase::Online => replica.sent == end,
-                phase => phase.is_connected(),
-            })
-        };
-        self.grown.wait_while_for(&mut history, must_wait, patience);
-        let History { replicas, backlog, .. } = &mut *history;
-        let replica = replicas.iter_mut().find(|it| it.client.id == client).ok_or("it has left")?;
-        let bytes = match replica.phase {
-            Phase::Dropped(why) => return Err(why),
-            Phase::Online => backlog.piece_at(replica.sent).to_vec(),
-            _ => Vec::new(),
-        };
-        replica.sent += bytes.len() as u64;
-        history.trim();
-        Ok(bytes)
-    }
-
-    /// `REPLCONF ACK offset`. Other clients than replicas are ignored.
-    pub fn acknowledge(&self, client: ClientId, offset: u64) {
-        let mut history = self.history.lock();
-        let Some(replica) = history.replica(client) else { return };
-        if replica.phase == Phase::Loading {
-            replica.phase = Phase::Online;
-            self.grown.notify_all();
+    fn append_signal(&mut self, kind: Signal, commands: &[u8]) {
+        match self.format {
+            ReplicaFormat::Redis6 => self.backlog.append(&redis_6::commands(commands).packed),
+            _ => self.backlog.append(commands),
         }
-        if replica.phase == Phase::Online {
-            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
+        if kind == Signal::Change {
+            (self.changed_until, self.selected) = (self.backlog.end(), None);
         }
-        self.timely.store(history.count_timely(), Ordering::Relaxed);
-        history.has_news = true;
-        self.acknowledged.notify_all();
-    }
-
-    pub fn remove(&self, client: ClientId) {
-        let mut history = self.history.lock();
-        history.replicas.retain(|replica| replica.client.id != client);
-        history.last_followed = clock::monotonic();
-        history.trim();
-        self.timely.store(history.count_timely(), Ordering::Relaxed);
-    }
-}
-
-impl History {
-    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
-        self.replicas.iter_mut().find(|replica| replica.client.id == client)
+        self.trim();
     }
 
     /// Drops the replicas that lag too much, and frees what no replica needs.
@@ -434,9 +371,10 @@ impl History {
 
     /// Begins another history, which no replica can continue.
     fn restart(&mut self, why: &'static str) {
-        let (run, count) = self.id.split_at(self.id.len() - 16);
+        let (run, count) = self.own_id.split_at(self.own_id.len() - 16);
         let count = u64::from_str_radix(count, 16).unwrap_or(0).wrapping_add(1);
-        self.id = format!("{run}{count:016x}");
+        self.own_id = format!("{run}{count:016x}");
+        (self.id, self.stored) = (self.own_id.clone(), None);
         self.backlog.clear();
         self.field_deadlines_until = 0;
         self.selected = None;
@@ -444,4 +382,8 @@ impl History {
             replica.phase = Phase::Dropped(why);
         }
     }
+}
+
+fn packed(commands: &[Command]) -> Vec<u8> {
+    commands.iter().flat_map(Command::packed).collect()
 }

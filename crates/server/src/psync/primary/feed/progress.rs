@@ -15,7 +15,7 @@ use crate::clients::Client;
 pub(crate) enum Phase {
     /// It has no place in the feed yet.
     Admitted,
-    /// It receives a snapshot.
+    /// It receives a snapshot, or stored changes.
     Snapshot,
     /// It has a snapshot of unknown length, and gets nothing more before it acknowledges that.
     Loading,
@@ -119,7 +119,8 @@ impl Feed {
 
     /// Number of replicas that have acknowledged `offset`.
     pub fn count_having(&self, offset: u64) -> usize {
-        self.history.lock().replicas.iter().filter(|replica| replica.has(offset)).count()
+        let history = self.history.lock();
+        history.replicas.iter().filter(|replica| replica.has(offset.max(history.joined_at))).count()
     }
 
     pub fn add_wait(&self, wait: Wait) {
@@ -167,6 +168,7 @@ impl Feed {
             history.restart("the feed is off");
         }
         let excess = history.backlog.len().saturating_sub(settings.backlog_size) as usize;
+        let excess = excess + history.stored.as_ref().map_or(0, |it| it.messages.len());
         Checked { dropped, excess, has_replicas }
     }
 }
