@@ -11,7 +11,11 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use crate::wait::{TIMEOUT, poll};
 
 /// A program of this workspace, from the same build as the test. Panics with advice if it is missing.
+/// The variable `PROGRAMS` names the directory of another build.
 pub fn program(name: &str) -> PathBuf {
+    if let Some(directory) = std::env::var_os("PROGRAMS") {
+        return PathBuf::from(directory).join(name);
+    }
     let test = std::env::current_exe().unwrap();
     let found = test.ancestors().map(|folder| folder.join(name)).find(|path| path.is_file());
     found.unwrap_or_else(|| panic!("{name} is not built: run `cargo test --workspace`"))

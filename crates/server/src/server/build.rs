@@ -27,7 +27,6 @@ use crate::jobs::Jobs;
 use crate::loading::Loading;
 use crate::notify::Notifier;
 use crate::os::process;
-use crate::proxy::relay::Relay;
 use crate::proxy::replicated::Replicated;
 use crate::psync::primary::feed::Feed;
 use crate::psync::primary::state::Primary;
@@ -114,7 +113,7 @@ pub(crate) fn build(
         clients: Clients::default(),
         stats,
         notifier,
-        relay: Relay::default(),
+        relay: Arc::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
         functions: FunctionStore::default(),
@@ -146,7 +145,8 @@ fn open_changes(
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);
     }
-    let stream = Arc::new(ChangeStream::open(store, databases, keep, loading.flag())?);
+    let stream =
+        Arc::new(ChangeStream::open(store, databases, keep, loading.flag(), &random_id()?)?);
     observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
     if stream.is_on() {
         observed.begin_recording();
