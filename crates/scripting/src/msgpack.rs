@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use mlua::{Lua, Table, Value};
+use rmp::{Marker, decode, encode};
 
 use crate::native::{self, Arguments, Failure, NativeResult, Returned, as_number, bad_argument};
 use crate::redis::Shared;
@@ -24,6 +25,7 @@ pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
         let unpack = native::function(lua, move |lua, it| unpack(lua, it, name, &limits))?;
         library.raw_set(name, unpack)?;
     }
+    // Scripts can read these constants of the library whose interface this is.
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     library.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
@@ -45,11 +47,11 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> NativeResult {
 fn write(out: &mut Vec<u8>, value: &Value, depth: usize, limits: &Shared) -> Result<(), Failure> {
     limits.visit(out.len())?;
     match value {
-        Value::Boolean(yes) => out.push(if *yes { 0xc3 } else { 0xc2 }),
+        Value::Boolean(yes) => written(encode::write_bool(out, *yes)),
         Value::String(text) => {
             let text = text.as_bytes();
             limits.extend(out.len(), text.len())?;
-            write_length(out, text.len(), (0xa0, 32), [Some(0xd9), Some(0xda), Some(0xdb)]);
+            written(encode::write_str_len(out, text.len() as u32));
             out.extend_from_slice(&text);
         }
         Value::Table(table) if depth < MAX_WRITTEN_DEPTH => {
@@ -57,31 +59,14 @@ fn write(out: &mut Vec<u8>, value: &Value, depth: usize, limits: &Shared) -> Res
         }
         other => match as_number(other) {
             Some(number) => write_number(out, number),
-            None => out.push(0xc0),
+            None => written(encode::write_nil(out)),
         },
     }
     Ok(())
 }
 
-/// Writes the length of a string, an array or a map. Short ones have a `tag` below `limit`.
-fn write_length(
-    out: &mut Vec<u8>,
-    length: usize,
-    (tag, limit): (u8, usize),
-    [one, two, four]: [Option<u8>; 3],
-) {
-    match (one, two, four) {
-        _ if length < limit => out.push(tag | length as u8),
-        (Some(tag), ..) if length <= 0xff => out.extend_from_slice(&[tag, length as u8]),
-        (_, Some(tag), _) if length <= 0xffff => {
-            out.push(tag);
-            out.extend_from_slice(&(length as u16).to_be_bytes());
-        }
-        (_, _, tag) => {
-            out.extend(tag);
-            out.extend_from_slice(&(length as u32).to_be_bytes());
-        }
-    }
+fn written<T, E: std::fmt::Debug>(outcome: Result<T, E>) {
+    outcome.expect("a vector takes all bytes");
 }
 
 fn write_table(
@@ -99,13 +84,13 @@ fn write_table(
         count += 1;
     }
     if is_array && largest == count as f64 {
-        write_length(out, count, (0x90, 16), [None, Some(0xdc), Some(0xdd)]);
+        written(encode::write_array_len(out, count as u32));
         for index in 1..=count {
             write(out, &table.raw_get::<Value>(index)?, depth, limits)?;
         }
         return Ok(());
     }
-    write_length(out, count, (0x80, 16), [None, Some(0xde), Some(0xdf)]);
+    written(encode::write_map_len(out, count as u32));
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         write(out, &key, depth, limits)?;
@@ -114,32 +99,16 @@ fn write_table(
     Ok(())
 }
 
+/// Writes a number in the shortest form that keeps its value.
 fn write_number(out: &mut Vec<u8>, number: f64) {
-    let integer = number as i64;
-    if integer as f64 != number || integer == i64::MAX {
-        let short = number as f32;
-        if f64::from(short) == number {
-            out.push(0xca);
-            out.extend_from_slice(&short.to_be_bytes());
-        } else {
-            out.push(0xcb);
-            out.extend_from_slice(&number.to_be_bytes());
-        }
-        return;
+    let (integer, short) = (number as i64, number as f32);
+    if integer as f64 == number && integer != i64::MAX {
+        written(encode::write_sint(out, integer));
+    } else if f64::from(short) == number {
+        written(encode::write_f32(out, short));
+    } else {
+        written(encode::write_f64(out, number));
     }
-    let (tag, size) = match integer {
-        -32..=127 => return out.push(integer as u8),
-        128..=0xff => (0xcc, 1),
-        0x100..=0xffff => (0xcd, 2),
-        0x1_0000..=0xffff_ffff => (0xce, 4),
-        0x1_0000_0000.. => (0xcf, 8),
-        -0x80..=-33 => (0xd0, 1),
-        -0x8000..=-0x81 => (0xd1, 2),
-        -0x8000_0000..=-0x8001 => (0xd2, 4),
-        _ => (0xd3, 8),
-    };
-    out.push(tag);
-    out.extend_from_slice(&integer.to_be_bytes()[8 - size..]);
 }
 
 fn unpack(lua: &Lua, arguments: &Arguments, function: &str, limits: &Shared) -> NativeResult {
@@ -185,68 +154,46 @@ struct Reader<'d> {
 }
 
 impl<'d> Reader<'d> {
-    fn take(&mut self, count: usize) -> Result<&'d [u8], Failure> {
-        let Some((taken, rest)) = self.rest.split_at_checked(count) else {
-            return Err(Failure::Message("Missing bytes in input.".to_owned()));
-        };
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    /// A number of `size` bytes.
-    fn unsigned(&mut self, size: usize) -> Result<u64, Failure> {
-        Ok(self.take(size)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
-    }
-
-    fn signed(&mut self, size: usize) -> Result<Value, Failure> {
-        let unused = 64 - 8 * size as u32;
-        let number = (self.unsigned(size)? << unused).cast_signed() >> unused;
-        Ok(Value::Number(number as f64))
-    }
-
-    fn length(&mut self, size: usize) -> Result<usize, Failure> {
-        Ok(self.unsigned(size)? as usize)
+    /// Runs the decoder for the next marker, which can only fail at the end of the input.
+    fn read<T, E>(&mut self, decoder: fn(&mut &'d [u8]) -> Result<T, E>) -> Result<T, Failure> {
+        decoder(&mut self.rest).map_err(|_| truncated())
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
         self.limits.visit(0)?;
-        let tag = self.take(1)?[0];
-        let number = |number: u64| Value::Number(number as f64);
-        let low = usize::from(tag);
-        Ok(match tag {
-            0x00..=0x7f => number(tag.into()),
-            0xe0..=0xff => Value::Integer(tag.cast_signed().into()),
-            0xc0 => Value::Nil,
-            0xc2 | 0xc3 => Value::Boolean(tag == 0xc3),
-            0xca => Value::Number(f32::from_bits(self.unsigned(4)? as u32).into()),
-            0xcb => Value::Number(f64::from_bits(self.unsigned(8)?)),
-            0xcc..=0xcf => number(self.unsigned(1 << (tag - 0xcc))?),
-            0xd0..=0xd3 => self.signed(1 << (tag - 0xd0))?,
-            0xa0..=0xbf => self.string(low & 0x1f)?,
-            0xd9..=0xdb => {
-                let length = self.length(1 << (tag - 0xd9))?;
-                self.string(length)?
+        Ok(match Marker::from_u8(*self.rest.first().ok_or_else(truncated)?) {
+            Marker::Null => self.read(decode::read_nil).map(|()| Value::Nil)?,
+            Marker::True | Marker::False => Value::Boolean(self.read(decode::read_bool)?),
+            Marker::F32 => Value::Number(self.read(decode::read_f32)?.into()),
+            Marker::F64 => Value::Number(self.read(decode::read_f64)?),
+            Marker::FixPos(_)
+            | Marker::U8
+            | Marker::U16
+            | Marker::U32
+            | Marker::U64
+            | Marker::FixNeg(_)
+            | Marker::I8
+            | Marker::I16
+            | Marker::I32
+            | Marker::I64 => Value::Number(self.read(decode::read_int)?),
+            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
+                let length = self.read(decode::read_str_len)?;
+                let text = self.rest.split_off(..length as usize).ok_or_else(truncated)?;
+                Value::String(self.lua.create_string(text)?)
             }
-            0x90..=0x9f => self.array(low & 0xf, depth)?,
-            0xdc | 0xdd => {
-                let length = self.length(if tag == 0xdc { 2 } else { 4 })?;
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
+                let length = self.read(decode::read_array_len)?;
                 self.array(length, depth)?
             }
-            0x80..=0x8f => self.map(low & 0xf, depth)?,
-            0xde | 0xdf => {
-                let length = self.length(if tag == 0xde { 2 } else { 4 })?;
+            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
+                let length = self.read(decode::read_map_len)?;
                 self.map(length, depth)?
             }
             _ => return Err(bad_format()),
         })
     }
 
-    fn string(&mut self, length: usize) -> Result<Value, Failure> {
-        let text = self.take(length)?;
-        Ok(Value::String(self.lua.create_string(text)?))
-    }
-
-    fn array(&mut self, length: usize, depth: usize) -> Result<Value, Failure> {
+    fn array(&mut self, length: u32, depth: usize) -> Result<Value, Failure> {
         let table = self.nested(depth)?;
         for index in 1..=length {
             table.raw_set(index, self.value(depth + 1)?)?;
@@ -254,7 +201,7 @@ impl<'d> Reader<'d> {
         Ok(Value::Table(table))
     }
 
-    fn map(&mut self, length: usize, depth: usize) -> Result<Value, Failure> {
+    fn map(&mut self, length: u32, depth: usize) -> Result<Value, Failure> {
         let table = self.nested(depth)?;
         for _ in 0..length {
             let (key, value) = (self.value(depth + 1)?, self.value(depth + 1)?);
@@ -270,6 +217,10 @@ impl<'d> Reader<'d> {
     fn nested(&self, depth: usize) -> Result<Table, Failure> {
         if depth < MAX_READ_DEPTH { Ok(self.lua.create_table()?) } else { Err(bad_format()) }
     }
+}
+
+fn truncated() -> Failure {
+    Failure::Message("Missing bytes in input.".to_owned())
 }
 
 fn bad_format() -> Failure {

@@ -110,7 +110,7 @@ pub use redis_view::{Endpoint, Outage, RedisView, ShardEntry, SlotsEntry};
 pub use shard_map::{ShardMap, Sharding};
 pub use shard_slots::ShardSlots;
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
-pub use slot::{Slot, crc16, hash_tag};
+pub use slot::{Slot, hash_tag};
 pub use start::Start;
 pub use topology::{
     Applied, Change, Corruption, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,

@@ -11,6 +11,10 @@
 
 use std::fmt;
 
+use crc::{CRC_16_XMODEM, Crc};
+
+const CRC: &Crc<u16> = &Crc::<u16>::new(&CRC_16_XMODEM);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
@@ -22,7 +26,7 @@ impl Slot {
     }
 
     pub fn of(key: &[u8]) -> Slot {
-        Slot(crc16(hash_tag(key)) % Slot::COUNT)
+        Slot(CRC.checksum(hash_tag(key)) % Slot::COUNT)
     }
 
     pub fn number(self) -> u16 {
@@ -47,30 +51,6 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected.
-pub fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| (crc << 8) ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
-}
-
-const POLYNOMIAL: u16 = 0x1021;
-const TABLE: [u16; 256] = table();
-
-const fn table() -> [u16; 256] {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ POLYNOMIAL };
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -79,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_check_value_of_the_checksum() {
-        assert_eq!(crc16(b"123456789"), 0x31C3);
+        assert_eq!(CRC.checksum(b"123456789"), 0x31C3);
         assert_eq!(Slot::of(b"123456789"), Slot(12739));
     }
 

@@ -379,26 +379,9 @@ impl Client for WireClient {
 
 /// The slot of a key without braces, which ours are.
 fn slot_of(key: &[u8]) -> usize {
-    let fold = |crc: u16, byte: &u8| (crc << 8) ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)];
-    usize::from(key.iter().fold(0, fold)) % SLOTS
+    static CRC: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
+    usize::from(CRC.checksum(key)) % SLOTS
 }
-
-/// CRC-16/XMODEM, a byte at a time.
-const CRC16: [u16; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-};
 
 #[cfg(test)]
 mod tests {

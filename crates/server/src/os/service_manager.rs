@@ -1,10 +1,6 @@
 //! Notifies the service manager of the server's state: `sd_notify(3)`.
 
-use std::ffi::OsStr;
-use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use libsystemd::daemon::{self, NotifyState};
 
 use aryavarth_node::clock;
 
@@ -16,58 +12,54 @@ pub enum Progress {
     Stopping,
 }
 
-impl Progress {
-    fn text(self) -> String {
-        match self {
-            Progress::Ready => "READY=1".to_owned(),
-            Progress::Reloading => {
-                format!("RELOADING=1\nMONOTONIC_USEC={}", clock::monotonic().as_micros())
-            }
-            Progress::Stopping => "STOPPING=1".to_owned(),
-        }
-    }
-}
-
 /// Notifies the service manager, if there is one.
 pub fn notify(progress: Progress) {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    if let Err(error) = send(&path, &progress.text()) {
+    let states = match progress {
+        Progress::Ready => vec![NotifyState::Ready],
+        Progress::Reloading => {
+            let now = format!("MONOTONIC_USEC={}", clock::monotonic().as_micros());
+            vec![NotifyState::Reloading, NotifyState::Other(now)]
+        }
+        Progress::Stopping => vec![NotifyState::Stopping],
+    };
+    let unsets_variable = false;
+    if let Err(error) = daemon::notify(unsets_variable, &states) {
         tracing::warn!(%error, "cannot notify the service manager: {progress:?}");
     }
 }
 
-/// A path that begins with `@` is an abstract name.
-fn send(path: &OsStr, text: &str) -> io::Result<()> {
-    let address = match path.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(path)?,
-    };
-    UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address).map(drop)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+    use std::process::Command;
+
     use super::*;
 
     #[test]
-    fn the_service_manager_reads_a_line() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("notify");
-        let manager = UnixDatagram::bind(&path).unwrap();
-        send(path.as_os_str(), &Progress::Ready.text()).unwrap();
-        let mut bytes = [0; 64];
-        let length = manager.recv(&mut bytes).unwrap();
-        assert_eq!(&bytes[..length], b"READY=1");
-        assert!(Progress::Reloading.text().starts_with("RELOADING=1\nMONOTONIC_USEC="));
+    #[ignore = "the process that the other tests start"]
+    fn notifying_process() {
+        [Progress::Ready, Progress::Reloading, Progress::Stopping].into_iter().for_each(notify);
     }
 
     #[test]
-    fn a_name_without_a_file_is_found_too() {
-        let name = format!("aryavarth-test-{}", std::process::id());
-        let address = SocketAddr::from_abstract_name(&name).unwrap();
-        let manager = UnixDatagram::bind_addr(&address).unwrap();
-        send(OsStr::new(&format!("@{name}")), "STOPPING=1").unwrap();
-        let mut bytes = [0; 64];
-        assert_eq!(manager.recv(&mut bytes).unwrap(), 10);
+    fn each_state_reaches_a_socket_with_a_path_or_an_abstract_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = format!("{}/notify", directory.path().display());
+        for (variable, address) in [
+            (path.clone(), SocketAddr::from_pathname(&path)),
+            (format!("@{path}"), SocketAddr::from_abstract_name(&path)),
+        ] {
+            let manager = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
+            manager.set_nonblocking(true).unwrap();
+            let mut process = Command::new(std::env::current_exe().unwrap());
+            process.args(["--ignored", "notifying_process"]).env("NOTIFY_SOCKET", variable);
+            assert!(process.output().unwrap().status.success());
+            for state in ["READY=1\n", "RELOADING=1\nMONOTONIC_USEC=", "STOPPING=1\n"] {
+                let mut bytes = [0; 64];
+                manager.recv(&mut bytes).unwrap();
+                assert!(bytes.starts_with(state.as_bytes()), "{state}");
+            }
+        }
     }
 }

@@ -1,14 +1,16 @@
 //! The expiry of certificates: for metrics, and for warnings in time.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use aryavarth_node::clock;
 use aryavarth_settings::{ClientCertificates, Config};
 use parking_lot::{Mutex, MutexGuard};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, KeyUsage};
+use rustls::pki_types::CertificateDer;
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
 
 use crate::tls::{Named, peer_files};
 
@@ -18,9 +20,6 @@ const NOTICE: Duration = Duration::from_secs(14 * 86_400);
 const REPEAT: Duration = Duration::from_secs(86_400);
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A time since 1970 at which every certificate has expired: after the year 9999, the last one that
-/// a certificate can contain.
-const LATER_THAN_ALL: Duration = Duration::from_secs(300_000_000_000);
 
 /// The certificate files in use.
 #[derive(Debug, Default)]
@@ -87,15 +86,12 @@ impl Expiries {
         // The caller has just read the file successfully.
         let certificates = file.certificates().unwrap_or_default();
         let now = clock::wall();
-        let is_early = |certificate: &CertificateDer<'_>| {
-            let fault = fault_at(certificate, now);
-            matches!(fault, Some(webpki::Error::CertNotValidYet { .. }))
-        };
-        if certificates.iter().any(is_early) {
+        let periods: Vec<_> = certificates.iter().filter_map(validity).collect();
+        if periods.iter().any(|period| now < period.start) {
             let file = file.path.display();
             tracing::warn!(%file, "the certificate is not valid yet: is the clock right?");
         }
-        let first = certificates.iter().filter_map(end_of).min();
+        let first = periods.iter().map(|period| period.end).min();
         let path = file.path.to_owned();
         let expiry = first.map(|at| Expiry { path, at, logged: None });
         let mut known = self.known();
@@ -146,23 +142,11 @@ impl Expiry {
     }
 }
 
-/// The expiry of a certificate, since 1970.
-fn end_of(certificate: &CertificateDer<'_>) -> Option<Duration> {
-    match fault_at(certificate, LATER_THAN_ALL)? {
-        webpki::Error::CertExpired { not_after, .. } => {
-            Some(Duration::from_secs(not_after.as_secs()))
-        }
-        _ => None,
-    }
-}
-
-/// Why a certificate is invalid at a moment. Without roots the verification always fails, but it
-/// checks the time first.
-fn fault_at(certificate: &CertificateDer<'_>, moment: Duration) -> Option<webpki::Error> {
-    let certificate = EndEntityCert::try_from(certificate).ok()?;
-    let moment = UnixTime::since_unix_epoch(moment);
-    let usage = KeyUsage::server_auth();
-    certificate.verify_for_usage(&[], &[], &[], moment, usage, None, None).err()
+/// The period in which a certificate is valid, since 1970.
+fn validity(certificate: &CertificateDer<'_>) -> Option<Range<Duration>> {
+    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
 }
 
 #[cfg(test)]
@@ -176,9 +160,11 @@ mod tests {
         for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
             let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
             params.is_ca = is_ca;
+            params.not_before = rcgen::date_time_ymd(1970, 1, 2);
             params.not_after = rcgen::date_time_ymd(2031, 2, 3);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            assert_eq!(end_of(certificate.der()), Some(Duration::from_secs(1_927_843_200)));
+            let period = Duration::from_secs(86_400)..Duration::from_secs(1_927_843_200);
+            assert_eq!(validity(certificate.der()), Some(period));
         }
     }
 

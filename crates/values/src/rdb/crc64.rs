@@ -1,55 +1,19 @@
-//! The checksum of dumps, "CRC-64/REDIS": the polynomial of David Jones, reflected, with an initial
-//! value of zero and no final XOR. The checksum of `123456789` is `e9c6d914c4b8d9ca`.
-//!
-//! Eight bytes are processed at a time ("slicing by eight"): table `n` has the effect of a byte
-//! that `n` more bytes follow.
+//! The checksum of RDB files and of the payloads of `DUMP`.
 
-/// The reflected polynomial.
-const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+use crc::{CRC_64_REDIS, Crc, Table};
 
-static TABLES: [[u64; 256]; 8] = tables();
-
-const fn tables() -> [[u64; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut sum = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            sum = if sum & 1 == 1 { sum >> 1 ^ POLYNOMIAL } else { sum >> 1 };
-            bit += 1;
-        }
-        tables[0][byte] = sum;
-        byte += 1;
-    }
-    let mut number = 1;
-    while number < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[number - 1][byte];
-            tables[number][byte] = tables[0][(before & 0xff) as usize] ^ before >> 8;
-            byte += 1;
-        }
-        number += 1;
-    }
-    tables
-}
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
-    extend(0, bytes)
+    CRC.checksum(bytes)
 }
 
 /// Extends the checksum `sum` of earlier bytes by `bytes`.
-pub(super) fn extend(mut sum: u64, bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let mixed = (sum ^ u64::from_le_bytes(*word)).to_le_bytes();
-        sum = mixed
-            .iter()
-            .zip(TABLES.iter().rev())
-            .fold(0, |sum, (byte, table)| sum ^ table[usize::from(*byte)]);
-    }
-    rest.iter().fold(sum, |sum, byte| TABLES[0][usize::from(sum as u8 ^ byte)] ^ sum >> 8)
+pub(super) fn extend(sum: u64, bytes: &[u8]) -> u64 {
+    // The library reflects an initial value, and `sum` is reflected already.
+    let mut digest = CRC.digest_with_initial(sum.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
 }
 
 #[cfg(test)]
@@ -63,16 +27,11 @@ mod tests {
     }
 
     #[test]
-    fn words_and_bytes_agree() {
+    fn a_checksum_can_be_extended_at_each_byte() {
         let bytes: Vec<u8> = (0..100).map(|place| (place * 37) as u8).collect();
         for length in 0..bytes.len() {
-            let slowly = bytes[..length].iter().fold(0, |sum: u64, byte| {
-                (0..8).fold(sum ^ u64::from(*byte), |sum, _| {
-                    if sum & 1 == 1 { sum >> 1 ^ POLYNOMIAL } else { sum >> 1 }
-                })
-            });
-            assert_eq!(checksum(&bytes[..length]), slowly);
-            assert_eq!(extend(slowly, &bytes[length..]), checksum(&bytes));
+            let (first, rest) = bytes.split_at(length);
+            assert_eq!(extend(checksum(first), rest), checksum(&bytes));
         }
     }
 }
