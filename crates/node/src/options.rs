@@ -151,14 +151,13 @@ impl Policy {
 fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
     let Some(protection) = config.client_protection() else { return Ok(Vec::new()) };
     // In Redis Cluster, this password lets a node copy the data of another.
-    let password = config.redis.named("masterauth");
-    if password.is_empty() {
+    let Some(password) = config.masterauth.reveal() else {
         let detail = format!(
             "`{protection}` restricts clients, but any process could join as a node and read all \
              data: give all nodes the same file, made with `openssl rand -base64 32`"
         );
         return Err(NodeError::Setting { setting: "cluster-secret-file", detail });
-    }
+    };
     tracing::warn!(
         "no `cluster-secret-file`: `masterauth` is the secret, and must stay the same on all nodes"
     );

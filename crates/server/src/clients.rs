@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use aryavarth_data::ClientFlags;
 use aryavarth_node::clock;
+use aryavarth_settings::EnabledFor;
 use aryavarth_topology::{Database, NodeId};
 pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
@@ -57,8 +58,8 @@ impl Origin {
     }
 
     /// Whether the value of an option such as `enable-debug-command` includes this client.
-    pub fn is_enabled_by(&self, value: &str) -> bool {
-        value == "yes" || value == "local" && self.is_local()
+    pub fn is_enabled_by(&self, value: EnabledFor) -> bool {
+        value == EnabledFor::All || value == EnabledFor::Local && self.is_local()
     }
 
     /// The address that failed logins are counted for.

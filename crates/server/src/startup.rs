@@ -181,7 +181,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
         running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
         return Ok(running);
     }
-    let source = replica::Source::parse(config.redis.named("replicaof"));
+    let source = config.replicaof.clone();
     // The data of a replica comes from its source.
     let found = if source.is_some() {
         None

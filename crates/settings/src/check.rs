@@ -5,9 +5,9 @@ use std::time::Duration;
 use aryavarth::Options;
 use aryavarth_topology::CLUSTERED_DATABASES;
 
-use super::error::Problem;
+use super::error::{Place, Problem};
 use super::table::Config;
-use super::types::{ClientCertificates, Switch};
+use super::types::{ClientCertificates, SavePoints, Switch};
 
 /// How long changes are kept for backups, unless `changes-keep` is set.
 const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
@@ -124,7 +124,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         (
             config.cluster == Switch::Yes
                 && config.replicated == Switch::No
-                && !config.redis.named("save").is_empty(),
+                && !config.save.is_empty(),
             Mismatch {
                 setting: "save",
                 what: "a sharded cluster writes no dump file",
@@ -140,6 +140,16 @@ impl Config {
     pub fn changes_kept(&self) -> Option<Duration> {
         let for_backups = self.backup_to.reveal().map(|_| CHANGES_KEPT_FOR_BACKUPS);
         self.changes_keep.above_zero().or(for_backups)
+    }
+
+    /// `save`, if the operator has set it.
+    pub fn given_save(&self) -> Option<&SavePoints> {
+        (self.place_of("save") != Place::Default).then_some(&self.save)
+    }
+
+    /// `appendonly`, if the operator has set it.
+    pub fn given_appendonly(&self) -> Option<Switch> {
+        (self.place_of("appendonly") != Place::Default).then_some(self.appendonly)
     }
 
     /// The maximum number of connections to the Sentinel port; 0 without that port.

@@ -26,7 +26,7 @@ macro_rules! settings {
                 $(#[doc = $help])+
                 pub $field: $type,
             )*)*
-            /// Options of Redis without a setting of their own.
+            /// Options of Redis without effect.
             pub redis: RedisOptions,
             /// The origin of each setting that was given.
             pub(super) origins: Origins,

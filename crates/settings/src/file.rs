@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::{Place, Problem};
 use super::kind::Written;
 use super::redis::{self, RedisOption};
-use super::setting::{Setting, unknown};
+use super::setting::{Section, Setting, unknown};
 use super::table::Config;
 
 /// A text and its path, for the places of errors.
@@ -80,8 +80,14 @@ impl Source {
                 _ => unknown(place, name, |setting| setting.name.to_owned()),
             });
         };
-        let written = Written { value, source: self };
-        match (setting.read)(config, written, setting.bounds) {
+        let taken = match (setting.section, as_text(value)) {
+            // Existing files have `repl-timeout = "30"`, as they have for options without effect.
+            (Section::Replication | Section::Compatibility, Some(text)) => {
+                (setting.parse)(config, &text, setting.bounds)
+            }
+            _ => (setting.read)(config, Written { value, source: self }, setting.bounds),
+        };
+        match taken {
             Ok(()) => {
                 config.origins.note(setting.name, place);
                 Ok(())
@@ -138,19 +144,24 @@ fn take_option(
     value: &DeValue<'_>,
     place: Place,
 ) -> Result<(), Problem> {
-    let text = match value {
-        DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => number.to_string(),
-        DeValue::Boolean(true) => "yes".to_owned(),
-        DeValue::Boolean(false) => "no".to_owned(),
-        _ => String::from("?"),
-    };
+    let text = as_text(value).unwrap_or_else(|| "?".to_owned());
     let value = option.rule.parse(&text).map_err(|refusal| {
         let setting = Some(option.name.to_owned());
         Problem { place, setting, what: refusal.for_client(), advice: None }
     })?;
     config.redis.set(option, value);
     Ok(())
+}
+
+/// A string, a number or a boolean in the notation of Redis.
+fn as_text(value: &DeValue<'_>) -> Option<String> {
+    match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Boolean(true) => Some("yes".to_owned()),
+        DeValue::Boolean(false) => Some("no".to_owned()),
+        _ => None,
+    }
 }
 
 /// Replaces the line of a byte by spaces. Returns whether it had other characters.

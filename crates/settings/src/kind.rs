@@ -161,7 +161,19 @@ macro_rules! whole_numbers {
     )+};
 }
 
-whole_numbers!(u8, u16, u32, usize);
+whole_numbers!(u8, u16, u32, usize, i32);
+
+impl Kind for String {
+    const SHAPE: &'static str = "text, or empty";
+
+    fn parse(text: &str, _: Option<Bounds>) -> Result<String, Refusal> {
+        Ok(text.to_owned())
+    }
+
+    fn show(&self) -> String {
+        self.clone()
+    }
+}
 
 /// Whether a text begins like `s3://`. As a path, it would silently name the local folder `s3:`.
 pub fn is_url(text: &str) -> bool {

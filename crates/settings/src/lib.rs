@@ -48,18 +48,15 @@ pub use kind::is_url;
 pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
 pub use load::{FILE_VARIABLE, Sources};
 pub use page::{commented_file, documentation};
-pub use redis::{
-    HANDOVER, NO_SENTINEL, RedisArguments, RedisCall, RedisOption, RedisOptions,
-    option as redis_option,
-};
+pub use redis::{HANDOVER, NO_SENTINEL, RedisArguments, RedisCall, RedisOptions};
 pub use rewrite::{RewriteError, Users};
 pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
 pub use shared::{Assignments, shared_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
-    Absence, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
-    EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds,
-    Milliseconds, OnDamage, OutputLimit, OutputLimits, Percentiles, RdbFormat, Reads,
-    ReplicaFormat, ReplicaReads, Routing, Seconds, Secret, Share, Span, Switch, TlsVersion,
-    UserLine,
+    Absence, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates,
+    ConsoleReach, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel,
+    MasterName, Microseconds, Milliseconds, OnDamage, OutputLimit, OutputLimits, Percentiles,
+    RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret,
+    Share, Source, Span, Switch, TlsVersion, UserLine,
 };

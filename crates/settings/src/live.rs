@@ -19,10 +19,11 @@ use super::check::check;
 use super::error::Place;
 use super::hot::Hot;
 use super::load::{Sources, file_of};
-use super::redis::{RedisOption, VALKEY_NAMES, name_in_redis, option, options};
+use super::redis::{RedisOption, SYNONYMS, option, options, usual_name};
 use super::refusal::Refusal;
 use super::setting::{Reach, Secrecy, Setting};
 use super::table::{Config, SETTINGS};
+use super::types::Source;
 
 /// The settings of the running server.
 pub struct LiveConfig {
@@ -113,7 +114,7 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn find(name: &str) -> Option<Target> {
-        let name = name_in_redis(name);
+        let name = usual_name(name);
         let setting = Setting::find(name).filter(|setting| setting.reach != Reach::FileOnly);
         setting
             .map(Target::Setting)
@@ -185,17 +186,17 @@ impl Target {
 fn names() -> impl Iterator<Item = &'static str> {
     let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
     let aliases = const { &ALIASES }.iter().map(|alias| alias.name);
-    let options = options().flat_map(|option| std::iter::once(option.name).chain(option.alias));
-    let in_valkey = const { &VALKEY_NAMES }.iter().map(|(in_valkey, _)| *in_valkey);
-    settings.map(|setting| setting.name).chain(aliases).chain(options).chain(in_valkey)
+    let options = options().map(|option| option.name);
+    let synonyms = SYNONYMS.iter().map(|(synonym, _)| *synonym);
+    settings.map(|setting| setting.name).chain(aliases).chain(options).chain(synonyms)
 }
 
 /// Passwords that only Redis has. A client may try to set them.
-const REDIS_SECRETS: [&str; 3] = ["masterauth", "tls-client-key-file-pass", "tls-key-file-pass"];
+const REDIS_SECRETS: [&str; 2] = ["tls-client-key-file-pass", "tls-key-file-pass"];
 
 /// Whether the value of this name must be hidden, as in `SLOWLOG` and `MONITOR`.
 pub fn is_secret(name: &[u8]) -> bool {
-    let Ok(name) = std::str::from_utf8(name).map(name_in_redis) else { return false };
+    let Ok(name) = std::str::from_utf8(name).map(usual_name) else { return false };
     let setting = Setting::find(name);
     setting.is_some_and(|setting| setting.secrecy == Secrecy::Secret)
         || REDIS_SECRETS.iter().any(|secret| secret.eq_ignore_ascii_case(name))
@@ -284,15 +285,13 @@ impl LiveConfig {
         Ok(changes)
     }
 
-    /// Records the source that `REPLICAOF` has named, as `host port`, so that `CONFIG REWRITE` saves it.
-    /// Empty for none.
-    pub fn set_replicaof(&self, source: &str) {
-        let option = crate::redis::option("replicaof").expect("it is an option of Redis");
+    /// Records the source that `REPLICAOF` has named, so that `CONFIG REWRITE` saves it.
+    pub fn set_replicaof(&self, source: Option<Source>) {
         let mut changed = self.changed.lock();
         let mut config = Config::clone(&self.current());
-        config.redis.set(option, source.to_owned());
+        config.replicaof = source;
         *self.current.write() = Arc::new(config);
-        changed.insert(option.name);
+        changed.insert("replicaof");
     }
 
     /// The caller holds the lock of `changed`.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::aliases::ALIASES;
-use super::redis::{GROUPS, RedisOption};
+use super::redis::{GROUPS, RedisOption, SYNONYMS};
 use super::setting::{Reach, Section, Setting};
 use super::table::SETTINGS;
 
@@ -109,9 +109,12 @@ fn redis(page: &mut String) {
     for alias in &ALIASES {
         write(page, format_args!("| `{}` | `{}` | {} |\n", alias.name, alias.of, alias.help));
     }
+    for (synonym, usual) in SYNONYMS.iter().filter(|(_, usual)| Setting::find(usual).is_some()) {
+        write(page, format_args!("| `{synonym}` | `{usual}` | the same |\n"));
+    }
     page.push_str(
         "\nThe others are accepted everywhere and kept, so that files, scripts and clients work \
-         unchanged, but they have no effect unless the reason says so:\n\n\
+         unchanged, but they have no effect:\n\n\
          | names and defaults | why |\n|---|---|\n",
     );
     for group in GROUPS {

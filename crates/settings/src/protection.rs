@@ -142,8 +142,8 @@ pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Ve
 
 /// The request of a certificate or key that would be unused. `config` has all sources.
 pub fn certificate_request(config: &Config) -> Option<Request> {
-    let is_for_source = config.place_of("tls-port") != Place::Default
-        || config.redis.named("tls-replication") == "yes";
+    let is_for_source =
+        config.place_of("tls-port") != Place::Default || config.tls_replication == Switch::Yes;
     let files = [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)];
     let (setting, _) = files.into_iter().find(|(_, path)| path.is_some() && !is_for_source)?;
     Some(Request(Protection::Tls, config.place_of(setting)))

@@ -63,7 +63,7 @@ impl LiveConfig {
 
     /// Whether a start with the present file and options would follow a source.
     pub fn follows_at_start(&self) -> bool {
-        Config::load(&self.sources).is_ok_and(|next| !next.redis.named("replicaof").is_empty())
+        Config::load(&self.sources).is_ok_and(|next| next.replicaof.is_some())
     }
 
     /// Removes `replicaof` from the file, and nothing else.

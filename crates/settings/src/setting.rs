@@ -18,16 +18,21 @@ pub enum Section {
     Store,
     Cluster,
     Observation,
+    Replication,
+    /// Settings that only imitate a Redis. Nodes need not agree in them.
+    Compatibility,
 }
 
 impl Section {
-    pub const ALL: [Section; 6] = [
+    pub const ALL: [Section; 8] = [
         Section::Network,
         Section::Security,
         Section::Limits,
         Section::Store,
         Section::Cluster,
         Section::Observation,
+        Section::Replication,
+        Section::Compatibility,
     ];
 
     pub fn title(self) -> &'static str {
@@ -38,6 +43,8 @@ impl Section {
             Section::Store => "Store",
             Section::Cluster => "Cluster",
             Section::Observation => "Observation",
+            Section::Replication => "Redis replication and RDB files",
+            Section::Compatibility => "Compatibility with Redis",
         }
     }
 }

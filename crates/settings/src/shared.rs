@@ -3,7 +3,7 @@
 use super::live::{
     Changes, Declined, LiveConfig, SetError, Target, amended, is_secret, one_line, resolve,
 };
-use super::redis::GROUPS;
+use super::setting::Section;
 use super::table::{Config, SETTINGS};
 use super::types::Switch;
 
@@ -51,11 +51,6 @@ fn obstacle(name: &str) -> Option<&'static str> {
     }
 }
 
-fn names_with_effect() -> impl Iterator<Item = &'static str> {
-    let options = GROUPS.iter().filter(|group| group.has_effect).flat_map(|group| group.options);
-    SETTINGS.iter().map(|setting| setting.name).chain(options.map(|option| option.name))
-}
-
 /// The name under which the cluster stores a setting.
 ///
 /// # Errors
@@ -72,7 +67,8 @@ pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
 impl Config {
     /// The values in which nodes should agree, without secrets.
     pub fn shareable(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let names = names_with_effect().filter(|name| obstacle(name).is_none());
+        let compared = SETTINGS.iter().filter(|setting| setting.section != Section::Compatibility);
+        let names = compared.map(|setting| setting.name).filter(|name| obstacle(name).is_none());
         names.filter(|name| !is_secret(name.as_bytes())).map(|name| (name, self.shown(name)))
     }
 

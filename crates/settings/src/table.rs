@@ -17,10 +17,11 @@ use super::kind::Kind;
 use super::redis::RedisOptions;
 use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
-    BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EvictionPolicy,
-    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
-    OnDamage, OutputLimits, Percentiles, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing,
-    Seconds, Secret, Share, Span, Switch, TlsVersion, UserLine,
+    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
+    EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName,
+    Microseconds, Milliseconds, OnDamage, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
+    ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret, Share, Source, Span, Switch,
+    TlsVersion, UserLine,
 };
 
 /// The maximum of many numbers in Redis.
@@ -288,5 +289,83 @@ settings! {
         /// Percentiles that `INFO latencystats` shows
         "latency-tracking-info-percentiles" latency_tracking_info_percentiles: Percentiles =
             Percentiles(vec![50.0, 99.0, 99.9]), Live;
+    }
+    Replication {
+        /// Host and port of a Redis that this server follows, until its clients move here
+        "replicaof" replicaof: Option<Source> = None, Restart;
+        /// User that logs in at the followed Redis; empty for its default user
+        "masteruser" masteruser: String = String::new(), Live;
+        /// Password of that user
+        "masterauth" masterauth: Secret = Secret::new(""), Live;
+        /// Whether the connection to the followed Redis uses TLS
+        "tls-replication" tls_replication: Switch = Switch::No, Live;
+        /// Certificate for that connection, in PEM; empty for `tls-cert-file`
+        "tls-client-cert-file" tls_client_cert_file: Option<PathBuf> = None, Live;
+        /// Private key of that certificate, in PEM, without a password
+        "tls-client-key-file" tls_client_key_file: Option<PathBuf> = None, Live;
+        /// Host under which the followed Redis lists this server; empty for that of the connection
+        "replica-announce-ip" replica_announce_ip: String = String::new(), Live;
+        /// Port under which it lists this server; 0 for `port`, or else `tls-port`
+        "replica-announce-port" replica_announce_port: u16 = 0, [0, 65_535] "", Live;
+        /// Silence after which the server stops waiting for a followed Redis, a replica, or the
+        /// client of a restore
+        "repl-timeout" repl_timeout: Seconds = Seconds(60), [1, MAX_INT] "seconds", Live;
+        /// Time between two heartbeats to the replicas that follow this server with `PSYNC`
+        "repl-ping-replica-period" repl_ping_replica_period: Seconds =
+            Seconds(10), [1, MAX_INT] "seconds", Live;
+        /// Size of the recent changes from which such a replica can resume without a full copy
+        "repl-backlog-size" repl_backlog_size: Bytes = Bytes(1 << 20), [1, i64::MAX] "", Live;
+        /// How long these changes are collected after the last replica has left; 0 for no limit
+        "repl-backlog-ttl" repl_backlog_ttl: Seconds = Seconds(3600), [0, i64::MAX] "seconds", Live;
+        /// Number of such replicas below which writes get `-NOREPLICAS`; no effect in a sharded cluster
+        "min-replicas-to-write" min_replicas_to_write: u32 = 0, [0, MAX_INT] "replicas", Live;
+        /// Silence after which a replica no longer counts for that number; 0 switches the check off
+        "min-replicas-max-lag" min_replicas_max_lag: Seconds = Seconds(10), [0, MAX_INT] "seconds", Live;
+        /// When a single or replicated server writes its RDB file; if this is not set and the file
+        /// exists, 3600 1 300 100 60 10000
+        "save" save: SavePoints = SavePoints::default(), Live;
+        /// Name of the RDB file in `dir`
+        "dbfilename" dbfilename: RdbName = RdbName("dump.rdb".to_owned()), Live;
+    }
+    Compatibility {
+        /// Whether the program `redis-server` continues in the background
+        "daemonize" daemonize: Switch = Switch::No, Restart;
+        /// File to which the program `redis-server` writes its process id
+        "pidfile" pidfile: Option<PathBuf> = None, Restart;
+        /// Port of the program `redis-server` for other nodes; 0 for 10000 above that for clients
+        "cluster-port" cluster_port: u16 = 0, [0, 65_535] "", Restart;
+        /// Which clients may send `DEBUG`, which cannot crash this server
+        "enable-debug-command" enable_debug_command: EnabledFor = EnabledFor::All, Restart;
+        /// Which clients may change `dbfilename`; yes also lets other machines send `BGSAVE TO` with a
+        /// path outside `dir`
+        "enable-protected-configs" enable_protected_configs: EnabledFor = EnabledFor::None, Restart;
+        /// Whether the Redis that uses `dir` before or after this server has append-only files; the
+        /// store logs each write regardless
+        "appendonly" appendonly: Switch = Switch::Yes, Live;
+        /// Folder in `dir` with these files
+        "appenddirname" appenddirname: AofFolder = AofFolder("appendonlydir".to_owned()), Restart;
+        /// Common beginning of their names
+        "appendfilename" appendfilename: AofName = AofName("appendonly.aof".to_owned()), Restart;
+        /// Rank that this server reports to the Sentinels of a followed Redis, if they may promote it
+        "replica-priority" replica_priority: u32 = 100, [0, MAX_INT] "", Live;
+        /// Whether these Sentinels should name this server to their clients
+        "replica-announced" replica_announced: Switch = Switch::Yes, Live;
+        /// Largest hash that `OBJECT ENCODING` calls a listpack; such limits do not change how values
+        /// are stored
+        "hash-max-listpack-entries" hash_max_listpack_entries: usize = 512, [0, i64::MAX] "fields", Live;
+        /// Longest field or value of such a hash
+        "hash-max-listpack-value" hash_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
+        /// Largest list that `OBJECT ENCODING` calls a listpack, in elements; -1 to -5 mean 4 to 64 KiB
+        "list-max-listpack-size" list_max_listpack_size: i32 = -2, [-MAX_INT - 1, MAX_INT] "", Live;
+        /// Largest set of integers that `OBJECT ENCODING` calls an intset
+        "set-max-intset-entries" set_max_intset_entries: usize = 512, [0, i64::MAX] "members", Live;
+        /// Largest set that `OBJECT ENCODING` calls a listpack
+        "set-max-listpack-entries" set_max_listpack_entries: usize = 128, [0, i64::MAX] "members", Live;
+        /// Longest member of such a set
+        "set-max-listpack-value" set_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
+        /// Largest sorted set that `OBJECT ENCODING` calls a listpack
+        "zset-max-listpack-entries" zset_max_listpack_entries: usize = 128, [0, i64::MAX] "members", Live;
+        /// Longest member of such a sorted set
+        "zset-max-listpack-value" zset_max_listpack_value: Bytes = Bytes(64), [0, i64::MAX] "", Live;
     }
 }

@@ -88,9 +88,9 @@ fn choose_cluster_addresses(config: &mut Config) {
     let own = bound.or_else(|| outgoing_address().filter(|_| !is_protected));
     let own =
         config.peer_address.map(|peer| peer.ip()).or(own).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    let peer_port = match config.redis.named("cluster-port").parse() {
-        Ok(0) | Err(_) => port.checked_add(PEERS_ABOVE),
-        Ok(chosen) => Some(chosen),
+    let peer_port = match config.cluster_port {
+        0 => port.checked_add(PEERS_ABOVE),
+        chosen => Some(chosen),
     };
     config.peer_address = config.peer_address.or(peer_port.map(|port| SocketAddr::new(own, port)));
     if config.announce_address.is_none() && bound.is_none() {
@@ -122,7 +122,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };
     let mut config = Config::load(&sources).map_err(|error| super::failure(error.into()))?;
     let is_in_background = std::env::var_os(IN_BACKGROUND).is_some();
-    if config.redis.named("daemonize") == "yes" && !is_in_background {
+    if config.daemonize == Switch::Yes && !is_in_background {
         return start_in_background(&input);
     }
     if is_in_background {
@@ -131,11 +131,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     }
     enter_directory(&mut config)?;
     choose_cluster_addresses(&mut config);
-    let pid_file = match config.redis.named("pidfile") {
-        "" if is_in_background => Some(PathBuf::from("/var/run/redis.pid")),
-        "" => None,
-        path => Some(PathBuf::from(path)),
-    };
+    let usual_pid_file = is_in_background.then(|| PathBuf::from("/var/run/redis.pid"));
+    let pid_file = config.pidfile.clone().or(usual_pid_file);
     let outcome = super::serve(config, &sources, Start::Resume, |running| {
         if let Some(path) = &pid_file {
             write_pid(path);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_values::append_only::files_of_manifest;
 use rustix::fs::{FlockOperation, flock};
 
@@ -111,10 +111,10 @@ pub(crate) fn find(
         // If the directory cannot be read, opening the store says why.
         return Ok(None);
     }
-    let snapshot = directory.join(config.redis.named("dbfilename"));
+    let snapshot = directory.join(config.dbfilename.as_str());
     let append_only = append_only(config, directory)?;
     // Its default is `no` for a server that was started as a Redis, and otherwise `yes`.
-    let is_on = config.redis.given("appendonly").map_or(sources.redis.is_none(), |it| it == "yes");
+    let is_on = config.given_appendonly().map_or(sources.redis.is_none(), |it| it == Switch::Yes);
     let files = match (snapshot.is_file(), append_only.is_empty()) {
         (false, true) => Vec::new(),
         (true, true) => vec![snapshot],
@@ -154,8 +154,8 @@ fn remove_store(directory: &Path) -> Result<(), LoadError> {
 
 /// The files of the append-only log; empty if there is none.
 fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
-    let folder = directory.join(config.redis.named("appenddirname"));
-    let name = config.redis.named("appendfilename");
+    let folder = directory.join(config.appenddirname.as_str());
+    let name = config.appendfilename.as_str();
     let manifest = folder.join(format!("{name}.manifest"));
     match fs::read_to_string(&manifest) {
         Ok(text) => {

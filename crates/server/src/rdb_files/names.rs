@@ -18,7 +18,6 @@ use crate::clients::Origin;
 const BACKUPS: &str = "backups";
 /// Marks the directory of a node. Several nodes may share a machine.
 const NODE_FILE: &str = "cluster.toml";
-const PROTECTED: &str = "enable-protected-configs";
 
 /// The names in `dir` that belong to the store, the node or the server.
 const OWN: [&str; 11] = [
@@ -37,8 +36,11 @@ const OWN: [&str; 11] = [
 
 /// Refuses settings that give a file of Redis the name of a file of the server.
 pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
-    for option in ["dbfilename", "appendfilename", "appenddirname"] {
-        let name = config.redis.named(option);
+    for (option, name) in [
+        ("dbfilename", config.dbfilename.as_str()),
+        ("appendfilename", config.appendfilename.as_str()),
+        ("appenddirname", config.appenddirname.as_str()),
+    ] {
         if name == ".." || OWN.iter().any(|own| own.eq_ignore_ascii_case(name)) {
             return Err(format!("{option}: the name `{name}` is reserved; choose another one"));
         }
@@ -54,8 +56,8 @@ pub(crate) fn check_change(
 ) -> Result<(), SetError> {
     let why = match value {
         _ if !name.eq_ignore_ascii_case(b"dbfilename") => return Ok(()),
-        _ if value == config.redis.named("dbfilename").as_bytes() => return Ok(()),
-        _ if !client.is_enabled_by(config.redis.named(PROTECTED)) => "can't set protected config",
+        _ if value == config.dbfilename.as_str().as_bytes() => return Ok(()),
+        _ if !client.is_enabled_by(config.enable_protected_configs) => "can't set protected config",
         [_, .., b'.', b'r', b'd', b'b'] => return Ok(()),
         _ => "dbfilename must end with .rdb",
     };
@@ -91,7 +93,7 @@ pub(crate) fn target_of_copy(
         Ok(target)
     } else if target.ancestors().any(|it| it == own || it.join(NODE_FILE).exists()) {
         refuse("the directory of a server is reserved for its own files")
-    } else if client.is_local() || client.is_enabled_by(config.redis.named(PROTECTED)) {
+    } else if client.is_local() || client.is_enabled_by(config.enable_protected_configs) {
         Ok(target)
     } else {
         refuse("this path needs a client of the same machine, or enable-protected-configs yes")

@@ -116,7 +116,7 @@ pub(super) fn keep_original_dump(config: &Config) -> io::Result<()> {
 /// Whether a Redis that is started here may look for append-only files.
 pub(super) fn keeps_append_only(config: &Config) -> bool {
     let files = AppendOnly::of(config);
-    let is_set = config.redis.given("appendonly") == Some("yes");
+    let is_set = config.given_appendonly() == Some(Switch::Yes);
     (is_set && config.mode() != Mode::Replicated)
         || files.manifest.exists()
         || files.before_redis_7.exists()
@@ -214,8 +214,8 @@ struct AppendOnly<'c> {
 
 impl AppendOnly<'_> {
     fn of(config: &Config) -> AppendOnly<'_> {
-        let name = config.redis.named("appendfilename");
-        let folder = config.dir.join(config.redis.named("appenddirname"));
+        let name = config.appendfilename.as_str();
+        let folder = config.dir.join(config.appenddirname.as_str());
         let manifest = folder.join(format!("{name}.manifest"));
         AppendOnly { name, folder, manifest, before_redis_7: config.dir.join(name) }
     }

@@ -66,14 +66,14 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
 
 /// The path of the dump file.
 pub(super) fn dump_path(config: &Config) -> PathBuf {
-    config.dir.join(config.redis.named("dbfilename"))
+    config.dir.join(config.dbfilename.as_str())
 }
 
 fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     let config = server.config.current();
     // A node gets its data from the other nodes, so it has the file only if the operator wants one.
     let is_wanted = config.mode() != Mode::Replicated
-        || !config.redis.named("save").is_empty()
+        || !config.save.is_empty()
         || own_files::keeps_append_only(&config);
     if !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) || !is_wanted {
         return Ok(());

@@ -15,7 +15,7 @@ use std::time::Duration;
 use aryavarth::Sequence;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_node::clock;
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, SavePoints};
 use aryavarth_topology::Mode;
 
 use super::own_files::{self, Header};
@@ -34,9 +34,9 @@ pub(crate) fn inherit_save_points(config: &mut Config) {
     if !path.is_file() {
         return;
     }
-    match config.redis.given("save") {
-        None => config.redis.use_save_points_of_redis(),
-        Some("") => tracing::warn!(
+    match config.given_save() {
+        None => config.save = SavePoints::default_of_redis(),
+        Some(points) if points.is_empty() => tracing::warn!(
             file = %path.display(),
             "the dump file lacks later writes until the next SAVE, as `save` is empty"
         ),
@@ -84,7 +84,7 @@ pub(crate) fn unsaved_changes(server: &Server) -> u64 {
 }
 
 fn has_points(server: &Server) -> bool {
-    !server.config.current().redis.named("save").is_empty()
+    !server.config.current().save.is_empty()
 }
 
 fn is_due(server: &Server) -> bool {
@@ -92,14 +92,8 @@ fn is_due(server: &Server) -> bool {
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
     let config = server.config.current();
-    let reached = is_reached(config.redis.named("save"), seconds, unsaved_changes(server));
+    let reached = config.save.is_reached(seconds, unsaved_changes(server));
     reached && !server.loading.is_active() && !server.is_starting()
-}
-
-/// `points` are pairs of seconds and changes.
-fn is_reached(points: &str, seconds: u64, changes: u64) -> bool {
-    let numbers: Vec<u64> = points.split(' ').filter_map(|word| word.parse().ok()).collect();
-    numbers.chunks_exact(2).any(|point| seconds > point[0] && changes >= point[1])
 }
 
 /// As in Redis, the keys that `FLUSHALL` has removed do not stay in the dump file.
@@ -147,18 +141,5 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         // The other nodes may have continued.
         Mode::Replicated => Ok(()),
         _ => own_files::hand_over(&config).map_err(CommandError::because),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_point_needs_its_time_and_its_changes() {
-        let reached = |seconds, changes| is_reached("60 1 10 100", seconds, changes);
-        assert!(reached(61, 1) && reached(11, 100));
-        assert!(!reached(60, 99) && !reached(10, 100) && !reached(1000, 0));
-        assert!(!is_reached("", 1000, 1000));
     }
 }

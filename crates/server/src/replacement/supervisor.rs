@@ -111,11 +111,11 @@ fn is_abandoned(server: &Server, mark: &Mark) -> bool {
 
 /// Ends the replacement of a client that has sent nothing for `repl-timeout`, as all other clients can only read.
 fn end_if_silent(server: &Server, staging: &Staging) -> bool {
-    let seconds = server.config.current().redis.named("repl-timeout").parse().unwrap_or(60);
-    let is_late = |since: Duration| clock::monotonic() > since + Duration::from_secs(seconds);
+    let timeout = server.config.current().repl_timeout.duration();
+    let is_late = |since: Duration| clock::monotonic() > since + timeout;
     if staging.idle_since.lock().is_some_and(is_late) {
         tracing::warn!(
-            seconds,
+            seconds = timeout.as_secs(),
             "restore timed out: its client is silent for longer than repl-timeout"
         );
         staging.end();

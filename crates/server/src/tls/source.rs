@@ -1,9 +1,8 @@
 //! TLS to the Redis that this server follows, with the settings that a Redis replica has for it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, Switch};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{Named, TlsProblem, unusable, versions};
@@ -13,8 +12,7 @@ use super::{Named, TlsProblem, unusable, versions};
 /// # Errors
 /// The file that is invalid.
 pub(crate) fn load(config: &Config) -> Result<Option<Arc<ClientConfig>>, TlsProblem> {
-    let option = |name| config.redis.named(name);
-    if option("tls-replication") != "yes" {
+    if config.tls_replication == Switch::No {
         return Ok(None);
     }
     let authority = Named::of("tls-ca-cert-file", config.tls_ca_cert_file.as_ref());
@@ -24,10 +22,11 @@ pub(crate) fn load(config: &Config) -> Result<Option<Arc<ClientConfig>>, TlsProb
         .with_protocol_versions(&versions(config))
         .map_err(|error| authority.problem(error))?
         .with_root_certificates(roots);
-    let own = ["tls-client-cert-file", "tls-client-key-file"];
-    let own = own.map(|setting| (setting, PathBuf::from(option(setting))));
-    let [certificate, key] = if !option("tls-client-cert-file").is_empty() {
-        own.each_ref().map(|(setting, path)| Named { setting, path })
+    let [certificate, key] = if config.tls_client_cert_file.is_some() {
+        [
+            Named::of("tls-client-cert-file", config.tls_client_cert_file.as_ref()),
+            Named::of("tls-client-key-file", config.tls_client_key_file.as_ref()),
+        ]
     } else if config.tls_cert_file.is_some() {
         [
             Named::of("tls-cert-file", config.tls_cert_file.as_ref()),

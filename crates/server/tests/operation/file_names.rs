@@ -120,6 +120,6 @@ fn a_client_can_neither_add_a_line_to_the_configuration_nor_break_it() {
         call(&service, request);
         assert_eq!(call(&service, &["CONFIG", "REWRITE"]), "+OK", "{request:?}");
         let config = Config::load(&sources(directory.path())).unwrap();
-        assert_eq!(config.redis.named("enable-protected-configs"), "no", "{request:?}");
+        assert_eq!(config.shown("enable-protected-configs"), "no", "{request:?}");
     }
 }

@@ -4,7 +4,6 @@ use super::options::{Group, INT, LONG, fixed, live};
 use super::rule::Rule::{Size, Switch, Text, Whole, Word, Words};
 
 pub(super) const OF_VALKEY: Group = Group {
-    has_effect: false,
     why: "Valkey has them for features that this server lacks; Redis has a few of them, too",
     options: &[
         live("active-defrag-cycle-us", Whole(0, 100_000), "500"),
@@ -57,7 +56,6 @@ pub(super) const OF_VALKEY: Group = Group {
 };
 
 pub(super) const OF_REDIS_8: Group = Group {
-    has_effect: false,
     why: "only Redis 8 has them",
     options: &[
         live("aof-load-corrupt-tail-max-size", Size(0, LONG), "0"),

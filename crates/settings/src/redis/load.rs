@@ -12,7 +12,8 @@ use super::super::table::Config;
 use super::super::types::UserLine;
 use super::super::units::parse_size;
 use super::arguments::{NO_SENTINEL, RedisArguments, split};
-use super::options::{name_in_redis, option};
+use super::options::option;
+use super::synonyms::usual_name;
 
 /// Files that include each other end here.
 const MAX_DEPTH: usize = 16;
@@ -29,8 +30,13 @@ const IGNORED: [&str; 4] = [
 const OF_MODULES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
 
 /// Settings with several values on a line.
-pub(super) const SEVERAL: [&str; 3] =
-    ["bind", "client-output-buffer-limit", "latency-tracking-info-percentiles"];
+pub(super) const SEVERAL: [&str; 5] = [
+    "bind",
+    "client-output-buffer-limit",
+    "latency-tracking-info-percentiles",
+    "replicaof",
+    "save",
+];
 
 /// Numbers for which Redis has wider bounds. The nearest bound serves the same purpose.
 const NEAREST: [&str; 13] = [
@@ -140,7 +146,7 @@ impl Loader<'_> {
     }
 
     fn directive(&mut self, words: &[String], place: Place) {
-        let name = name_in_redis(without_value(&words[0])).to_ascii_lowercase();
+        let name = usual_name(without_value(&words[0])).to_ascii_lowercase();
         let values: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let outcome = match (name.as_str(), &values[..]) {
             _ if words[0].contains('=') => Err("wrong number of arguments: write a space instead of `=`".into()),
@@ -223,8 +229,8 @@ impl Loader<'_> {
     ) -> Option<Result<(), Refused>> {
         let setting = Setting::find(name).filter(|setting| setting.reach != Reach::FileOnly);
         let option = option(name);
-        let takes_several = SEVERAL.contains(&name)
-            || (setting.is_none() && option.is_some_and(|option| option.rule.takes_several()));
+        let takes_several =
+            SEVERAL.contains(&name) || option.is_some_and(|option| option.rule.takes_several());
         let text = match values {
             [text] => (*text).to_owned(),
             [_, ..] if takes_several => values.join(" "),
@@ -244,16 +250,7 @@ impl Loader<'_> {
             return Some(taken.map_err(|refusal| refusal.for_client().as_str().into()));
         }
         let option = option?;
-        let redis = &mut self.config.redis;
-        let taken = option.rule.parse(&text).map(|value| {
-            // Each line adds its values to those of the lines before.
-            let before = if option.name == "save" { redis.get(option) } else { "" };
-            let value = match (before, value.as_str()) {
-                ("", _) | (_, "") => value,
-                (before, more) => format!("{before} {more}"),
-            };
-            redis.set(option, value);
-        });
+        let taken = option.rule.parse(&text).map(|value| self.config.redis.set(option, value));
         Some(taken.map_err(|refusal| refusal.for_client().as_str().into()))
     }
 
@@ -263,6 +260,10 @@ impl Loader<'_> {
             "dir" => {
                 self.base.push(text);
                 self.base.display().to_string()
+            }
+            // Each line adds its points to those of the lines before.
+            "save" if !text.trim().is_empty() && !self.config.save.is_empty() => {
+                format!("{} {text}", (setting.show)(self.config))
             }
             "maxmemory-policy" => {
                 self.substitute(setting, text, text.to_ascii_lowercase().replace("-lrm", "-lru"))

@@ -14,6 +14,7 @@ mod load;
 mod options;
 mod rewrite;
 mod rule;
+mod synonyms;
 
 #[cfg(test)]
 mod tests;
@@ -23,14 +24,16 @@ use std::fmt;
 
 pub use arguments::{NO_SENTINEL, RedisArguments, RedisCall};
 pub use load::{Directive, load};
-pub use options::{GROUPS, RedisOption, VALKEY_NAMES, name_in_redis, option, options};
+pub use options::{GROUPS, RedisOption, option, options};
 pub use rewrite::rewritten;
+pub use synonyms::{SYNONYMS, usual_name};
 
 /// A file in `dir`. It exists while the files for a Redis have all data of the store: from a shutdown until the
 /// next start, or the next write of the command line.
 pub const HANDOVER: &str = "handed-over-to-redis";
 
-/// The options of Redis that were given, and have no setting of their own here.
+/// The options of Redis that were given, and have no setting of their own here. Other crates
+/// cannot read their values: an option with an effect is a row of `table.rs`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RedisOptions {
     /// The values by the names of [`options()`].
@@ -43,23 +46,8 @@ pub struct RedisOptions {
 
 impl RedisOptions {
     /// The value of an option, or its default.
-    pub fn get(&self, option: &RedisOption) -> &str {
+    pub(crate) fn get(&self, option: &RedisOption) -> &str {
         self.given.get(option.name).map_or(option.default, String::as_str)
-    }
-
-    /// The value of the option with this name, or its default. Empty if there is no such option.
-    pub fn named(&self, name: &str) -> &str {
-        option(name).map_or("", |option| self.get(option))
-    }
-
-    /// The value of the option with this name, if the operator has set it.
-    pub fn given(&self, name: &str) -> Option<&str> {
-        self.given.get(name).map(String::as_str)
-    }
-
-    /// Sets `save` to the default of Redis.
-    pub fn use_save_points_of_redis(&mut self) {
-        self.given.insert("save", "3600 1 300 100 60 10000".to_owned());
     }
 
     pub(crate) fn set(&mut self, option: &RedisOption, value: String) {
@@ -68,9 +56,7 @@ impl RedisOptions {
 
     /// The options with another value than the default, but without effect.
     pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
-        let groups = GROUPS.iter().filter(|group| !group.has_effect);
-        let options = groups.flat_map(|group| group.options);
-        options.filter(|option| self.get(option) != option.default).map(|option| option.name)
+        options().filter(|option| self.get(option) != option.default).map(|option| option.name)
     }
 
     /// The options whose values differ.

@@ -2,16 +2,12 @@
 
 use super::later_options::{OF_REDIS_8, OF_VALKEY};
 use super::rule::Rule;
-use super::rule::Rule::{
-    FileName, Master, Near, Save, Scores, Size, Switch, Text, Whole, Word, Words,
-};
+use super::rule::Rule::{Near, Scores, Size, Switch, Text, Whole, Word, Words};
 
 /// An option of Redis.
 #[derive(Debug)]
 pub struct RedisOption {
     pub name: &'static str,
-    /// An older name.
-    pub alias: Option<&'static str>,
     pub rule: Rule,
     /// The value as `CONFIG GET` shows it.
     pub default: &'static str,
@@ -19,11 +15,9 @@ pub struct RedisOption {
     pub is_live: bool,
 }
 
-/// Options that are treated alike, and why.
+/// Options that have no effect for the same reason.
 pub struct Group {
     pub why: &'static str,
-    /// Whether `redis-server` acts on them.
-    pub has_effect: bool,
     pub options: &'static [RedisOption],
 }
 
@@ -31,21 +25,12 @@ pub(super) const INT: i64 = i32::MAX as i64;
 pub(super) const LONG: i64 = i64::MAX;
 
 pub(super) const fn live(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
-    RedisOption { name, alias: None, rule, default, is_live: true }
+    RedisOption { name, rule, default, is_live: true }
 }
 
 /// An option that only the start can set.
 pub(super) const fn fixed(name: &'static str, rule: Rule, default: &'static str) -> RedisOption {
-    RedisOption { name, alias: None, rule, default, is_live: false }
-}
-
-const fn both(
-    name: &'static str,
-    alias: &'static str,
-    rule: Rule,
-    default: &'static str,
-) -> RedisOption {
-    RedisOption { name, alias: Some(alias), rule, default, is_live: true }
+    RedisOption { name, rule, default, is_live: false }
 }
 
 const PERMISSION: Rule = Word(&["no", "yes", "local"]);
@@ -53,104 +38,21 @@ const SHUTDOWN: Rule = Words(&["default", "save", "nosave", "now", "force", "saf
 const FACILITIES: Rule =
     Word(&["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"]);
 
-/// Names of Valkey for options of Redis.
-pub const VALKEY_NAMES: [(&str, &str); 8] = [
-    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
-    ("bgsave-cpulist", "bgsave_cpulist"),
-    ("bio-cpulist", "bio_cpulist"),
-    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
-    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
-    ("primaryauth", "masterauth"),
-    ("primaryuser", "masteruser"),
-    ("server-cpulist", "server_cpulist"),
-];
-
 pub static GROUPS: &[Group] = &[
     Group {
-        has_effect: true,
-        why: "as in Redis, if the server is started as `redis-server`",
-        options: &[
-            fixed("daemonize", Switch, "no"),
-            fixed("pidfile", Text, ""),
-            fixed("cluster-port", Whole(0, 65_535), "0"),
-            fixed("supervised", Word(&["upstart", "systemd", "auto", "no"]), "no"),
-        ],
-    },
-    Group {
-        has_effect: true,
-        why: "as in Redis: the server is a replica of a Redis, until its clients move here",
-        options: &[
-            RedisOption {
-                name: "replicaof",
-                alias: Some("slaveof"),
-                rule: Master,
-                default: "",
-                is_live: false,
-            },
-            live("masterauth", Text, ""),
-            live("masteruser", Text, ""),
-            live("repl-timeout", Whole(1, INT), "60"),
-            live("tls-client-cert-file", Text, ""),
-            live("tls-client-key-file", Text, ""),
-            live("tls-replication", Switch, "no"),
-        ],
-    },
-    Group {
-        has_effect: true,
-        why: "as in Redis, for replicas that follow a single or replicated server; no effect in a sharded cluster",
-        options: &[
-            both("min-replicas-max-lag", "min-slaves-max-lag", Whole(0, INT), "10"),
-            both("min-replicas-to-write", "min-slaves-to-write", Whole(0, INT), "0"),
-            live("repl-backlog-size", Size(1, LONG), "1048576"),
-            live("repl-backlog-ttl", Whole(0, LONG), "3600"),
-            both("repl-ping-replica-period", "repl-ping-slave-period", Whole(1, INT), "10"),
-        ],
-    },
-    Group {
-        has_effect: true,
-        why: "as in Redis, but the default is yes: `DEBUG` cannot crash this server",
-        options: &[fixed("enable-debug-command", PERMISSION, "yes")],
-    },
-    Group {
-        has_effect: true,
-        why: "which clients may change `dbfilename`, as in Redis; yes also lets other machines send `BGSAVE TO` with a path outside `dir`",
-        options: &[fixed("enable-protected-configs", PERMISSION, "no")],
-    },
-    Group {
-        has_effect: false,
         why: "the log is the database: each write is in it, whatever these say",
         options: &[
-            live("appendonly", Switch, "yes"),
             live("aof-disable-auto-gc", Switch, "no"),
             live("aof-load-truncated", Switch, "yes"),
             live("aof-rewrite-incremental-fsync", Switch, "yes"),
             live("aof-timestamp-enabled", Switch, "no"),
             live("aof-use-rdb-preamble", Switch, "yes"),
-            fixed(
-                "appenddirname",
-                FileName("appenddirname can't be a path, just a dirname"),
-                "appendonlydir",
-            ),
-            fixed(
-                "appendfilename",
-                FileName("appendfilename can't be a path, just a filename"),
-                "appendonly.aof",
-            ),
             live("auto-aof-rewrite-min-size", Size(0, LONG), "67108864"),
             live("auto-aof-rewrite-percentage", Whole(0, INT), "100"),
             live("no-appendfsync-on-rewrite", Switch, "no"),
         ],
     },
     Group {
-        has_effect: true,
-        why: "as in Redis, on a single or replicated server; without `save`, a dump file that exists gets Redis' default",
-        options: &[
-            live("save", Save, ""),
-            live("dbfilename", FileName("dbfilename can't be a path, just a filename"), "dump.rdb"),
-        ],
-    },
-    Group {
-        has_effect: false,
         why: "the dump file has one form, and a failed save loses no write",
         options: &[
             live("rdb-del-sync-files", Switch, "no"),
@@ -161,18 +63,16 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
         why: "`maxmemory-policy` needs no tuning here, and holds on all nodes of a cluster",
         options: &[
             live("maxmemory-eviction-tenacity", Whole(0, 100), "10"),
             live("maxmemory-samples", Whole(1, INT), "5"),
             live("lfu-decay-time", Whole(0, INT), "1"),
             live("lfu-log-factor", Whole(0, INT), "10"),
-            both("replica-ignore-maxmemory", "slave-ignore-maxmemory", Switch, "yes"),
+            live("replica-ignore-maxmemory", Switch, "yes"),
         ],
     },
     Group {
-        has_effect: false,
         why: "deleting a value takes the same time, however long it is",
         options: &[
             live("lazyfree-lazy-eviction", Switch, "no"),
@@ -180,11 +80,10 @@ pub static GROUPS: &[Group] = &[
             live("lazyfree-lazy-server-del", Switch, "no"),
             live("lazyfree-lazy-user-del", Switch, "no"),
             live("lazyfree-lazy-user-flush", Switch, "no"),
-            both("replica-lazy-flush", "slave-lazy-flush", Switch, "no"),
+            live("replica-lazy-flush", Switch, "no"),
         ],
     },
     Group {
-        has_effect: false,
         why: "replication has no such choice here",
         options: &[
             live(
@@ -201,17 +100,12 @@ pub static GROUPS: &[Group] = &[
             live("repl-diskless-sync", Switch, "yes"),
             live("repl-diskless-sync-delay", Whole(0, INT), "5"),
             live("repl-diskless-sync-max-replicas", Whole(0, INT), "0"),
-            both("replica-announce-ip", "slave-announce-ip", Text, ""),
-            both("replica-announce-port", "slave-announce-port", Whole(0, 65_535), "0"),
-            live("replica-announced", Switch, "yes"),
             live("replica-ignore-disk-write-errors", Switch, "no"),
-            both("replica-priority", "slave-priority", Whole(0, INT), "100"),
-            both("replica-read-only", "slave-read-only", Switch, "yes"),
-            both("replica-serve-stale-data", "slave-serve-stale-data", Switch, "yes"),
+            live("replica-read-only", Switch, "yes"),
+            live("replica-serve-stale-data", Switch, "yes"),
         ],
     },
     Group {
-        has_effect: false,
         why: "the nodes of a cluster manage shards and failovers by themselves",
         options: &[
             live("cluster-allow-pubsubshard-when-down", Switch, "yes"),
@@ -229,41 +123,21 @@ pub static GROUPS: &[Group] = &[
                 Word(&["ip", "hostname", "unknown-endpoint"]),
                 "ip",
             ),
-            both("cluster-replica-no-failover", "cluster-slave-no-failover", Switch, "no"),
-            both(
-                "cluster-replica-validity-factor",
-                "cluster-slave-validity-factor",
-                Whole(0, INT),
-                "10",
-            ),
+            live("cluster-replica-no-failover", Switch, "no"),
+            live("cluster-replica-validity-factor", Whole(0, INT), "10"),
             live("cluster-require-full-coverage", Switch, "yes"),
         ],
     },
     Group {
-        has_effect: false,
-        why: "`OBJECT ENCODING` follows these limits, but values are stored in one way",
+        why: "values are stored in one way",
         options: &[
-            both("hash-max-listpack-entries", "hash-max-ziplist-entries", Whole(0, LONG), "512"),
-            both("hash-max-listpack-value", "hash-max-ziplist-value", Size(0, LONG), "64"),
             live("hll-sparse-max-bytes", Size(0, LONG), "3000"),
             live("list-compress-depth", Whole(0, INT), "0"),
-            both(
-                "list-max-listpack-size",
-                "list-max-ziplist-size",
-                Whole(i32::MIN as i64, INT),
-                "-2",
-            ),
-            live("set-max-intset-entries", Whole(0, LONG), "512"),
-            live("set-max-listpack-entries", Whole(0, LONG), "128"),
-            live("set-max-listpack-value", Size(0, LONG), "64"),
             live("stream-node-max-bytes", Size(0, LONG), "4096"),
             live("stream-node-max-entries", Whole(0, LONG), "100"),
-            both("zset-max-listpack-entries", "zset-max-ziplist-entries", Whole(0, LONG), "128"),
-            both("zset-max-listpack-value", "zset-max-ziplist-value", Size(0, LONG), "64"),
         ],
     },
     Group {
-        has_effect: false,
         why: "TLS uses secure ciphers only, and keys without a password",
         options: &[
             live("tls-ca-cert-dir", Text, ""),
@@ -279,7 +153,6 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
         why: "the operating system and the service manager do this, or it is not needed",
         options: &[
             fixed("always-show-logo", Switch, "no"),
@@ -307,7 +180,10 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
+        why: "the server always notifies a service manager that has set `NOTIFY_SOCKET`",
+        options: &[fixed("supervised", Word(&["upstart", "systemd", "auto", "no"]), "no")],
+    },
+    Group {
         why: "the server does this work by itself, as needed",
         options: &[
             live("active-defrag-cycle-max", Whole(1, 99), "25"),
@@ -326,7 +202,6 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
         why: "`RESTORE` always checks its payload, and permissions decide who may run a command: see `ACL`",
         options: &[
             live("sanitize-dump-payload", Word(&["no", "yes", "clients"]), "no"),
@@ -334,7 +209,6 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        has_effect: false,
         why: "only tests of Redis set them",
         options: &[
             live("key-load-delay", Whole(i32::MIN as i64, INT), "0"),
@@ -353,16 +227,7 @@ pub fn options() -> impl Iterator<Item = &'static RedisOption> {
     GROUPS.iter().flat_map(|group| group.options)
 }
 
-/// The option with this name or alias, in any case.
+/// The option with this name, in any case.
 pub fn option(name: &str) -> Option<&'static RedisOption> {
-    options().find(|option| {
-        let alias = option.alias.is_some_and(|alias| alias.eq_ignore_ascii_case(name));
-        alias || option.name.eq_ignore_ascii_case(name)
-    })
-}
-
-/// The name in Redis of what has another name in Valkey.
-pub fn name_in_redis(name: &str) -> &str {
-    let renamed = VALKEY_NAMES.iter().find(|(in_valkey, _)| in_valkey.eq_ignore_ascii_case(name));
-    renamed.map_or(name, |(_, in_redis)| in_redis)
+    options().find(|option| option.name.eq_ignore_ascii_case(name))
 }

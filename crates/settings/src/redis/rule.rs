@@ -20,22 +20,14 @@ pub enum Rule {
     /// One or several of these words.
     Words(&'static [&'static str]),
     Text,
-    /// The name of a file without a directory. The text begins the error.
-    FileName(&'static str),
-    /// Any number of `SECONDS CHANGES`.
-    Save,
     /// Three numbers from -2000 to 2000.
     Scores,
-    /// Empty or `no one`, or the host and the port of the Redis that this server follows.
-    Master,
 }
-
-const SAVE: Refusal = Refusal::Other(std::borrow::Cow::Borrowed("Invalid save parameters"));
 
 impl Rule {
     /// Whether a line of the file may have several arguments.
     pub fn takes_several(self) -> bool {
-        matches!(self, Rule::Words(_) | Rule::Save | Rule::Scores | Rule::Master)
+        matches!(self, Rule::Words(_) | Rule::Scores)
     }
 
     /// The value as `CONFIG GET` shows it.
@@ -62,44 +54,14 @@ impl Rule {
                 found.map(|found| found.join(" ")).ok_or(Refusal::NotOneOf(words))
             }
             Rule::Text => Ok(text.to_owned()),
-            Rule::FileName(error) if text.contains('/') => Err(Refusal::other(error)),
-            Rule::FileName(_) => Ok(text.to_owned()),
-            Rule::Save => save(text),
             Rule::Scores => scores(text),
-            Rule::Master => master(text),
         }
-    }
-}
-
-fn master(text: &str) -> Result<String, Refusal> {
-    let words: Vec<&str> = text.split_whitespace().collect();
-    match words[..] {
-        [] => Ok(String::new()),
-        [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {
-            Ok(String::new())
-        }
-        [host, port] if port.parse::<u16>().is_ok_and(|port| port > 0) => {
-            Ok(format!("{host} {port}"))
-        }
-        _ => Err(Refusal::other("Invalid master port")),
     }
 }
 
 fn word(text: &str, words: &[&str]) -> Option<String> {
     let found = words.iter().find(|word| word.eq_ignore_ascii_case(text));
     found.map(|word| (*word).to_owned())
-}
-
-fn save(text: &str) -> Result<String, Refusal> {
-    let numbers: Vec<&str> = text.split_whitespace().collect();
-    let is_valid = |(place, number): (usize, &&str)| {
-        let least = if place % 2 == 0 { 1 } else { 0 };
-        number.parse::<i64>().is_ok_and(|number| number >= least)
-    };
-    if !numbers.len().is_multiple_of(2) || !numbers.iter().enumerate().all(is_valid) {
-        return Err(SAVE);
-    }
-    Ok(numbers.join(" "))
 }
 
 fn scores(text: &str) -> Result<String, Refusal> {

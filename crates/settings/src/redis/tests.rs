@@ -6,7 +6,7 @@ use std::path::Path;
 use super::super::{
     Config, LiveConfig, LogLevel, Place, Secret, Sources, Switch, Users, is_secret,
 };
-use super::{RedisCall, option};
+use super::RedisCall;
 
 fn call(words: &[&str]) -> Result<RedisCall, String> {
     RedisCall::parse(words.iter().map(OsString::from))
@@ -32,7 +32,7 @@ fn error(words: &[&str]) -> String {
 }
 
 fn shown(config: &Config, name: &str) -> String {
-    config.redis.get(option(name).unwrap()).to_owned()
+    config.shown(name)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the file of an operator")]

@@ -149,7 +149,7 @@ fn shown(config: &Config, name: &str) -> String {
     match Setting::find(name) {
         Some(setting) => (setting.show)(config),
         None if name == "removed" => removed.collect::<Vec<_>>().join(" "),
-        None => config.redis.named(name).to_owned(),
+        None => config.shown(name),
     }
 }
 

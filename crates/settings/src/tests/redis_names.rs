@@ -1,6 +1,7 @@
 //! `CONFIG` knows every name of Redis 7.2.
 
-use super::super::{Config, LiveConfig, Sources};
+use super::super::{Config, EnabledFor, LiveConfig, Seconds, Sources, Switch};
+use super::{Scratch, from};
 
 /// The names in the reply of Redis 7.2 to `CONFIG GET *`.
 const NAMES: &str = "\
@@ -74,5 +75,30 @@ fn every_value_may_be_set_to_what_it_is() {
         let pair = (name.as_bytes(), value.as_bytes());
         let changes = live.set(&[pair], |_| Ok(())).unwrap_or_else(|error| panic!("{error}"));
         assert!(changes.names.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn toml_may_have_the_settings_of_redis_with_or_without_quotes() {
+    for text in [
+        "repl-timeout = 30\nmasterauth = 12\nenable-debug-command = false",
+        "repl-timeout = '30'\nmasterauth = '12'\nenable-debug-command = 'no'",
+    ] {
+        let config = Scratch::new(text).load().unwrap();
+        assert_eq!(config.repl_timeout, Seconds(30));
+        assert_eq!(config.masterauth.reveal(), Some("12"));
+        assert_eq!(config.enable_debug_command, EnabledFor::None);
+    }
+}
+
+#[test]
+fn a_default_that_the_operator_repeats_counts_as_given() {
+    let live = live();
+    assert!(live.current().given_appendonly().is_none() && live.current().given_save().is_none());
+    live.set(&[(b"appendonly", b"yes"), (b"save", b"")], |_| Ok(())).unwrap();
+    let started = Config::load(&from(&[("ARYAVARTH_APPENDONLY", "yes")], &[("save", "")])).unwrap();
+    for config in [&*live.current(), &started] {
+        assert_eq!(config.given_appendonly(), Some(Switch::Yes));
+        assert!(config.given_save().unwrap().is_empty());
     }
 }

@@ -7,7 +7,7 @@ use aryavarth::{Durability, Options};
 
 use super::super::aliases::ALIASES;
 use super::super::kind::Kind;
-use super::super::redis::options;
+use super::super::redis::{SYNONYMS, options};
 use super::super::setting::{Bounds, Reach, Setting, flags};
 use super::super::table::FIELDS;
 use super::super::types::Span;
@@ -24,10 +24,13 @@ fn names_are_unique_and_fields_are_called_like_them() {
     }
     assert_eq!(SETTINGS.len(), FIELDS.len());
     let others = ALIASES.iter().map(|alias| alias.name);
-    let options = options().flat_map(|option| std::iter::once(option.name).chain(option.alias));
+    let options = options().map(|option| option.name);
     for name in others.chain(options) {
         assert!(names.insert(name), "{name}");
         assert_eq!(name, name.to_ascii_lowercase());
+    }
+    for (synonym, usual) in SYNONYMS {
+        assert!(names.contains(usual) && names.insert(synonym), "{synonym}");
     }
     for alias in &ALIASES {
         let reach = Setting::find(alias.of).map(|setting| setting.reach);

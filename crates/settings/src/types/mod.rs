@@ -2,23 +2,29 @@
 
 mod addresses;
 mod events;
+mod file_names;
 mod host_names;
 mod master_names;
 mod numbers;
 mod output;
 mod percentiles;
+mod save_points;
 mod secrets;
+mod source;
 mod words;
 
 pub use addresses::{Absence, BindAddress};
 pub use events::KeyEvents;
+pub use file_names::{AofFolder, AofName, RdbName};
 pub use host_names::HostName;
 pub use master_names::MasterName;
 pub use numbers::{Bytes, FileMode, Microseconds, Milliseconds, Seconds, Share, Span};
 pub use output::{OutputLimit, OutputLimits};
 pub use percentiles::Percentiles;
+pub use save_points::SavePoints;
 pub use secrets::{Secret, UserLine};
+pub use source::Source;
 pub use words::{
-    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EvictionPolicy, LogFormat, LogLevel,
-    OnDamage, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
+    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EnabledFor, EvictionPolicy, LogFormat,
+    LogLevel, OnDamage, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
 };

@@ -151,6 +151,12 @@ plain_times! {
     Microseconds = Duration::from_micros;
 }
 
+impl Seconds {
+    pub fn duration(self) -> Duration {
+        self.above_zero().unwrap_or_default()
+    }
+}
+
 impl Microseconds {
     /// The time. `None` if it is negative, which switches the setting off.
     pub fn from_zero(self) -> Option<Duration> {

@@ -139,6 +139,15 @@ words! {
     }
 }
 
+words! {
+    /// The clients that may use a dangerous feature.
+    pub enum EnabledFor {
+        None = "no",
+        All = "yes",
+        Local = "local",
+    }
+}
+
 macro_rules! kinds_of_words {
     ($($type:ty),+) => {$(
         impl Kind for $type {
@@ -160,6 +169,7 @@ kinds_of_words!(
     ChannelsOfNewUsers,
     ClientCertificates,
     ConsoleReach,
+    EnabledFor,
     EvictionPolicy,
     LogLevel,
     LogFormat,

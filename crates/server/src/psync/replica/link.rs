@@ -93,12 +93,11 @@ impl Link {
         config: &Config,
         pace: Pace,
     ) -> Result<Input, Failure> {
-        let option = |name| config.redis.named(name);
         let now = clock::monotonic();
         let link = Link {
             stream,
             master: Arc::clone(master),
-            patience: Duration::from_secs(option("repl-timeout").parse().unwrap_or(60)),
+            patience: config.repl_timeout.duration(),
             last_read: now,
             last_beat: now,
             beat: Beat::Nothing,
@@ -107,9 +106,9 @@ impl Link {
         };
         let mut input = BufReader::with_capacity(BUFFER, link);
         let port = if config.port == 0 { config.tls_port } else { config.port };
-        let announced = option("replica-announce-port").parse().ok().filter(|port| *port > 0);
+        let announced = Some(config.replica_announce_port).filter(|port| *port > 0);
         input.greet(login(config), announced.unwrap_or(port))?;
-        let host = option("replica-announce-ip");
+        let host = config.replica_announce_ip.as_str();
         if !host.is_empty() {
             ask(&mut input, &cmd("REPLCONF").arg("ip-address").arg(host))?;
         }
@@ -258,9 +257,9 @@ fn length(header: &str) -> Option<Length> {
 
 /// The command that logs in at the source, if there is a password.
 pub(super) fn login(config: &Config) -> Option<Command> {
-    let [user, password] = ["masteruser", "masterauth"].map(|name| config.redis.named(name));
+    let user = config.masteruser.as_str();
     let login = if user.is_empty() { cmd("AUTH") } else { cmd("AUTH").arg(user) };
-    (!password.is_empty()).then(|| login.arg(password))
+    config.masterauth.reveal().map(|password| login.arg(password))
 }
 
 pub(super) fn needs_password() -> Failure {

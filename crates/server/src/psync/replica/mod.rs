@@ -94,7 +94,7 @@ fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
         _ => {}
     }
     server.replica.stop_locked(&mut thread);
-    server.config.set_replicaof(&format!("{} {}", source.host, source.port));
+    server.config.set_replicaof(Some(source.clone()));
     refuse_writes(server, &source);
     start(server, &mut thread, source, None).map_err(CommandError::because)
 }
@@ -108,7 +108,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     }
     server.replica.stop_locked(&mut thread);
     replacement::await_discarded(server);
-    server.config.set_replicaof("");
+    server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
     accept_writes(server);
     let offset = before.offset();

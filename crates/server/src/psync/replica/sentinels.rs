@@ -21,7 +21,7 @@ fn is_controlled(server: &Server, following: &Following) -> bool {
 /// The priority that `INFO` reports. Sentinels never promote a replica with 0.
 pub(crate) fn priority(server: &Server, following: &Following) -> u32 {
     match is_controlled(server, following) {
-        true => server.config.current().redis.named("replica-priority").parse().unwrap_or(0),
+        true => server.config.current().replica_priority,
         false => 0,
     }
 }

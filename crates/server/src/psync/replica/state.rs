@@ -1,6 +1,5 @@
 //! The state of this server as a replica of a Redis. `crate::psync::replica` has the threads that follow it.
 
-use std::fmt::{self, Display};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,29 +8,8 @@ use std::time::Duration;
 
 use aryavarth::{Term, UnixMillis};
 use aryavarth_node::clock;
+pub(crate) use aryavarth_settings::Source;
 use parking_lot::{Condvar, Mutex};
-
-/// The address of a Redis. That of a Sentinel may name one of its masters: `name@host`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Source {
-    pub host: String,
-    pub port: u16,
-}
-
-impl Source {
-    /// The source in `host port`. `None` for anything else.
-    pub fn parse(text: &str) -> Option<Source> {
-        let (host, port) = text.split_once(' ')?;
-        let port = port.parse().ok().filter(|port| *port > 0)?;
-        (!host.is_empty()).then(|| Source { host: host.to_owned(), port })
-    }
-}
-
-impl Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
-}
 
 /// The state of the connection to a master, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use aryavarth::Fullness;
 use aryavarth_data::handles::all_keys::{self, KeyCounts};
 use aryavarth_node::Standings;
+use aryavarth_settings::Switch;
 
 use super::Page;
 use super::process::percentile;
@@ -175,7 +176,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     }
     page.line("slave_priority", replica::sentinels::priority(server, followed));
     page.line("slave_read_only", 1);
-    let is_announced = server.config.current().redis.named("replica-announced") == "yes";
+    let is_announced = server.config.current().replica_announced == Switch::Yes;
     page.line("replica_announced", u8::from(is_announced));
     let Source { host, port } = &followed.source;
     page.line("aryavarth_source", format_args!("host={host},port={port}"));

@@ -144,22 +144,20 @@ impl Feed {
 
     /// Applies the settings.
     pub fn configure(&self, config: &Config) {
-        let number = |name| config.redis.named(name).parse::<u64>().unwrap_or(0);
-        let seconds = |name| Duration::from_secs(number(name));
         let mut history = self.history.lock();
         let before = std::mem::replace(&mut history.format, config.replica_format);
         if before != history.format && self.is_on() {
             history.restart("`replica-format` has changed");
         }
         history.settings = Settings {
-            backlog_size: number("repl-backlog-size"),
-            backlog_time: seconds("repl-backlog-ttl"),
-            ping_period: seconds("repl-ping-replica-period"),
-            timeout: seconds("repl-timeout"),
-            max_lag: seconds("min-replicas-max-lag"),
+            backlog_size: config.repl_backlog_size.0,
+            backlog_time: config.repl_backlog_ttl.duration(),
+            ping_period: config.repl_ping_replica_period.duration(),
+            timeout: config.repl_timeout.duration(),
+            max_lag: config.min_replicas_max_lag.duration(),
         };
         let is_required = !history.settings.max_lag.is_zero();
-        let required = if is_required { number("min-replicas-to-write") } else { 0 };
+        let required = if is_required { config.min_replicas_to_write } else { 0 };
         self.required.store(required as usize, Ordering::Relaxed);
     }
 

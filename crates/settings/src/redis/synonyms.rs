@@ -1,0 +1,37 @@
+//! Second names of settings and options: the older ones of Redis, and the newer ones of Valkey.
+
+/// Each synonym, and the usual name.
+pub const SYNONYMS: &[(&str, &str)] = &[
+    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
+    ("bgsave-cpulist", "bgsave_cpulist"),
+    ("bio-cpulist", "bio_cpulist"),
+    ("cluster-slave-no-failover", "cluster-replica-no-failover"),
+    ("cluster-slave-validity-factor", "cluster-replica-validity-factor"),
+    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+    ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
+    ("hash-max-ziplist-value", "hash-max-listpack-value"),
+    ("list-max-ziplist-size", "list-max-listpack-size"),
+    ("min-slaves-max-lag", "min-replicas-max-lag"),
+    ("min-slaves-to-write", "min-replicas-to-write"),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
+    ("repl-ping-slave-period", "repl-ping-replica-period"),
+    ("server-cpulist", "server_cpulist"),
+    ("slave-announce-ip", "replica-announce-ip"),
+    ("slave-announce-port", "replica-announce-port"),
+    ("slave-ignore-maxmemory", "replica-ignore-maxmemory"),
+    ("slave-lazy-flush", "replica-lazy-flush"),
+    ("slave-priority", "replica-priority"),
+    ("slave-read-only", "replica-read-only"),
+    ("slave-serve-stale-data", "replica-serve-stale-data"),
+    ("slaveof", "replicaof"),
+    ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
+    ("zset-max-ziplist-value", "zset-max-listpack-value"),
+];
+
+/// The usual name for a synonym in any case, or else `name`.
+pub fn usual_name(name: &str) -> &str {
+    let found = SYNONYMS.iter().find(|(synonym, _)| synonym.eq_ignore_ascii_case(name));
+    found.map_or(name, |(_, usual)| usual)
+}

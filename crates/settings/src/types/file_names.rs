@@ -1,0 +1,40 @@
+//! Names of the files of a Redis in `dir`. Each has a type, because each has its own error reply.
+
+use super::super::kind::Kind;
+use super::super::refusal::Refusal;
+use super::super::setting::Bounds;
+
+macro_rules! file_names {
+    ($($type:ident = $refusal:literal;)+) => {$(
+        /// A name without a directory.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct $type(pub(crate) String);
+
+        impl $type {
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl Kind for $type {
+            const SHAPE: &'static str = "name without /";
+
+            fn parse(text: &str, _: Option<Bounds>) -> Result<Self, Refusal> {
+                if text.contains('/') {
+                    return Err(Refusal::other($refusal));
+                }
+                Ok($type(text.to_owned()))
+            }
+
+            fn show(&self) -> String {
+                self.0.clone()
+            }
+        }
+    )+};
+}
+
+file_names! {
+    RdbName = "dbfilename can't be a path, just a filename";
+    AofName = "appendfilename can't be a path, just a filename";
+    AofFolder = "appenddirname can't be a path, just a dirname";
+}

@@ -1,0 +1,57 @@
+//! The setting `save`: when the RDB file is written.
+
+use super::super::kind::Kind;
+use super::super::refusal::Refusal;
+use super::super::setting::Bounds;
+
+/// Pairs of seconds since the last save, and changes since then.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavePoints(Vec<[u64; 2]>);
+
+impl SavePoints {
+    pub fn default_of_redis() -> SavePoints {
+        SavePoints(vec![[3600, 1], [300, 100], [60, 10_000]])
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the time and the changes of any point are reached.
+    pub fn is_reached(&self, seconds: u64, changes: u64) -> bool {
+        self.0.iter().any(|[after, least]| seconds > *after && changes >= *least)
+    }
+}
+
+impl Kind for SavePoints {
+    const SHAPE: &'static str = "any number of SECONDS CHANGES";
+
+    fn parse(text: &str, _: Option<Bounds>) -> Result<SavePoints, Refusal> {
+        let number = |word: &str| u64::try_from(word.parse::<i64>().ok()?).ok();
+        let numbers: Option<Vec<u64>> = text.split_whitespace().map(number).collect();
+        match numbers.as_deref().map(<[u64]>::as_chunks::<2>) {
+            Some((points, [])) if points.iter().all(|[seconds, _]| *seconds > 0) => {
+                Ok(SavePoints(points.to_vec()))
+            }
+            _ => Err(Refusal::other("Invalid save parameters")),
+        }
+    }
+
+    fn show(&self) -> String {
+        self.0.iter().flatten().map(u64::to_string).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_needs_its_time_and_its_changes() {
+        let points = SavePoints::parse("60 1 10 100", None).unwrap();
+        let reached = |seconds, changes| points.is_reached(seconds, changes);
+        assert!(reached(61, 1) && reached(11, 100));
+        assert!(!reached(60, 99) && !reached(10, 100) && !reached(1000, 0));
+        assert!(!SavePoints::default().is_reached(1000, 1000));
+    }
+}
