@@ -47,30 +47,10 @@ run_built() {
     (cd "crates/$crate" && "$program" "$@")
 }
 
-# Each reason for which `cargo test` may ignore a test, and the step that runs such tests.
-IGNORED=(
-    'long;'                      # long tests
-    'needs root'                 # tests that need root
-    'needs the whole machine'    # thirty nodes
-    'needs the previous release' # upgrades
-    'needs a process of its own' # goals
-    # These are helpers, not checks.
-    'the process that the other tests start'
-    'writes into the source tree'
-)
-
-ignored_tests() {
-    ! grep -rnE --include='*.rs' '^ *#\[(ignore|cfg_attr\(.*, ignore)' crates/*/src crates/*/tests |
-        grep -vF -e 'cfg_attr(miri,' -f <(printf '#[ignore = "%s\n' "${IGNORED[@]}") ||
-        fail "no step runs the tests above: use a reason from IGNORED in .ci/tests.sh, or add a step"
-}
-
 # Runs all tests that are ignored for a reason that begins with $1.
 marked_tests() {
     local names passed
-    mapfile -t names < <(grep -rh -A3 --include='*.rs' "^ *#\[ignore = \"$1" crates/*/src crates/*/tests |
-        awk '/#\[ignore/ {is_marked = 1}
-            is_marked && match($0, /fn [a-z0-9_]+/) {print substr($0, RSTART + 3, RLENGTH - 3); is_marked = 0}')
+    mapfile -t names < <(cargo xtask list-ignored "$1")
     [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$1\""
     cargo test --workspace --tests --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
     passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")

@@ -17,7 +17,7 @@ use crate::options::{Options, Peer, Work};
 use crate::tally::{Successes, Tally};
 use crate::usage::Usage;
 
-/// How often it looks whether it was told to end.
+/// How often it looks whether it was asked to end.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// One request.
@@ -80,8 +80,8 @@ struct Plan {
     counts: Instant,
     /// When it ends at the latest.
     end: Instant,
-    /// When it was told to end.
-    told: OnceLock<Instant>,
+    /// When it was asked to end.
+    stopped: OnceLock<Instant>,
     successes: Successes,
     /// The next key of a fill.
     next: AtomicU64,
@@ -128,7 +128,7 @@ impl Plan {
             options: options.clone(),
             counts,
             end: counts + length,
-            told: OnceLock::new(),
+            stopped: OnceLock::new(),
             successes: Successes::new(counts, length + options.patience()),
             next: AtomicU64::new(0),
             keys: Keys { size: options.key_size },
@@ -137,12 +137,12 @@ impl Plan {
     }
 
     fn is_over(&self) -> bool {
-        self.told.get().is_some() || Instant::now() >= self.end
+        self.stopped.get().is_some() || Instant::now() >= self.end
     }
 
     /// When it ended, or will.
     fn ended(&self) -> Instant {
-        self.told.get().map_or(self.end, |told| (*told).clamp(self.counts, self.end))
+        self.stopped.get().map_or(self.end, |stopped| (*stopped).clamp(self.counts, self.end))
     }
 
     /// Has the standard input say when to end.
@@ -152,7 +152,7 @@ impl Plan {
         std::thread::spawn(move || {
             let mut bytes = [0; 64];
             while std::io::stdin().read(&mut bytes).is_ok_and(|count| count > 0) {}
-            plan.told.get_or_init(Instant::now);
+            plan.stopped.get_or_init(Instant::now);
         });
     }
 

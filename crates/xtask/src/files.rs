@@ -1,0 +1,84 @@
+//! Rules for each Rust file: its heading, its length, and what it may name.
+
+use crate::rules::{self, Wall};
+use crate::tree::{File, Tree};
+
+pub fn headings(tree: &Tree) -> Vec<String> {
+    let bare = tree.rust().filter(|file| !file.text.starts_with("//!"));
+    bare.map(|file| format!("{}: begin with //! and the purpose of the file", file.path)).collect()
+}
+
+pub fn lengths(tree: &Tree, most: usize) -> Vec<String> {
+    let finding = |file: &File| {
+        let (path, lines) = (&file.path, file.lines_without_tests().count());
+        (lines > most).then(|| format!("{path}: {lines} lines without tests, more than {most}"))
+    };
+    tree.rust().filter(|file| !file.is_test()).filter_map(finding).collect()
+}
+
+pub fn unfinished(tree: &Tree, markers: &[&str]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in tree.rust().filter(|file| file.path != rules::PATH) {
+        for marker in markers.iter().filter(|marker| file.text.contains(**marker)) {
+            findings.push(format!("{}: finish what `{marker}` marks", file.path));
+        }
+    }
+    findings
+}
+
+pub fn walls(tree: &Tree, walls: &[Wall]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for Wall { around, except, names, why } in walls {
+        for folder in around.iter().chain(*except) {
+            if !tree.rust().any(|file| file.path.starts_with(folder)) {
+                findings.push(format!("{folder}: a wall names this path, which has no files"));
+            }
+        }
+        let is_in = |file: &File, paths: &[&str]| paths.iter().any(|it| file.path.starts_with(it));
+        for file in tree.product().filter(|file| is_in(file, around) && !is_in(file, except)) {
+            for line in file.lines_without_tests() {
+                let code = with_whole_paths(&line.code);
+                if let Some(name) = names.split(' ').find(|name| code.contains(name)) {
+                    findings.push(format!("{}:{}: names `{name}`; {why}", file.path, line.number));
+                }
+            }
+        }
+    }
+    findings
+}
+
+/// Repeats the prefix of `std::{fs, io}` for each name.
+fn with_whole_paths(code: &str) -> String {
+    let Some((prefix, names)) = code.split_once("::{") else { return code.to_owned() };
+    names.split(", ").map(|name| format!("{prefix}::{name} ")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::places;
+
+    #[test]
+    fn a_file_needs_a_heading_and_must_be_short_and_finished() {
+        let tree = Tree::of(&[
+            ("crates/a/src/good.rs", "//! A.\nuse a;\n#[cfg(test)]\nmod tests;"),
+            ("crates/a/src/bad.rs", "use a;\nuse b;\n// LATER"),
+            ("crates/a/tests/long.rs", "//! A.\nuse a;\nuse b;"),
+        ]);
+        for findings in [headings(&tree), lengths(&tree, 2), unfinished(&tree, &["LATER"])] {
+            assert_eq!(places(&findings), ["crates/a/src/bad.rs"]);
+        }
+    }
+
+    #[test]
+    fn a_wall_holds_for_code_in_its_folder_which_must_exist() {
+        let text = "// std::fs\nuse std::fs;\nuse std::{fmt, fs};\nuse std::fmt;";
+        let paths = ["crates/a/src/a.rs", "crates/a/src/os.rs", "crates/b/src/b.rs"];
+        let (around, except) = (&["crates/a/", "crates/moved/"], &["crates/a/src/os"]);
+        let wall = Wall { around, except, names: "std::net std::fs", why: "" };
+        assert_eq!(
+            places(&walls(&Tree::of(&paths.map(|path| (path, text))), &[wall])),
+            ["crates/moved/", "crates/a/src/a.rs:2", "crates/a/src/a.rs:3"]
+        );
+    }
+}

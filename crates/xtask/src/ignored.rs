@@ -1,0 +1,79 @@
+//! Finds the tests that `cargo test` ignores. Each needs a reason for which a step of `.ci/run` runs it.
+
+use crate::rust::identifiers;
+use crate::tree::Tree;
+
+struct Ignored<'a> {
+    place: String,
+    name: &'a str,
+    /// Empty if there is none, or if a condition ignores the test.
+    reason: &'a str,
+}
+
+/// Finds tests whose reason begins with none of `reasons`.
+pub fn check(tree: &Tree, reasons: &[&str]) -> Vec<String> {
+    let mut tests = all(tree);
+    tests.retain(|test| !reasons.iter().any(|reason| test.reason.starts_with(reason)));
+    let finding = |Ignored { place, name, .. }| {
+        format!("{place}: no step runs `{name}`; use a known reason, or add a step")
+    };
+    tests.into_iter().map(finding).collect()
+}
+
+/// The names of the tests whose reason begins with `reason`.
+pub fn names<'a>(tree: &'a Tree, reason: &str) -> Vec<&'a str> {
+    all(tree).iter().filter(|test| test.reason.starts_with(reason)).map(|test| test.name).collect()
+}
+
+fn all(tree: &Tree) -> Vec<Ignored<'_>> {
+    let mut tests = Vec::new();
+    for file in tree.rust().filter(|file| file.text.contains("ignore")) {
+        for (index, line) in file.lines().iter().enumerate() {
+            let (code, rest) = (line.code.trim(), &file.lines()[index..]);
+            let reason = if code.starts_with("#[ignore") {
+                line.strings.first().map_or("", String::as_str)
+            } else if code.starts_with("#[cfg_attr(") {
+                let last = rest.iter().position(|line| line.code.contains(']')).unwrap_or(0);
+                let mut words = rest[..=last].iter().flat_map(|line| identifiers(&line.code));
+                if words.nth(1) == Some("miri") || !words.any(|word| word == "ignore") {
+                    continue;
+                }
+                ""
+            } else {
+                continue;
+            };
+            let name = rest.iter().find_map(|line| line.declared("fn")).unwrap_or_default();
+            tests.push(Ignored { place: format!("{}:{}", file.path, line.number), name, reason });
+        }
+    }
+    tests
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(attribute: &str) -> Tree {
+        Tree::of(&[("crates/a/tests/a.rs", &format!("{attribute}\n#[test]\nfn slow() {{}}"))])
+    }
+
+    #[test]
+    fn an_ignored_test_needs_a_known_reason() {
+        for (attribute, count) in [
+            ("#[ignore]", 1),
+            ("#[ignore = \"flaky\"]", 1),
+            ("#[cfg_attr(\nunix,\nignore = \"long\"\n)]", 1),
+            ("#[cfg_attr(miri, ignore)]", 0),
+            ("#[ignore = \"long; an hour\"]", 0),
+        ] {
+            assert_eq!(check(&with(attribute), &["long"]).len(), count, "{attribute}");
+        }
+    }
+
+    #[test]
+    fn tests_are_listed_by_their_reason() {
+        let tree = with("#[ignore = \"long; an hour\"]");
+        assert_eq!(names(&tree, "long;"), ["slow"]);
+        assert!(names(&tree, "needs root").is_empty());
+    }
+}

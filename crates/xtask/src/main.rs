@@ -1,0 +1,82 @@
+//! Checks the rules of this repository that the compiler does not know: `cargo xtask`.
+//!
+//! ```text
+//!  files ─▶ Tree ─▶ a check, with its table from rules.rs ─▶ findings, one in each line
+//! ```
+//!
+//! Each check is a pure function, so its test breaks the rule in a tree of a few lines.
+
+#![allow(clippy::print_stdout, reason = "the findings are the output")]
+
+mod crates;
+mod cycles;
+mod files;
+mod ignored;
+mod pages;
+mod rules;
+mod rust;
+mod tree;
+mod types;
+mod words;
+
+use std::process::ExitCode;
+
+use tree::Tree;
+
+const USAGE: &str = "usage: cargo xtask [layout | words | pages | ignored | list-ignored REASON]";
+
+fn main() -> ExitCode {
+    let tree = match Tree::of_repository() {
+        Ok(tree) => tree,
+        Err(error) => {
+            eprintln!("cannot read the repository: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let findings = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => [layout, words, pages::check, ignored].map(|check| check(&tree)).concat(),
+        ["layout"] => layout(&tree),
+        ["words"] => words(&tree),
+        ["pages"] => pages::check(&tree),
+        ["ignored"] => ignored(&tree),
+        ["list-ignored", reason] => {
+            ignored::names(&tree, reason).iter().for_each(|name| println!("{name}"));
+            Vec::new()
+        }
+        _ => vec![USAGE.to_owned()],
+    };
+    if findings.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    println!("{}\nThe rules are in {}.", findings.join("\n"), rules::PATH);
+    ExitCode::FAILURE
+}
+
+fn layout(tree: &Tree) -> Vec<String> {
+    [
+        files::headings(tree),
+        files::lengths(tree, rules::MAX_FILE_LINES),
+        files::unfinished(tree, rules::UNFINISHED),
+        files::walls(tree, rules::WALLS),
+        types::spread(tree, rules::MAX_FILES_WITH_METHODS),
+        types::ceilings(tree, rules::CEILINGS),
+        crates::lengths(tree, rules::MAX_CRATE_LINES, rules::LONGER_CRATES),
+        crates::dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
+        crates::aliases(tree),
+        rules::WITHOUT_CYCLES.iter().flat_map(|name| cycles::check(tree, name)).collect(),
+    ]
+    .concat()
+}
+
+fn words(tree: &Tree) -> Vec<String> {
+    [
+        words::in_prose(tree, rules::HOUSE_WORDS),
+        words::in_identifiers(tree, rules::BANNED_IDENTIFIERS),
+    ]
+    .concat()
+}
+
+fn ignored(tree: &Tree) -> Vec<String> {
+    ignored::check(tree, rules::REASONS_TO_IGNORE)
+}

@@ -1,0 +1,153 @@
+//! The limits and lists of all checks. A crate is named by its folder in `crates`.
+
+/// This file, which may name what the others must not.
+pub const PATH: &str = "crates/xtask/src/rules.rs";
+
+pub const MAX_FILE_LINES: usize = 700;
+pub const MAX_FILES_WITH_METHODS: usize = 5;
+pub const MAX_CRATE_LINES: usize = 40_000;
+pub const LONGER_CRATES: &[&str] = &["engine"];
+
+/// Limits of a central struct. They only fall: state belongs to its feature, and a function takes
+/// what it needs.
+pub struct Ceiling {
+    pub name: &'static str,
+    /// The crates that declare or use the struct.
+    pub crates: &'static [&'static str],
+    pub fields: usize,
+    /// Files with a reference or a shared pointer to it.
+    pub files: usize,
+}
+
+pub const CEILINGS: &[Ceiling] = &[
+    Ceiling { name: "Server", crates: &["server"], fields: 26, files: 109 },
+    Ceiling { name: "Data", crates: &["data", "commands", "server"], fields: 13, files: 22 },
+    Ceiling { name: "Turn", crates: &["data", "commands", "server"], fields: 13, files: 2 },
+    Ceiling { name: "Member", crates: &["node"], fields: 32, files: 37 },
+];
+
+/// The crates and confined libraries that each crate may use, besides those for its tests. The
+/// command line builds quickly because it reaches neither the server nor object storage.
+pub const DEPENDENCIES: &[(&str, &str)] = &[
+    ("acl", "engine resp settings topology values"),
+    ("archive", "exit topology"),
+    ("bench", "engine"),
+    ("cli", "archive engine exit resp settings topology values"),
+    ("commands", "acl data engine resp settings topology values"),
+    ("data", "acl engine node replication resp settings topology values write-path"),
+    ("exit", "engine"),
+    ("lifecycle", "resp"),
+    ("node", "engine replication settings topology"),
+    ("object-storage", "archive object_store"),
+    ("raft", "engine topology"),
+    ("replication", "engine raft tonic topology"),
+    ("scripting", "mlua resp"),
+    (
+        "server",
+        "acl archive commands data engine exit mio node object-storage replication resp \
+         scripting settings topology values write-path",
+    ),
+    ("settings", "engine resp topology"),
+    ("sim", "check engine node replication script server settings topology values"),
+    ("topology", "engine"),
+    ("values", "engine resp topology"),
+    ("write-path", "engine node replication resp settings topology values"),
+];
+
+/// Libraries that a crate may use only if its row above names them.
+pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tonic"];
+
+/// Crates whose top-level modules have an order. The module with the name of the crate holds the
+/// state of all features, and may import them.
+pub const WITHOUT_CYCLES: &[&str] = &["server", "data", "commands"];
+
+/// What the code below some paths must not name. Tests may.
+pub struct Wall {
+    pub around: &'static [&'static str],
+    pub except: &'static [&'static str],
+    /// Parts of code, separated by spaces.
+    pub names: &'static str,
+    pub why: &'static str,
+}
+
+pub const WALLS: &[Wall] = &[
+    Wall {
+        around: &["crates/engine/"],
+        except: &["crates/engine/src/disk/os"],
+        names: "std::fs SystemTime::now Instant::now",
+        why: "only disk/os uses the operating system",
+    },
+    Wall {
+        around: &["crates/raft/"],
+        except: &["crates/raft/src/seeds/"],
+        names: "std::env std::fs std::io std::net std::process std::thread SystemTime Instant",
+        why: "Raft is a pure function",
+    },
+    Wall {
+        around: &["crates/topology/"],
+        except: &[],
+        names: "std::env std::fs std::io std::process std::thread std::time net::Tcp net::Udp",
+        why: "the topology is pure data",
+    },
+    Wall {
+        around: &["crates/resp/"],
+        except: &[],
+        names: "std::env std::fs std::net std::os std::process std::thread std::time tokio:: \
+                socket2:: rustix:: libc::",
+        why: "the codec knows only bytes",
+    },
+    Wall {
+        around: &["crates/commands/"],
+        except: &[],
+        names: "std::fs std::net std::os",
+        why: "a command of a data type uses no files and no sockets",
+    },
+    Wall {
+        around: &["crates/commands/", "crates/server/src/command/"],
+        except: &[],
+        names: "Found::Missing Found::Small Found::Large is_root is_large( CollectionId .queue() \
+                .keyspace( EntryRef write_queues",
+        why: "a command uses the handles of `data`, which know the store and the write queues",
+    },
+];
+
+pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
+
+/// Words whose meaning here a new reader does not know, and what to write instead.
+pub const HOUSE_WORDS: &[(&str, &str)] = &[
+    ("whoever|whomever|whosever", "name the subject"),
+    ("nobody", "no client, no node, no thread"),
+    ("settle|settles|settled|settling|unsettled", "commit, committed, uncommitted"),
+    ("lane|lanes", "shard queue"),
+    ("proposer|proposers", "write path"),
+    ("pulse|pulses", "heartbeat"),
+    ("heard", "last seen, received"),
+    ("bell|bells", "waker"),
+    ("told|tell|tells", "notify, report, show"),
+    ("damage|damages|damaged|rot|rots|rotted|rotten", "corrupt, corruption"),
+    ("mend|mends|mended|mending", "repair"),
+    ("anew", "again, rebuild"),
+    ("let go|given up", "remove, lost"),
+    ("let in", "admit"),
+    ("pages for operators", "admin endpoint"),
+];
+
+/// Identifiers, and what to write instead. `*part` bans all that contain `part`, in any case.
+pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
+    ("tell|told|is_told", "notify, reported"),
+    ("heard|is_heard", "last_seen, received"),
+    ("damaged|is_damaged", "corrupt"),
+    ("mend|mended|is_mended", "repair"),
+];
+
+/// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
+pub const REASONS_TO_IGNORE: &[&str] = &[
+    "long;",                      // long tests
+    "needs root",                 // tests that need root
+    "needs the whole machine",    // thirty nodes
+    "needs the previous release", // upgrades
+    "needs a process of its own", // goals
+    // These check nothing.
+    "the process that the other tests start",
+    "writes into the source tree",
+];

@@ -1,0 +1,141 @@
+//! Separates the code, comments, strings and tests of a Rust file. It relies on the layout of rustfmt.
+
+#[derive(Default)]
+pub struct Line {
+    pub number: usize,
+    /// The line without its comment, and without the content of strings and characters.
+    pub code: String,
+    pub comment: String,
+    /// The parts of strings that are in this line.
+    pub strings: Vec<String>,
+    /// Whether the line belongs to an item with `#[cfg(test)]`.
+    pub is_test: bool,
+}
+
+/// A string that has begun.
+#[derive(Clone, Copy)]
+enum Open {
+    Plain,
+    Raw { hashes: usize },
+}
+
+pub fn lines(text: &str) -> Vec<Line> {
+    let mut open = None;
+    let lines = text.lines().zip(1..).map(|(text, number)| split(text, number, &mut open));
+    let mut lines: Vec<Line> = lines.collect();
+    mark_tests(&mut lines);
+    lines
+}
+
+fn split(mut rest: &str, number: usize, open: &mut Option<Open>) -> Line {
+    let mut line = Line { number, ..Line::default() };
+    while !rest.is_empty() {
+        if let Some(string) = *open {
+            let Some((content, after)) = close(string, rest) else {
+                line.strings.push(rest.to_owned());
+                break;
+            };
+            line.strings.push(content.to_owned());
+            line.code.push('"');
+            (*open, rest) = (None, after);
+            continue;
+        }
+        let code;
+        (code, rest) = rest.split_at(rest.find(['"', '\'', '/']).unwrap_or(rest.len()));
+        line.code.push_str(code);
+        if rest.is_empty() || rest.starts_with("//") {
+            line.comment = rest.to_owned();
+            break;
+        }
+        if rest.starts_with('"') {
+            let prefix = code.trim_end_matches('#');
+            let hashes = code.len() - prefix.len();
+            *open = Some(if prefix.ends_with('r') { Open::Raw { hashes } } else { Open::Plain });
+        }
+        line.code.push_str(&rest[..1]);
+        rest = after_character(rest).unwrap_or(&rest[1..]);
+    }
+    line
+}
+
+/// The rest of a string and the text after it, if the string ends in `text`.
+fn close(string: Open, text: &str) -> Option<(&str, &str)> {
+    match string {
+        Open::Raw { hashes } => text.split_once(&format!("\"{}", "#".repeat(hashes))),
+        Open::Plain => {
+            let mut is_escaped = false;
+            text.split_once(|character| {
+                let ends = character == '"' && !is_escaped;
+                is_escaped = character == '\\' && !is_escaped;
+                ends
+            })
+        }
+    }
+}
+
+/// The text after the character literal with which `text` begins. `None` for a lifetime.
+fn after_character(text: &str) -> Option<&str> {
+    let mut characters = text.strip_prefix('\'')?.chars();
+    if characters.next()? != '\\' {
+        return characters.as_str().strip_prefix('\'');
+    }
+    characters.next();
+    Some(characters.as_str().split_once('\'')?.1)
+}
+
+/// An item ends with the first `}`, `;` or `,` that ends a line outside all its brackets.
+fn mark_tests(lines: &mut [Line]) {
+    let (mut is_test, mut depth) = (false, 0);
+    for line in lines {
+        let code = line.code.trim();
+        is_test |= code.starts_with("#[cfg(test") || code.starts_with("#[cfg(all(test");
+        line.is_test = is_test;
+        if is_test {
+            depth += code.matches(['{', '(', '[']).count();
+            depth = depth.saturating_sub(code.matches(['}', ')', ']']).count());
+            is_test = depth > 0 || !code.ends_with(['}', ';', ',']);
+        }
+    }
+}
+
+pub fn is_of_identifier(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
+}
+
+/// The identifiers and keywords of code, or the words of prose.
+pub fn identifiers(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|it| !is_of_identifier(it)).filter(|word| !word.is_empty())
+}
+
+/// The identifier with which `text` begins; it may be empty.
+pub fn leading_identifier(text: &str) -> &str {
+    text.split(|it| !is_of_identifier(it)).next().unwrap_or_default()
+}
+
+impl Line {
+    /// The name that follows a keyword such as `fn`.
+    pub fn declared(&self, keyword: &str) -> Option<&str> {
+        let mut words = self.code.split(' ').skip_while(|word| *word != keyword);
+        words.nth(1).map(leading_identifier)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_and_slashes_in_literals_begin_nothing() {
+        let line = &lines(r##"f::<'a>('"', '\'', "a//\"b\\", r#"c"\"#) / 2 // "d""##)[0];
+        assert_eq!(line.code, r#"f::<'a>(', ', "", r#"") / 2 "#);
+        assert_eq!(line.strings, [r#"a//\"b\\"#, r#"c"\"#]);
+        assert_eq!(line.comment, r#"// "d""#);
+    }
+
+    #[test]
+    fn code_after_an_item_for_tests_counts_again() {
+        let text = "#[cfg(test)]\nmod a;\nuse b;\n#[cfg(test)]\nfn c() {\n\"\n}\n\";\n}\nuse d;";
+        let product = lines(text).into_iter().filter(|line| !line.is_test);
+        assert_eq!(product.map(|line| line.number).collect::<Vec<_>>(), [3, 10]);
+    }
+}
