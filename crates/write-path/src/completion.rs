@@ -9,7 +9,7 @@ use aryavarth_topology::ELEMENTS;
 use super::overlay::Overlay;
 use super::{
     BatchError, BatchNumber, CompletedBatches, Note, Order, Proposed, SPARE, SPARE_BYTES, State,
-    Trouble, planted,
+    Trouble,
 };
 
 /// Maximum number of effects of which the observer is notified while the queue is locked. Events of
@@ -56,7 +56,8 @@ impl State {
             completed.operations += batch.operations;
             completed.proposed_at = batch.proposed_at;
             let failed = || self.outcomes.failure(batch.proposed.number).is_some();
-            if planted::overlay_is_stale() && failed() {
+            #[cfg(feature = "simulation")]
+            if crate::planted::overlay_is_stale() && failed() {
                 self.stale.push(batch);
                 continue;
             }

@@ -116,6 +116,7 @@ pub struct State {
     locks: Locks,
     observed: Arc<Observed>,
     /// Failed batches that a planted bug treats as batches in flight.
+    #[cfg(feature = "simulation")]
     stale: Vec<InFlight>,
     /// The chain of the open batch and of those in flight.
     chain: Chain,
@@ -220,6 +221,7 @@ impl WriteQueue {
             trouble: Trouble::None,
             locks: Locks::default(),
             observed,
+            #[cfg(feature = "simulation")]
             stale: Vec::new(),
             chain: Chain { term: Term(0), number: 0 },
             chain_state: ChainState::Valid,
@@ -374,13 +376,16 @@ impl State {
 
     /// The newest uncommitted effect on `key`.
     pub fn find(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Uncommitted<'_>> {
-        let State { queue_id, open, in_flight, stale, .. } = self;
+        let State { queue_id, open, in_flight, .. } = self;
         let id = |number| BatchId { queue_id: *queue_id, number };
         if let Some(found) = open.overlay.find(&open.batch, keyspace, key) {
             let effect = open.batch.operation(found).effect;
             return Some(Uncommitted { batch: id(open.number), operation: found, effect });
         }
-        for flying in stale.iter_mut().chain(in_flight).rev() {
+        let in_flight = in_flight.iter_mut();
+        #[cfg(feature = "simulation")]
+        let in_flight = self.stale.iter_mut().chain(in_flight);
+        for flying in in_flight.rev() {
             let batch = &flying.proposed.batch;
             if let Some(found) = flying.overlay.find(batch, keyspace, key) {
                 let (batch, effect) = (id(flying.proposed.number), batch.operation(found).effect);
