@@ -18,20 +18,32 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .denyoom()
         .key(1, "RW access update")
-        .docs("Sets or clears the bit at offset in the string value stored at key", "2.2.0", "O(1)")
+        .docs(
+            "Writes one bit of a string, and returns the old bit",
+            "2.2.0",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
+        )
         .arguments(&[arg::key("key", 0), arg::integer("offset"), arg::integer("value")]),
     Command::new("getbit", getbit)
         .arity(3)
         .readonly()
         .fast()
         .key(1, "RO access")
-        .docs("Returns the bit value at offset in the string value stored at key", "2.2.0", "O(1)")
+        .docs(
+            "Reads one bit of a string",
+            "2.2.0",
+            "Reads one record: the string, or a chunk of it",
+        )
         .arguments(&[arg::key("key", 0), arg::integer("offset")]),
     Command::new("bitcount", bitcount)
         .arity(-2)
         .readonly()
         .key(1, "RO access")
-        .docs("Count set bits in a string", "2.6.0", "O(N)")
+        .docs(
+            "Counts the bits that are 1 in a string, or in a part of it",
+            "2.6.0",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::block(
@@ -53,7 +65,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .readonly()
         .key(1, "RO access")
-        .docs("Find first bit set or clear in a string", "2.8.7", "O(N)")
+        .docs(
+            "Finds the offset of the first 0 or 1 among the bits of a string",
+            "2.8.7",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::integer("bit"),
@@ -85,7 +101,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(2, "OW update")
         .keys_in(3, -1, 1, "RO access")
         .hits()
-        .docs("Perform bitwise operations between strings", "2.6.0", "O(N)")
+        .docs(
+            "Combines strings bit by bit, and writes the result to a key",
+            "2.6.0",
+            "O(N) for N bytes of all strings",
+        )
         .arguments(&[
             arg::one_of(
                 "operation",
@@ -110,9 +130,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access update variable_flags")
         .key_flags_by(bitfield_flags)
         .docs(
-            "Perform arbitrary bitfield integer operations on strings",
+            "Reads, writes and increments integers at bit offsets of a string",
             "3.2.0",
-            "O(1) for each subcommand specified",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -173,10 +193,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Perform arbitrary bitfield integer operations on strings. Read-only variant of \
-             BITFIELD",
+            "Reads integers at bit offsets of a string",
             "6.0.0",
-            "O(1) for each subcommand specified",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -1,22 +1,32 @@
-//! The format of `CLIENT HELP` and similar commands.
+//! The replies of `CLIENT HELP` and similar commands: the syntax and the summary of each subcommand.
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_data::error::CommandResult;
 use aryavarth_resp::Reply;
 
+use crate::definition::Definition;
+
 /// Replies with the help of the container whose `HELP` subcommand is `spec`.
-pub fn show(spec: &Spec, lines: &[&str], reply: &mut Reply<'_>) -> CommandResult {
-    let name = spec.full_name;
-    let container = name.strip_suffix("|help").unwrap_or(name);
-    write(reply, &container.to_uppercase(), lines);
+pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>) -> CommandResult {
+    let entry = |subcommand: &Definition<H>| {
+        let arguments = subcommand.docs.arguments.iter();
+        let name = subcommand.name.to_uppercase();
+        (arguments.fold(name, |line, it| format!("{line} {it}")), subcommand.docs.summary)
+    };
+    let mut entries: Vec<_> =
+        subcommands.iter().filter(|it| it.name != "help").map(entry).collect();
+    entries.sort();
+    write(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
     Ok(())
 }
 
-/// Writes the help of a container: an introduction, `lines`, and the entry for `HELP`.
-pub fn write(reply: &mut Reply<'_>, container: &str, lines: &[&str]) {
-    reply.array(lines.len() + 3);
-    reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-    lines.iter().for_each(|line| reply.simple(line));
-    reply.simple("HELP");
-    reply.simple("    Prints this help.");
+/// Writes a heading, the syntax and the summary of each of `entries`, and those of `HELP`.
+pub fn write(reply: &mut Reply<'_>, container: &str, entries: &[(impl AsRef<str>, &str)]) {
+    reply.array(2 * entries.len() + 3);
+    reply.simple(&format!("{container} <subcommand> takes one of these forms:"));
+    let entries = entries.iter().map(|(syntax, summary)| (syntax.as_ref(), *summary));
+    for (syntax, summary) in entries.chain([("HELP", "Shows this list")]) {
+        reply.simple(syntax);
+        reply.simple(&format!("    {summary}."));
+    }
 }

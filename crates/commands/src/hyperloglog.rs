@@ -21,9 +21,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW insert")
         .docs(
-            "Adds the specified elements to the specified HyperLogLog.",
+            "Records items in a HyperLogLog, which estimates how many are distinct",
             "2.8.9",
-            "O(1) to add every element.",
+            "O(N) for N items; a change writes the whole value of about 12 KiB at most",
         )
         .arguments(&[arg::key("key", 0), arg::string("element").optional().multiple()]),
     Command::new("pfcount", pfcount)
@@ -31,12 +31,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .readonly()
         .keys_in(1, -1, 1, "RW access")
         .docs(
-            "Return the approximated cardinality of the set(s) observed by the HyperLogLog at \
-             key(s).",
+            "Estimates how many distinct items some HyperLogLogs have recorded together",
             "2.8.9",
-            "O(1) with a very small average constant time when called with a single key. O(N) \
-             with N being the number of keys, and much bigger constant times, when called with \
-             multiple keys.",
+            "O(N) for N keys, each with 16384 registers",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("pfmerge", pfmerge)
@@ -46,9 +43,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .key(1, "RW access insert")
         .keys_in(2, -1, 1, "RO access")
         .docs(
-            "Merge N different HyperLogLogs into a single one.",
+            "Adds the items that other HyperLogLogs have recorded to the first one",
             "2.8.9",
-            "O(N) to merge N HyperLogLogs, but with high constant times.",
+            "O(N) for N keys, each with 16384 registers",
         )
         .arguments(&[arg::key("destkey", 0), arg::key("sourcekey", 1).multiple()]),
     Command::new("pfdebug", pfdebug)
@@ -57,12 +54,16 @@ pub(super) const COMMANDS: &[Command] = &[
         .denyoom()
         .flags("admin")
         .key(2, "RW access")
-        .docs("Internal commands for debugging HyperLogLog values", "2.8.9", "N/A")
+        .docs(
+            "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
+            "2.8.9",
+            "O(1)",
+        )
         .arguments(&[arg::string("subcommand"), arg::key("key", 0)]),
     Command::new("pfselftest", pfselftest).arity(1).flags("admin").docs(
-        "An internal command for testing HyperLogLog values",
+        "Checks the HyperLogLog code against known counts",
         "2.8.9",
-        "N/A",
+        "O(1)",
     ),
 ];
 

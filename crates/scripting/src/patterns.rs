@@ -1,5 +1,8 @@
 //! The patterns of Lua 5.1: `%a+`, `(%d*)-`, …
 //!
+//! The matcher has the structure of that in Lua's `lstrlib.c` (MIT license), so that its results
+//! and errors are the same.
+//!
 //! Lua's own implementation tries all possibilities, however many there are, and recurses as deeply
 //! as the pattern is long. No hook could stop it, and it could overflow the stack. This one counts
 //! its steps, and has the limit of depth of later versions.

@@ -4,6 +4,8 @@
 //!  arg::key("key", 0), arg::one_of("condition", &[arg::token("nx", "NX"), …]).optional()
 //! ```
 
+use std::fmt;
+
 /// An argument of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Argument {
@@ -124,6 +126,29 @@ impl Argument {
     pub const fn since(mut self, version: &'static str) -> Argument {
         self.since = Some(version);
         self
+    }
+}
+
+/// The syntax, as in `[LIMIT <offset> <count>]`.
+impl fmt::Display for Argument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ArgumentFlags { optional, multiple, multiple_token } = self.flags;
+        let parts: Vec<String> = self.kind.parts().iter().map(Argument::to_string).collect();
+        let is_alone_in_brackets = optional && !multiple && self.token.is_none();
+        let value = match self.kind {
+            ArgumentKind::PureToken => String::new(),
+            ArgumentKind::OneOf(_) if is_alone_in_brackets => parts.join(" | "),
+            ArgumentKind::OneOf(_) => format!("({})", parts.join(" | ")),
+            ArgumentKind::Block(_) => parts.join(" "),
+            _ => format!("<{}>", self.name),
+        };
+        let token = self.token.unwrap_or_default();
+        let text = match (multiple, multiple_token) {
+            (false, _) => format!("{token} {value}"),
+            (true, false) => format!("{token} {value} ..."),
+            (true, true) => format!("{token} {value} [{token} ...]"),
+        };
+        if optional { write!(f, "[{}]", text.trim()) } else { f.write_str(text.trim()) }
     }
 }
 

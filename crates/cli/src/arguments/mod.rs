@@ -152,7 +152,7 @@ impl Arguments {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Set the value of a key
+    /// Write a value to a key
     #[command(after_help = examples::SET)]
     Set(Set),
     /// Print the value of a key
@@ -309,7 +309,7 @@ pub struct Set {
     /// Remove the key after this time, such as 500ms, 10s, 5m, 1h, 2d
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     pub ttl: Option<Duration>,
-    /// Set the value only if the key does not exist; exit code 1 if it does
+    /// Write only a new key; exit code 1 if the key exists
     #[arg(long, conflicts_with = "if_present")]
     pub if_absent: bool,
     /// Set the value only if the key exists; exit code 1 if it does not

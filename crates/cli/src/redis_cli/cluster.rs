@@ -21,8 +21,8 @@ const SLOTS: usize = 16_384;
 const HELP: &str = "\
 Cluster Manager Commands:
   create         host1:port1 ... hostN:portN
-  check          <host:port> or <host> <port> - separated by either colon or space
-  info           <host:port> or <host> <port> - separated by either colon or space
+  check          <host:port> or <host> <port>
+  info           <host:port> or <host> <port>
   call           host:port command arg arg .. arg
                  --cluster-only-masters
                  --cluster-only-replicas

@@ -8,20 +8,20 @@ pub const USAGE: &str = concat!(
     ")\n",
     "\
 Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
-  -h <hostname>      Server hostname (default: 127.0.0.1).
-  -p <port>          Server port (default: 6379).
-  -s <socket>        Server socket (overrides hostname and port).
+  -h <hostname>      Host to connect to; 127.0.0.1 unless given.
+  -p <port>          Its port; 6379 unless given.
+  -s <socket>        Connect to this Unix socket instead.
   -t <timeout>       Seconds in which the server must accept the connection.
-  -a <password>      Password to use when connecting to the server. The variable
-                     REDISCLI_AUTH or VALKEYCLI_AUTH is safer. This argument takes precedence.
-  --user <username>  User name for the login. Needs -a.
-  --pass <password>  Alias of -a.
+  -a <password>      Log in with this password. Without -a, it comes from
+                     REDISCLI_AUTH or VALKEYCLI_AUTH, which other users cannot see.
+  --user <username>  Log in as this user; only with a password.
+  --pass <password>  The same as -a.
   --askpass          Ask for the password.
-  -u <uri>           Server URI: redis://user:password@host:port/database
-  -r <repeat>        Execute the command N times; -1 for ever.
+  -u <uri>           All in one: redis://user:password@host:port/database
+  -r <repeat>        Send the command this often; -1 for ever.
   -i <interval>      Seconds between repetitions, also a fraction such as 0.1.
                      Also used by --stat, --latency, and each 100 SCAN commands.
-  -n <db>            Database number.
+  -n <db>            Select this database first.
   -2, -3             Start in RESP2 or RESP3.
   -x                 Read the last argument from standard input.
   -X <tag>           Read the argument <tag> from standard input.

@@ -123,9 +123,9 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
     };
     let sought = if measure == Measure::Uses { "hot keys" } else { "biggest keys" };
     output.line(&format!(
-        "\n# Scanning the entire keyspace to find {sought} as well as\n\
-         # average sizes per key type.  You can use -i 0.1 to sleep 0.1 sec\n\
-         # per 100 SCAN commands (not usually needed).\n"
+        "\n# Reading all keys in search of the {sought}.\n\
+         # To reduce the load on the server, add -i SECONDS:\n\
+         # the search then pauses after every 100 pages.\n"
     ))?;
     if measure == Measure::Uses {
         return most_used(&mut connection, options, output);

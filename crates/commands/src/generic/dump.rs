@@ -17,12 +17,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Return a serialized version of the value stored at the specified key.",
+            "Encodes a value as an RDB payload for RESTORE",
             "2.6.0",
-            "O(1) to access the key and additional O(N*M) to serialize it, where N is the \
-             number of Redis objects composing the value and M their average size. For small \
-             string values the time complexity is thus O(1)+O(1*M) where M is small, so simply \
-             O(1).",
+            "O(N) for a value of N bytes",
         )
         .arguments(&[arg::key("key", 0)]),
     Command::new("restore", restore)
@@ -32,13 +29,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .categories("keyspace dangerous")
         .key(1, "OW update")
         .docs(
-            "Create a key using the provided serialized value, previously obtained using DUMP.",
+            "Writes the value that a payload of DUMP encodes",
             "2.6.0",
-            "O(1) to create the new key and additional O(N*M) to reconstruct the serialized \
-             value, where N is the number of Redis objects composing the value and M their \
-             average size. For small string values the time complexity is thus O(1)+O(1*M) \
-             where M is small, so simply O(1). However for sorted set values the complexity is \
-             O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).",
+            "O(N*log N) for N elements; O(N) for a string of N bytes",
         )
         .arguments(&[
             arg::key("key", 0),

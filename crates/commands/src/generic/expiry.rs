@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW update")
-        .docs("Set a key's time to live in seconds", "1.0.0", "O(1)")
+        .docs("Lets a key expire after some seconds", "1.0.0", "O(1)")
         .arguments(&[
             arg::key("key", 0),
             arg::integer("seconds"),
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW update")
-        .docs("Set a key's time to live in milliseconds", "2.6.0", "O(1)")
+        .docs("Lets a key expire after some milliseconds", "2.6.0", "O(1)")
         .arguments(&[
             arg::key("key", 0),
             arg::integer("milliseconds"),
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW update")
-        .docs("Set the expiration for a key as a UNIX timestamp", "1.2.0", "O(1)")
+        .docs("Gives a key a deadline, in seconds since 1970", "1.2.0", "O(1)")
         .arguments(&[
             arg::key("key", 0),
             arg::unix_time("unix-time-seconds"),
@@ -81,11 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .fast()
         .key(1, "RW update")
-        .docs(
-            "Set the expiration for a key as a UNIX timestamp specified in milliseconds",
-            "2.6.0",
-            "O(1)",
-        )
+        .docs("Gives a key a deadline, in milliseconds since 1970", "2.6.0", "O(1)")
         .arguments(&[
             arg::key("key", 0),
             arg::unix_time("unix-time-milliseconds"),
@@ -108,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
-        .docs("Get the time to live for a key in seconds", "1.0.0", "O(1)")
+        .docs("Counts the seconds until a key expires", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("pttl", pttl)
         .unused()
@@ -117,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
-        .docs("Get the time to live for a key in milliseconds", "2.6.0", "O(1)")
+        .docs("Counts the milliseconds until a key expires", "2.6.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("expiretime", expiretime)
         .unused()
@@ -125,7 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
-        .docs("Get the expiration Unix timestamp for a key", "7.0.0", "O(1)")
+        .docs("Reads the deadline of a key, in seconds since 1970", "7.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("pexpiretime", pexpiretime)
         .unused()
@@ -133,14 +129,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
-        .docs("Get the expiration Unix timestamp for a key in milliseconds", "7.0.0", "O(1)")
+        .docs("Reads the deadline of a key, in milliseconds since 1970", "7.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("persist", persist)
         .arity(2)
         .write()
         .fast()
         .key(1, "RW update")
-        .docs("Remove the expiration from a key", "2.2.0", "O(1)")
+        .docs("Clears the deadline of a key", "2.2.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
 ];
 

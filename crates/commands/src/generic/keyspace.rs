@@ -16,12 +16,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
-            "Delete a key",
+            "Removes keys of any type, and counts those that existed",
             "1.0.0",
-            "O(N) where N is the number of keys that will be removed. When a key to remove \
-             holds a value other than a string, the individual complexity for this key is O(M) \
-             where M is the number of elements in the list, set, sorted set or hash. Removing \
-             a single key that holds a string value is O(1).",
+            "O(1) per key of any size; its space is freed in the background",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("unlink", del)
@@ -31,12 +28,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
-            "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but \
-             non blocking.",
+            "Works as DEL, which also frees space in the background",
             "4.0.0",
-            "O(1) for each key removed regardless of its size. Then the command does O(N) work \
-             in a different thread in order to reclaim memory, where N is the number of \
-             allocations the deleted objects where composed of.",
+            "O(1) per key of any size; its space is freed in the background",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("exists", exists)
@@ -46,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .keys_in(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
-        .docs("Determine if a key exists", "1.0.0", "O(N) where N is the number of keys to check.")
+        .docs("Counts how many of the named keys exist", "1.0.0", "O(N) for N keys")
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("type", kind)
         .unused()
@@ -54,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Determine the type stored at key", "1.0.0", "O(1)")
+        .docs("Names the data type of a key", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
 ];
 

@@ -18,16 +18,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
-            "Alters the last access time of a key(s). Returns the number of existing keys \
-             specified.",
+            "Marks keys as used for eviction, and counts those that exist",
             "3.2.1",
-            "O(N) where N is the number of keys that will be touched.",
+            "O(N) for N keys",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::container("object", SUBCOMMANDS).docs(
-        "A container for object introspection commands",
+        "Shows the encoding and the use of a key",
         "2.2.3",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
 ];
 
@@ -38,7 +37,7 @@ const SUBCOMMANDS: &[Command] = &[
         .readonly()
         .key(2, "RO")
         .tips(&["nondeterministic_output"])
-        .docs("Inspect the internal encoding of a Redis object", "2.2.3", "O(1)")
+        .docs("Names the encoding that Redis would choose for the value", "2.2.3", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("object|freq", freq)
         .unused()
@@ -46,19 +45,23 @@ const SUBCOMMANDS: &[Command] = &[
         .readonly()
         .key(2, "RO")
         .tips(&["nondeterministic_output"])
-        .docs("Get the logarithmic access frequency counter of a Redis object", "4.0.0", "O(1)")
+        .docs("Reads the counter of uses that an LFU policy keeps for a key", "4.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
-    Command::new("object|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("object|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "6.2.0", "O(1)"),
+        .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),
     Command::new("object|idletime", idle_time)
         .unused()
         .arity(3)
         .readonly()
         .key(2, "RO")
         .tips(&["nondeterministic_output"])
-        .docs("Get the time since a Redis object was last accessed", "2.2.3", "O(1)")
+        .docs(
+            "Estimates the seconds since a key was used; 0 without an LRU policy",
+            "2.2.3",
+            "O(1)",
+        )
         .arguments(&[arg::key("key", 0)]),
     Command::new("object|refcount", ref_count)
         .unused()
@@ -66,7 +69,7 @@ const SUBCOMMANDS: &[Command] = &[
         .readonly()
         .key(2, "RO")
         .tips(&["nondeterministic_output"])
-        .docs("Get the number of references to the value of the key", "2.2.3", "O(1)")
+        .docs("Replies 1 if the key exists, as keys share no values", "2.2.3", "O(1)")
         .arguments(&[arg::key("key", 0)]),
 ];
 
@@ -121,18 +124,3 @@ fn ref_count(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     }
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "ENCODING <key>",
-    "    Return the kind of internal representation used in order to store the value",
-    "    associated with a <key>.",
-    "FREQ <key>",
-    "    Return the access frequency index of the <key>. The returned integer is",
-    "    proportional to the logarithm of the recent access frequency of the key.",
-    "IDLETIME <key>",
-    "    Return the idle time of the <key>, that is the approximated number of",
-    "    seconds elapsed since the last access to the key.",
-    "REFCOUNT <key>",
-    "    Return the number of references of the value associated with the specified",
-    "    <key>.",
-];

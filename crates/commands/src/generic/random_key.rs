@@ -12,7 +12,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
     .readonly()
     .about_all_keys()
     .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
-    .docs("Return a random key from the keyspace", "1.0.0", "O(1)")];
+    .docs(
+        "Draws one key of the database",
+        "1.0.0",
+        "O(1); scans the keys if many draws find expired ones",
+    )];
 
 /// `RANDOMKEY`
 fn random_key(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -16,7 +16,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .key(1, "RW access delete")
         .key(2, "OW update")
-        .docs("Rename a key", "1.0.0", "O(1)")
+        .docs(
+            "Gives a key a new name, and replaces any value there",
+            "1.0.0",
+            "Rewrites one record; the elements of a large value only if their slot changes",
+        )
         .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
     Command::new("renamenx", rename_nx)
         .arity(3)
@@ -24,14 +28,22 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .key(2, "OW insert")
-        .docs("Rename a key, only if the new key does not exist", "1.0.0", "O(1)")
+        .docs(
+            "Gives a key a new name, unless that name is in use",
+            "1.0.0",
+            "Rewrites one record; the elements of a large value only if their slot changes",
+        )
         .arguments(&[arg::key("key", 0), arg::key("newkey", 1)]),
     Command::new("move", move_key)
         .arity(3)
         .write()
         .fast()
         .key(1, "RW access update")
-        .docs("Move a key to another database", "1.0.0", "O(1)")
+        .docs(
+            "Transfers a key to a database that lacks it",
+            "1.0.0",
+            "Rewrites one record, but not the elements of a large value",
+        )
         .arguments(&[arg::key("key", 0), arg::integer("db")]),
     Command::new("copy", copy)
         .arity(-3)
@@ -41,10 +53,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(2, "OW update")
         .hits()
         .docs(
-            "Copy a key",
+            "Duplicates a value and its deadline under another name or database",
             "6.2.0",
-            "O(N) worst case for collections, where N is the number of nested items. O(1) for \
-             string values.",
+            "O(N) for a value of N bytes",
         )
         .arguments(&[
             arg::key("source", 0),

@@ -29,10 +29,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .about_all_keys()
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(
-            "Find all keys matching the given pattern",
+            "Lists the keys of the database whose names fit a pattern",
             "1.0.0",
-            "O(N) with N being the number of keys in the database, under the assumption that \
-             the key names in the database and the given pattern have limited length.",
+            "O(N) for N keys of the database, whose names are read from the log",
         )
         .arguments(&[arg::pattern("pattern")]),
     Command::new("scan", scan)
@@ -40,13 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .about_all_keys()
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
-        .docs(
-            "Incrementally iterate the keys space",
-            "2.8.0",
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-             calls for the cursor to return back to 0. N is the number of elements inside the \
-             collection.",
-        )
+        .docs("Lists the next page of keys, from a cursor", "2.8.0", "O(N) for a COUNT of N")
         .arguments(&[
             arg::integer("cursor"),
             arg::pattern("pattern").token("MATCH").optional(),

@@ -32,11 +32,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key_found_by(target, "OW update")
         .hits()
         .docs(
-            "Sort the elements in a list, set or sorted set",
+            "Orders a collection by its elements or by other keys, and can store the result",
             "1.0.0",
-            "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M \
-             the number of returned elements. When the elements are not sorted, complexity is \
-             O(N).",
+            "O(N*log N) for N elements, and a lookup for each element and pattern",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -56,11 +54,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .key_found_by(|_| None, "RO access")
         .docs(
-            "Sort the elements in a list, set or sorted set. Read-only variant of SORT.",
+            "Works as SORT, without STORE",
             "7.0.0",
-            "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M \
-             the number of returned elements. When the elements are not sorted, complexity is \
-             O(N).",
+            "O(N*log N) for N elements, and a lookup for each element and pattern",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -20,10 +20,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .key(1, "RW update")
         .docs(
-            "Add one or more geospatial items in the geospatial index represented using a sorted \
-             set",
+            "Writes named points on the earth into a sorted set",
             "3.2.0",
-            "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
+            "O(log N) per point, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -42,9 +41,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Returns the distance between two members of a geospatial index",
+            "Measures how far two stored points are apart",
             "3.2.0",
-            "O(log(N))",
+            "O(log N) with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -57,10 +56,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Returns members of a geospatial index as standard geohash strings",
+            "Encodes stored points as geohashes of 11 characters",
             "3.2.0",
-            "O(log(N)) for each member requested, where N is the number of elements in the sorted \
-             set.",
+            "O(log N) per point, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("geopos", geopos)
@@ -68,9 +66,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Returns longitude and latitude of members of a geospatial index",
+            "Reads the coordinates of stored points",
             "3.2.0",
-            "O(N) where N is the number of members requested.",
+            "O(log N) per point, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
 ];

@@ -20,14 +20,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key_after(("STOREDIST", 6), |args| stored_in(args, 6, Stored::Distances), "OW update")
         .hits()
         .docs(
-            "Query a sorted set representing a geospatial index to fetch members matching a given \
-             maximum distance from a point",
+            "Finds the points in a circle around coordinates, and can store them",
             "3.2.0",
-            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
-             circular area delimited by center and radius and M is the number of items inside the \
-             index.",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
-        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
+        .deprecated("6.2.0", "`GEOSEARCH ... BYRADIUS`, or `GEOSEARCHSTORE`")
         .arguments(&[
             arg::key("key", 0),
             arg::double("longitude"),
@@ -54,13 +51,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "A read-only variant for GEORADIUS",
+            "Finds the points in a circle around coordinates",
             "3.2.10",
-            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
-             circular area delimited by center and radius and M is the number of items inside the \
-             index.",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
-        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")
+        .deprecated("6.2.0", "`GEOSEARCH ... BYRADIUS`")
         .arguments(&[
             arg::key("key", 0),
             arg::double("longitude"),
@@ -89,17 +84,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key_after(("STOREDIST", 5), |args| stored_in(args, 5, Stored::Distances), "OW update")
         .hits()
         .docs(
-            "Query a sorted set representing a geospatial index to fetch members matching a given \
-             maximum distance from a member",
+            "Finds the points in a circle around a member, and can store them",
             "3.2.0",
-            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
-             circular area delimited by center and radius and M is the number of items inside the \
-             index.",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
-        .deprecated(
-            "6.2.0",
-            "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
-        )
+        .deprecated("6.2.0", "`GEOSEARCH ... FROMMEMBER ... BYRADIUS`, or `GEOSEARCHSTORE`")
         .arguments(&[
             arg::key("key", 0),
             arg::string("member"),
@@ -122,13 +111,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "A read-only variant for GEORADIUSBYMEMBER",
+            "Finds the points in a circle around a member",
             "3.2.10",
-            "O(N+log(M)) where N is the number of elements inside the bounding box of the \
-             circular area delimited by center and radius and M is the number of items inside the \
-             index.",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
-        .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")
+        .deprecated("6.2.0", "`GEOSEARCH ... FROMMEMBER ... BYRADIUS`")
         .arguments(&[
             arg::key("key", 0),
             arg::string("member"),

@@ -16,12 +16,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Query a sorted set representing a geospatial index to fetch members inside an area \
-             of a box or a circle.",
+            "Finds the points in a circle or a rectangle",
             "6.2.0",
-            "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area \
-             around the shape provided as the filter and M is the number of items inside the \
-             shape",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -64,12 +61,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(2, "RO access")
         .hits()
         .docs(
-            "Query a sorted set representing a geospatial index to fetch members inside an area \
-             of a box or a circle, and store the result in another key.",
+            "Writes the result of GEOSEARCH to a key",
             "6.2.0",
-            "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area \
-             around the shape provided as the filter and M is the number of items inside the \
-             shape",
+            "O(M*log M) for M points in up to nine grid cells around the area",
         )
         .arguments(&[
             arg::key("destination", 0),

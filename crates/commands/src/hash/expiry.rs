@@ -24,9 +24,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set expiry for hash field using relative time to expire (seconds)",
+            "Lets hash fields expire after some seconds",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -50,9 +50,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set expiry for hash field using relative time to expire (milliseconds)",
+            "Lets hash fields expire after some milliseconds",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -76,9 +76,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set expiry for hash field using an absolute Unix timestamp (seconds)",
+            "Gives hash fields a deadline, in seconds since 1970",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -102,9 +102,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set expiry for hash field using an absolute Unix timestamp (milliseconds)",
+            "Gives hash fields a deadline, in milliseconds since 1970",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -128,9 +128,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Removes the expiration time for each specified field",
+            "Clears the deadlines of hash fields",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -144,9 +144,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Returns the TTL in seconds of a hash field.",
+            "Counts the seconds until hash fields expire",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -160,9 +160,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Returns the TTL in milliseconds of a hash field.",
+            "Counts the milliseconds until hash fields expire",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -175,9 +175,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Returns the expiration time of a hash field as a Unix timestamp, in seconds.",
+            "Reads the deadlines of hash fields, in seconds since 1970",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -190,9 +190,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Returns the expiration time of a hash field as a Unix timestamp, in msec.",
+            "Reads the deadlines of hash fields, in milliseconds since 1970",
             "7.4.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

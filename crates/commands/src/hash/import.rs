@@ -18,9 +18,9 @@ use aryavarth_values::types::ValueType;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS).docs(
-    "A container for commands that create many hashes with the same fields",
+    "Creates many hashes that have the same fields",
     "8.10.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -31,9 +31,9 @@ const SUBCOMMANDS: &[Command] = &[
         .same_everywhere()
         .tips(&["request_policy:all_shards"])
         .docs(
-            "Name the fields of the hashes that this connection will create",
+            "Names the fields of the hashes that this connection will create",
             "8.10.0",
-            "O(N*log(N)) where N is the number of fields.",
+            "O(N*log N) for N fields",
         )
         .arguments(&[arg::string("fieldset-name"), arg::string("field").multiple()]),
     Command::new("himport|set", set)
@@ -42,11 +42,7 @@ const SUBCOMMANDS: &[Command] = &[
         .denyoom()
         .flags("noscript")
         .key(2, "OW update")
-        .docs(
-            "Create a hash from the values of prepared fields",
-            "8.10.0",
-            "O(N) where N is the number of fields.",
-        )
+        .docs("Creates a hash from the values for prepared fields", "8.10.0", "O(N) for N fields")
         .arguments(&[
             arg::key("key", 0),
             arg::string("fieldset-name"),
@@ -57,7 +53,7 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript")
         .same_everywhere()
         .tips(&["request_policy:all_shards"])
-        .docs("Forget prepared fields", "8.10.0", "O(N) where N is the number of fieldsets.")
+        .docs("Forgets one list of prepared fields", "8.10.0", "O(N) for N prepared lists")
         .arguments(&[arg::string("fieldset-name")]),
     Command::new("himport|discardall", discard_all)
         .arity(2)
@@ -65,9 +61,9 @@ const SUBCOMMANDS: &[Command] = &[
         .same_everywhere()
         .tips(&["request_policy:all_shards"])
         .docs(
-            "Forget all prepared fields of this connection",
+            "Forgets all prepared fields of this connection",
             "8.10.0",
-            "O(N) where N is the number of fieldsets.",
+            "O(N) for N prepared lists",
         ),
 ];
 

@@ -20,10 +20,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access update")
         .docs(
-            "Get the value of one or more fields of a given hash key, and optionally set \
-             their expiration.",
+            "Reads hash fields, and can set or clear their deadlines",
             "8.0.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -48,10 +47,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set the value of one or more fields of a given hash key, and optionally set \
-             their expiration.",
+            "Writes hash fields with a common condition and deadline",
             "8.0.0",
-            "O(N) where N is the number of fields being set.",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -83,9 +81,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .docs(
-            "Returns the value of a field and deletes it from the hash.",
+            "Reads hash fields and removes them in one step",
             "8.0.0",
-            "O(N) where N is the number of specified fields",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

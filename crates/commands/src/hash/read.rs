@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .element(2)
-        .docs("Get the value of a hash field", "2.0.0", "O(1)")
+        .docs("Reads one field of a hash", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hmget", hmget)
         .arity(-3)
@@ -28,9 +28,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Get the values of all the given hash fields",
+            "Reads the named fields of a hash",
             "2.0.0",
-            "O(N) where N is the number of fields being requested.",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
     Command::new("hexists", hexists)
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO")
         .element(2)
-        .docs("Determine if a hash field exists", "2.0.0", "O(1)")
+        .docs("Checks that a hash has a field", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hstrlen", hstrlen)
         .arity(3)
@@ -47,39 +47,35 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO")
         .element(2)
-        .docs("Get the length of the value of a hash field", "3.2.0", "O(1)")
+        .docs("Counts the bytes in a hash field", "3.2.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("field")]),
     Command::new("hlen", hlen)
         .arity(2)
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Get the number of fields in a hash", "2.0.0", "O(1)")
+        .docs("Counts the fields of a hash", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0)]),
     Command::new("hgetall", hgetall)
         .arity(2)
         .readonly()
         .key(1, "RO access")
         .tips(&["nondeterministic_output_order"])
-        .docs(
-            "Get all the fields and values in a hash",
-            "2.0.0",
-            "O(N) where N is the size of the hash.",
-        )
+        .docs("Reads a whole hash, as names and values", "2.0.0", "O(N) for N fields")
         .arguments(&[arg::key("key", 0)]),
     Command::new("hkeys", hkeys)
         .arity(2)
         .readonly()
         .key(1, "RO access")
         .tips(&["nondeterministic_output_order"])
-        .docs("Get all the fields in a hash", "2.0.0", "O(N) where N is the size of the hash.")
+        .docs("Lists the field names of a hash", "2.0.0", "O(N) for N fields")
         .arguments(&[arg::key("key", 0)]),
     Command::new("hvals", hvals)
         .arity(2)
         .readonly()
         .key(1, "RO access")
         .tips(&["nondeterministic_output_order"])
-        .docs("Get all the values in a hash", "2.0.0", "O(N) where N is the size of the hash.")
+        .docs("Lists the values of a hash, without their names", "2.0.0", "O(N) for N fields")
         .arguments(&[arg::key("key", 0)]),
     Command::new("hrandfield", hrandfield)
         .arity(-2)
@@ -87,9 +83,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Get one or multiple random fields from a hash",
+            "Draws fields of a hash at random",
             "6.2.0",
-            "O(N) where N is the number of fields returned",
+            "O(log N) per drawn field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -105,11 +101,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Incrementally iterate hash fields and associated values",
+            "Reads the next page of a hash, from a cursor",
             "2.8.0",
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-             calls for the cursor to return back to 0. N is the number of elements inside the \
-             collection..",
+            "O(log N + M) for a page of M, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -19,10 +19,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW update")
         .element(2)
         .docs(
-            "Set the string value of a hash field",
+            "Writes hash fields, and counts the new ones",
             "2.0.0",
-            "O(1) for each field/value pair added, so O(N) to add N field/value pairs when \
-             the command is called with multiple field/value pairs.",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -35,11 +34,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Set multiple hash fields to multiple values",
+            "Works as HSET, but replies OK",
             "2.0.0",
-            "O(N) where N is the number of fields being set.",
+            "O(log N) per field, with N stored elements",
         )
-        .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
+        .deprecated("4.0.0", "`HSET`")
         .arguments(&[
             arg::key("key", 0),
             arg::block("field_value", &[arg::string("field"), arg::string("value")]).multiple(),
@@ -51,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW insert")
         .element(2)
-        .docs("Set the value of a hash field, only if the field does not exist", "2.0.0", "O(1)")
+        .docs("Writes a hash field, unless it exists", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::string("value")]),
     Command::new("hdel", hdel)
         .arity(-3)
@@ -60,9 +59,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW delete")
         .element(2)
         .docs(
-            "Delete one or more hash fields",
+            "Removes the named fields of a hash",
             "2.0.0",
-            "O(N) where N is the number of fields to be removed.",
+            "O(log N) per field, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("field").multiple()]),
     Command::new("hincrby", hincrby)
@@ -72,7 +71,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access update")
         .element(2)
-        .docs("Increment the integer value of a hash field by the given number", "2.0.0", "O(1)")
+        .docs(
+            "Adds an integer to a hash field; a missing field counts as 0",
+            "2.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::integer("increment")]),
     Command::new("hincrbyfloat", hincrbyfloat)
         .arity(4)
@@ -81,7 +84,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access update")
         .element(2)
-        .docs("Increment the float value of a hash field by the given amount", "2.6.0", "O(1)")
+        .docs(
+            "Adds a decimal number to a hash field; a missing field counts as 0",
+            "2.6.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[arg::key("key", 0), arg::string("field"), arg::double("increment")]),
 ];
 

@@ -18,7 +18,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
-        .docs("Prepend one or multiple elements to a list", "1.0.0", PUSH_TIME)
+        .docs(
+            "Adds items at the left end of a list",
+            "1.0.0",
+            "O(log N) per item, with N stored elements",
+        )
         .arguments(PUSH_ARGUMENTS),
     Command::new("rpush", rpush)
         .arity(-3)
@@ -26,7 +30,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
-        .docs("Append one or multiple elements to a list", "1.0.0", PUSH_TIME)
+        .docs(
+            "Adds items at the right end of a list",
+            "1.0.0",
+            "O(log N) per item, with N stored elements",
+        )
         .arguments(PUSH_ARGUMENTS),
     Command::new("lpushx", lpushx)
         .arity(-3)
@@ -34,7 +42,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
-        .docs("Prepend an element to a list, only if the list exists", "2.2.0", PUSH_TIME)
+        .docs(
+            "Works as LPUSH, but creates no list",
+            "2.2.0",
+            "O(log N) per item, with N stored elements",
+        )
         .arguments(PUSH_ARGUMENTS),
     Command::new("rpushx", rpushx)
         .arity(-3)
@@ -42,7 +54,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW insert")
-        .docs("Append an element to a list, only if the list exists", "2.2.0", PUSH_TIME)
+        .docs(
+            "Works as RPUSH, but creates no list",
+            "2.2.0",
+            "O(log N) per item, with N stored elements",
+        )
         .arguments(PUSH_ARGUMENTS),
     Command::new("lpop", lpop)
         .arity(-2)
@@ -50,9 +66,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .docs(
-            "Remove and get the first elements in a list",
+            "Takes items from the left end of a list",
             "1.0.0",
-            "O(N) where N is the number of elements returned",
+            "O(log N) per item, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
     Command::new("rpop", rpop)
@@ -61,9 +77,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .docs(
-            "Remove and get the last elements in a list",
+            "Takes items from the right end of a list",
             "1.0.0",
-            "O(N) where N is the number of elements returned",
+            "O(log N) per item, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("6.2.0")]),
     Command::new("llen", llen)
@@ -71,51 +87,39 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Get the length of a list", "1.0.0", "O(1)")
+        .docs("Counts the items of a list", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0)]),
     Command::new("lrange", lrange)
         .arity(4)
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Get a range of elements from a list",
+            "Reads the items of a list between two indexes",
             "1.0.0",
-            "O(S+N) where S is the distance of start offset from HEAD for small lists, from \
-             nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the \
-             specified range.",
+            "O(log N + M) for M items, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
     Command::new("lindex", lindex)
         .arity(3)
         .readonly()
         .key(1, "RO access")
-        .docs(
-            "Get an element from a list by its index",
-            "1.0.0",
-            "O(N) where N is the number of elements to traverse to get to the element at index. \
-             This makes asking for the first or the last element of the list O(1).",
-        )
+        .docs("Reads the item at an index of a list", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::integer("index")]),
     Command::new("lset", lset)
         .arity(4)
         .write()
         .denyoom()
         .key(1, "RW update")
-        .docs(
-            "Set the value of an element in a list by its index",
-            "1.0.0",
-            "O(N) where N is the length of the list. Setting either the first or the last element \
-             of the list is O(1).",
-        )
+        .docs("Replaces the item at an index of a list", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::integer("index"), arg::string("element")]),
     Command::new("lrem", lrem)
         .arity(4)
         .write()
         .key(1, "RW delete")
         .docs(
-            "Remove elements from a list",
+            "Deletes some or all occurrences of an item from a list",
             "1.0.0",
-            "O(N+M) where N is the length of the list and M is the number of elements removed.",
+            "O(N) for N items up to the last match that it needs",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count"), arg::string("element")]),
     Command::new("ltrim", ltrim)
@@ -123,9 +127,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .key(1, "RW delete")
         .docs(
-            "Trim a list to the specified range",
+            "Keeps only the items of a list between two indexes",
             "1.0.0",
-            "O(N) where N is the number of elements to be removed by the operation.",
+            "O(log N) per removed item, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
     Command::new("linsert", linsert)
@@ -134,11 +138,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .key(1, "RW insert")
         .docs(
-            "Insert an element before or after another element in a list",
+            "Puts an item next to the first occurrence of a pivot in a list",
             "2.2.0",
-            "O(N) where N is the number of elements to traverse before seeing the value pivot. \
-             This means that inserting somewhere on the left end on the list (head) can be \
-             considered O(1) and inserting somewhere on the right end (tail) is O(N).",
+            "O(N) for N items up to the pivot; rewrites the list if no position is free there",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -148,8 +150,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-const PUSH_TIME: &str = "O(1) for each element added, so O(N) to add N elements when the command \
-                         is called with multiple arguments.";
 const PUSH_ARGUMENTS: &[arg::Argument] = &[arg::key("key", 0), arg::string("element").multiple()];
 
 /// `LPUSH key element [element …]`

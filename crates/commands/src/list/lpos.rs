@@ -14,11 +14,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lpos", lpos)
     .readonly()
     .key(1, "RO access")
     .docs(
-        "Return the index of matching elements on a list",
+        "Finds the indexes at which a list has an item",
         "6.0.6",
-        "O(N) where N is the number of elements in the list, for the average case. When \
-         searching for elements near the head or the tail of the list, or when the MAXLEN \
-         option is provided, the command may run in constant time.",
+        "O(N) for N items up to the last match that it needs",
     )
     .arguments(&[
         arg::key("key", 0),

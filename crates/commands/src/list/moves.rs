@@ -20,7 +20,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .key(1, "RW access delete")
         .key(2, "RW insert")
-        .docs("Pop an element from a list, push it to another list and return it", "6.2.0", "O(1)")
+        .docs(
+            "Moves one item from an end of a list to an end of another",
+            "6.2.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[
             arg::key("source", 0),
             arg::key("destination", 1),
@@ -34,9 +38,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
-            "Move several elements from a list to another list and return them",
+            "Moves several items from an end of a list to an end of another",
             "8.10.0",
-            MOVEM_TIME,
+            "O(log N) per moved item, with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),
@@ -52,17 +56,21 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
-            "Remove the last element in a list, prepend it to another list and return it",
+            "Moves the right item of a list to the left end of another",
             "1.2.0",
-            "O(1)",
+            "O(log N) with N stored elements",
         )
-        .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
+        .deprecated("6.2.0", "`LMOVE ... RIGHT LEFT`")
         .arguments(&[arg::key("source", 0), arg::key("destination", 1)]),
     Command::new("lmpop", lmpop)
         .arity(-4)
         .write()
         .counted_keys(1, 1, "RW access delete")
-        .docs("Pop elements from a list", "7.0.0", MPOP_TIME)
+        .docs(
+            "Takes items from the first of several lists that has any",
+            "7.0.0",
+            "O(log N) per key and item, with N stored elements",
+        )
         .arguments(&[
             arg::integer("numkeys"),
             arg::key("key", 0).multiple(),
@@ -75,9 +83,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
-            "Remove and get the first element in a list, or block until one is available",
+            "Takes the left item of one of several lists, and waits while all are empty",
             "2.0.0",
-            "O(N) where N is the number of provided keys.",
+            "O(log N) per key, with N stored elements",
         )
         .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
     Command::new("brpop", brpop)
@@ -86,9 +94,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
-            "Remove and get the last element in a list, or block until one is available",
+            "Takes the right item of one of several lists, and waits while all are empty",
             "2.0.0",
-            "O(N) where N is the number of provided keys.",
+            "O(log N) per key, with N stored elements",
         )
         .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
     Command::new("blmove", blmove)
@@ -99,10 +107,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
-            "Pop an element from a list, push it to another list and return it; or block until \
-             one is available",
+            "Moves one item between lists, and waits while the source is empty",
             "6.2.0",
-            "O(1)",
+            "O(log N) with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),
@@ -119,10 +126,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
-            "Move several elements from a list to another list and return them; or block until \
-             there are enough",
+            "Moves several items between lists, and waits until the source has enough",
             "8.10.0",
-            MOVEM_TIME,
+            "O(log N) per moved item, with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),
@@ -140,19 +146,22 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW insert")
         .docs(
-            "Pop an element from a list, push it to another list and return it; or block until \
-             one is available",
+            "Works as RPOPLPUSH, and waits while the source is empty",
             "2.2.0",
-            "O(1)",
+            "O(log N) with N stored elements",
         )
-        .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
+        .deprecated("6.2.0", "`BLMOVE ... RIGHT LEFT`")
         .arguments(&[arg::key("source", 0), arg::key("destination", 1), arg::double("timeout")]),
     Command::new("blmpop", blmpop)
         .arity(-5)
         .write()
         .flags("blocking")
         .counted_keys(2, 1, "RW access delete")
-        .docs("Pop elements from a list, or block until one is available", "7.0.0", MPOP_TIME)
+        .docs(
+            "Takes items from one of several lists, and waits while all are empty",
+            "7.0.0",
+            "O(log N) per key and item, with N stored elements",
+        )
         .arguments(&[
             arg::double("timeout"),
             arg::integer("numkeys"),
@@ -170,9 +179,6 @@ const HOW_MANY: &[arg::Argument] = &[
     ),
     arg::one_of("ordering", &[arg::token("obo", "OBO"), arg::token("bulk", "BULK")]),
 ];
-const MOVEM_TIME: &str = "O(N) where N is the number of elements moved.";
-const MPOP_TIME: &str =
-    "O(N+M) where N is the number of provided keys and M is the number of elements returned.";
 
 fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
     one_of(args, number, &[("LEFT", End::Left), ("RIGHT", End::Right)])

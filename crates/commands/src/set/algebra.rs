@@ -23,10 +23,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RO access")
         .tips(&["nondeterministic_output_order"])
         .docs(
-            "Intersect multiple sets",
+            "Lists the members that several sets have in common",
             "1.0.0",
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
+            "A lookup in each other set for each member of the smallest",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("sintercard", sintercard)
@@ -34,10 +33,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Intersect multiple sets and return the cardinality of the result",
+            "Counts the members that several sets have in common, up to a limit",
             "7.0.0",
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
+            "A lookup in each other set for each member of the smallest",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -51,10 +49,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
-            "Intersect multiple sets and store the resulting set in a key",
+            "Writes the result of SINTER to a key",
             "1.0.0",
-            "O(N*M) worst case where N is the cardinality of the smallest set and M is the \
-             number of sets.",
+            "A lookup in each other set for each member of the smallest",
         )
         .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
     Command::new("sunion", sunion)
@@ -62,20 +59,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .keys_in(1, -1, 1, "RO access")
         .tips(&["nondeterministic_output_order"])
-        .docs(
-            "Add multiple sets",
-            "1.0.0",
-            "O(N) where N is the total number of elements in all given sets.",
-        )
+        .docs("Lists each member of several sets once", "1.0.0", "O(N) for N members of all sets")
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("sunioncard", sunioncard)
         .arity(-3)
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Add multiple sets and return the cardinality of the result",
+            "Counts the distinct members of several sets",
             "8.10.0",
-            "O(N) where N is the total number of elements in all given sets.",
+            "O(N) for N members of all sets",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -90,9 +83,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "OW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
-            "Add multiple sets and store the resulting set in a key",
+            "Writes the result of SUNION to a key",
             "1.0.0",
-            "O(N) where N is the total number of elements in all given sets.",
+            "O(N*log N) for N members of all sets",
         )
         .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
     Command::new("sdiff", sdiff)
@@ -101,9 +94,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RO access")
         .tips(&["nondeterministic_output_order"])
         .docs(
-            "Subtract multiple sets",
+            "Lists the members that only the first of several sets has",
             "1.0.0",
-            "O(N) where N is the total number of elements in all given sets.",
+            "A lookup in each other set for each member of the first",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("sdiffcard", sdiffcard)
@@ -111,9 +104,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Subtract multiple sets and return the cardinality of the result",
+            "Counts the members that only the first of several sets has",
             "8.10.0",
-            "O(N) where N is the total number of elements in all given sets.",
+            "A lookup in each other set for each member of the first",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -127,9 +120,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "OW update")
         .keys_in(2, -1, 1, "RO access")
         .docs(
-            "Subtract multiple sets and store the resulting set in a key",
+            "Writes the result of SDIFF to a key",
             "1.0.0",
-            "O(N) where N is the total number of elements in all given sets.",
+            "A lookup in each other set for each member of the first",
         )
         .arguments(&[arg::key("destination", 0), arg::key("key", 1).multiple()]),
 ];

@@ -17,10 +17,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW insert")
         .element(2)
         .docs(
-            "Add one or more members to a set",
+            "Puts members into a set, and counts the new ones",
             "1.0.0",
-            "O(1) for each element added, so O(N) to add N elements when the command is \
-             called with multiple arguments.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("srem", srem)
@@ -30,9 +29,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW delete")
         .element(2)
         .docs(
-            "Remove one or more members from a set",
+            "Takes the named members out of a set",
             "1.0.0",
-            "O(N) where N is the number of members to be removed.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("smembers", smembers)
@@ -40,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .tips(&["nondeterministic_output_order"])
-        .docs("Get all the members in a set", "1.0.0", "O(N) where N is the set cardinality.")
+        .docs("Reads a whole set", "1.0.0", "O(N) for N members")
         .arguments(&[arg::key("key", 0)]),
     Command::new("sismember", sismember)
         .arity(3)
@@ -48,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO")
         .element(2)
-        .docs("Determine if a given value is a member of a set", "1.0.0", "O(1)")
+        .docs("Checks that a set has a member", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("member")]),
     Command::new("smismember", smismember)
         .arity(-3)
@@ -56,9 +55,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Returns the membership associated with the given elements for a set",
+            "Checks which of the named members a set has",
             "6.2.0",
-            "O(N) where N is the number of elements being checked for membership",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("scard", scard)
@@ -66,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Get the number of members in a set", "1.0.0", "O(1)")
+        .docs("Counts the members of a set", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0)]),
     Command::new("smove", smove)
         .arity(4)
@@ -74,7 +73,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .key(2, "RW insert")
-        .docs("Move a member from one set to another", "1.0.0", "O(1)")
+        .docs(
+            "Takes a member out of a set, and puts it into a second one",
+            "1.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[arg::key("source", 0), arg::key("destination", 1), arg::string("member")]),
     Command::new("sscan", sscan)
         .arity(-3)
@@ -82,11 +85,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Incrementally iterate Set elements",
+            "Reads the next page of a set, from a cursor",
             "2.8.0",
-            "O(1) for every call. O(N) for a complete iteration, including enough command \
-             calls for the cursor to return back to 0. N is the number of elements inside the \
-             collection..",
+            "O(log N + M) for a page of M, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -20,10 +20,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Remove and return one or multiple random members from a set",
+            "Takes members out of a set at random",
             "1.0.0",
-            "Without the count argument O(1), otherwise O(N) where N is the value of the \
-             passed count.",
+            "O(log N) per drawn member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("3.2.0")]),
     Command::new("srandmember", srandmember)
@@ -32,10 +31,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Get one or multiple random members from a set",
+            "Draws members of a set at random, and leaves them there",
             "1.0.0",
-            "Without the count argument O(1), otherwise O(N) where N is the absolute value \
-             of the passed count.",
+            "O(log N) per drawn member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional().since("2.6.0")]),
 ];

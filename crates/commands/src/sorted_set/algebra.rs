@@ -43,10 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Add multiple sorted sets",
+            "Lists each member of several sorted sets once, with combined scores",
             "6.2.0",
-            "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M \
-             being the number of elements in the resulting sorted set.",
+            "O(N*log N) for N members of all sets",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -60,11 +59,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Intersect multiple sorted sets",
+            "Lists the members that sorted sets have in common, with combined scores",
             "6.2.0",
-            "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being \
-             the number of input sorted sets and M being the number of elements in the resulting \
-             sorted set.",
+            "A lookup in each other set for each member of the smallest; sorts the result",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -78,10 +75,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Subtract multiple sorted sets",
+            "Lists the members that only the first of several sorted sets has",
             "6.2.0",
-            "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the \
-             sets, N is the size of the first set, and K is the size of the result set.",
+            "A lookup in each other set for each member of the first; sorts the result",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -93,10 +89,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .counted_keys(1, 1, "RO access")
         .docs(
-            "Intersect multiple sorted sets and return the cardinality of the result",
+            "Counts the members that sorted sets have in common, up to a limit",
             "7.0.0",
-            "O(N*K) worst case with N being the smallest input sorted set, K being the number of \
-             input sorted sets.",
+            "A lookup in each other set for each member of the smallest",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -111,10 +106,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .counted_keys(2, 1, "RO access")
         .hits()
         .docs(
-            "Add multiple sorted sets and store the resulting sorted set in a new key",
+            "Writes the result of ZUNION to a key",
             "2.0.0",
-            "O(N)+O(M log(M)) with N being the sum of the sizes of the input sorted sets, and M \
-             being the number of elements in the resulting sorted set.",
+            "O(N*log N) for N members of all sets",
         )
         .arguments(&[
             arg::key("destination", 0),
@@ -131,11 +125,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .counted_keys(2, 1, "RO access")
         .hits()
         .docs(
-            "Intersect multiple sorted sets and store the resulting sorted set in a new key",
+            "Writes the result of ZINTER to a key",
             "2.0.0",
-            "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being \
-             the number of input sorted sets and M being the number of elements in the resulting \
-             sorted set.",
+            "A lookup in each other set for each member of the smallest; sorts the result",
         )
         .arguments(&[
             arg::key("destination", 0),
@@ -152,10 +144,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .counted_keys(2, 1, "RO access")
         .hits()
         .docs(
-            "Subtract multiple sorted sets and store the resulting sorted set in a new key",
+            "Writes the result of ZDIFF to a key",
             "6.2.0",
-            "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the \
-             sets, N is the size of the first set, and K is the size of the result set.",
+            "A lookup in each other set for each member of the first; sorts the result",
         )
         .arguments(&[
             arg::key("destination", 0),

@@ -14,11 +14,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
-        .docs(
-            "Count the members in a sorted set with scores within the given values",
-            "2.0.0",
-            "O(log(N)) with N being the number of elements in the sorted set.",
-        )
+        .docs("Counts the members between two scores", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
     Command::new("zlexcount", zlexcount)
         .arity(4)
@@ -26,9 +22,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Count the number of members in a sorted set between a given lexicographical range",
+            "Counts the members between two names, if all scores are equal",
             "2.8.9",
-            "O(log(N)) with N being the number of elements in the sorted set.",
+            "O(log N) with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
     Command::new("zremrangebyrank", zremrangebyrank)
@@ -36,10 +32,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .key(1, "RW delete")
         .docs(
-            "Remove all members in a sorted set within the given indexes",
+            "Deletes the members between two ranks",
             "2.0.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements removed by the operation.",
+            "O(log N) per deleted member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("stop")]),
     Command::new("zremrangebyscore", zremrangebyscore)
@@ -47,10 +42,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .key(1, "RW delete")
         .docs(
-            "Remove all members in a sorted set within the given scores",
+            "Deletes the members between two scores",
             "1.2.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements removed by the operation.",
+            "O(log N) per deleted member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::double("min"), arg::double("max")]),
     Command::new("zremrangebylex", zremrangebylex)
@@ -58,10 +52,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .key(1, "RW delete")
         .docs(
-            "Remove all members in a sorted set between the given lexicographical range",
+            "Deletes the members between two names",
             "2.8.9",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements removed by the operation.",
+            "O(log N) per deleted member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("min"), arg::string("max")]),
 ];

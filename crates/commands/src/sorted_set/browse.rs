@@ -21,9 +21,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Get one or multiple random elements from a sorted set",
+            "Draws members of a sorted set at random",
             "6.2.0",
-            "O(N) where N is the number of elements returned",
+            "O(log N) per drawn member, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -39,11 +39,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Incrementally iterate sorted sets elements and associated scores",
+            "Reads the next page of a sorted set, from a cursor",
             "2.8.0",
-            "O(1) for every call. O(N) for a complete iteration, including enough command calls \
-             for the cursor to return back to 0. N is the number of elements inside the \
-             collection..",
+            "O(log N + M) for a page of M, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -21,9 +21,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW update")
         .element(3)
         .docs(
-            "Add one or more members to a sorted set, or update its score if it already exists",
+            "Writes members and their scores into a sorted set",
             "1.2.0",
-            "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -45,9 +45,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access update")
         .element(3)
         .docs(
-            "Increment the score of a member in a sorted set",
+            "Adds a number to a member's score; a missing member counts as 0",
             "1.2.0",
-            "O(log(N)) where N is the number of elements in the sorted set.",
+            "O(log N) with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("increment"), arg::string("member")]),
     Command::new("zrem", zrem)
@@ -57,10 +57,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW delete")
         .element(2)
         .docs(
-            "Remove one or more members from a sorted set",
+            "Takes the named members out of a sorted set",
             "1.2.0",
-            "O(M*log(N)) with N being the number of elements in the sorted set and M the number \
-             of elements to be removed.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("zcard", zcard)
@@ -68,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Get the number of members in a sorted set", "1.2.0", "O(1)")
+        .docs("Counts all members of a sorted set", "1.2.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0)]),
     Command::new("zscore", zscore)
         .arity(3)
@@ -76,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .element(2)
-        .docs("Get the score associated with the given member in a sorted set", "1.2.0", "O(1)")
+        .docs("Reads one member's score", "1.2.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0), arg::string("member")]),
     Command::new("zmscore", zmscore)
         .arity(-3)
@@ -84,9 +83,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Get the score associated with the given members in a sorted set",
+            "Reads the scores of the named members",
             "6.2.0",
-            "O(N) where N is the number of members being requested.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("member").multiple()]),
     Command::new("zrank", zrank)
@@ -95,7 +94,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .element(2)
-        .docs("Determine the index of a member in a sorted set", "2.0.0", "O(log(N))")
+        .docs(
+            "Counts the members that a sorted set has below a member",
+            "2.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::string("member"),
@@ -108,9 +111,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .element(2)
         .docs(
-            "Determine the index of a member in a sorted set, with scores ordered from high to low",
+            "Counts the members that a sorted set has above a member",
             "2.0.0",
-            "O(log(N))",
+            "O(log N) with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

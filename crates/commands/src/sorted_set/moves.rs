@@ -19,11 +19,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
-            "Move members with the lowest scores, the highest scores or scores in a range from one \
-             sorted set to another",
+            "Moves members between sorted sets: the lowest, the highest, or a range of scores",
             "8.12.0",
-            "O(log(N)+K*(log(N)+log(M))) with N and M being the number of elements in the source \
-             and in the destination, and K the number of elements moved.",
+            "O(log N) per moved member, with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),
@@ -53,11 +51,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
-            "Move members with the lowest or the highest scores from one sorted set to another, or \
-             block until one is available",
+            "Moves members between sorted sets, and waits while the source is empty",
             "8.12.0",
-            "O(K*(log(N)+log(M))) with N and M being the number of elements in the source and in \
-             the destination, and K the number of elements moved.",
+            "O(log N) per moved member, with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),
@@ -73,10 +69,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete")
         .key(2, "RW update")
         .docs(
-            "Move the given members from one sorted set to another",
+            "Moves the named members between sorted sets",
             "8.12.0",
-            "O(K*(log(N)+log(M))) with N and M being the number of elements in the source and in \
-             the destination, and K the number of given members.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[
             arg::key("source", 0),

@@ -17,10 +17,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .docs(
-            "Remove and return members with the lowest scores in a sorted set",
+            "Takes the lowest members out of a sorted set",
             "5.0.0",
-            "O(log(N)*M) with N being the number of elements in the sorted set, and M being the \
-             number of elements popped.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional()]),
     Command::new("zpopmax", zpopmax)
@@ -29,10 +28,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .docs(
-            "Remove and return members with the highest scores in a sorted set",
+            "Takes the highest members out of a sorted set",
             "5.0.0",
-            "O(log(N)*M) with N being the number of elements in the sorted set, and M being the \
-             number of elements popped.",
+            "O(log N) per member, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").optional()]),
     Command::new("zmpop", zmpop)
@@ -40,10 +38,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .counted_keys(1, 1, "RW access delete")
         .docs(
-            "Remove and return members with scores in a sorted set",
+            "Takes the lowest or highest members of the first sorted set that has any",
             "7.0.0",
-            "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of \
-             elements in the sorted set, and M being the number of elements popped.",
+            "O(log N) per key and member, with N stored elements",
         )
         .arguments(&[
             arg::integer("numkeys"),
@@ -58,10 +55,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
-            "Remove and return the member with the lowest score from one or more sorted sets, or \
-             block until one is available",
+            "Takes the lowest member of one of several sorted sets, or waits for one",
             "5.0.0",
-            "O(log(N)) with N being the number of elements in the sorted set.",
+            "O(log N) per key, with N stored elements",
         )
         .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
     Command::new("bzpopmax", bzpopmax)
@@ -71,10 +67,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_in(1, -2, 1, "RW access delete")
         .docs(
-            "Remove and return the member with the highest score from one or more sorted sets, or \
-             block until one is available",
+            "Takes the highest member of one of several sorted sets, or waits for one",
             "5.0.0",
-            "O(log(N)) with N being the number of elements in the sorted set.",
+            "O(log N) per key, with N stored elements",
         )
         .arguments(&[arg::key("key", 0).multiple(), arg::double("timeout")]),
     Command::new("bzmpop", bzmpop)
@@ -83,10 +78,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .counted_keys(2, 1, "RW access delete")
         .docs(
-            "Remove and return members with scores in a sorted set or block until one is available",
+            "Works as ZMPOP, and waits while all its sorted sets are empty",
             "7.0.0",
-            "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of \
-             elements in the sorted set, and M being the number of elements popped.",
+            "O(log N) per key and member, with N stored elements",
         )
         .arguments(&[
             arg::double("timeout"),

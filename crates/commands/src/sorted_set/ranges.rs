@@ -14,10 +14,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set",
+            "Reads a part of a sorted set, chosen by ranks, scores or names",
             "1.2.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements returned.",
+            "O(log N + M) for M members, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -44,10 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(2, "RO access")
         .hits()
         .docs(
-            "Store a range of members from sorted set into another key",
+            "Writes the result of ZRANGE to a key",
             "6.2.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements stored into the destination key.",
+            "O(log N) per written member, with N stored elements",
         )
         .arguments(&[
             arg::key("dst", 0),
@@ -69,13 +67,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set, by index, with scores ordered from high \
-             to low",
+            "Reads the members between two ranks, counted from the highest",
             "1.2.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements returned.",
+            "O(log N + M) for M members, with N stored elements",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
+        .deprecated("6.2.0", "`ZRANGE ... REV`")
         .arguments(&[
             arg::key("key", 0),
             arg::integer("start"),
@@ -87,13 +83,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set, by score",
+            "Reads the members between two scores, the lowest first",
             "1.0.5",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements being returned. If M is constant (e.g. always asking for the first 10 \
-             elements with LIMIT), you can consider it O(log(N)).",
+            "O(log N + M) for M members, with N stored elements",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
+        .deprecated("6.2.0", "`ZRANGE ... BYSCORE`")
         .arguments(&[
             arg::key("key", 0),
             arg::double("min"),
@@ -108,14 +102,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set, by score, with scores ordered from high \
-             to low",
+            "Reads the members between two scores, the highest first",
             "2.2.0",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements being returned. If M is constant (e.g. always asking for the first 10 \
-             elements with LIMIT), you can consider it O(log(N)).",
+            "O(log N + M) for M members, with N stored elements",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
+        .deprecated("6.2.0", "`ZRANGE ... REV BYSCORE`")
         .arguments(&[
             arg::key("key", 0),
             arg::double("max"),
@@ -130,13 +121,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set, by lexicographical range",
+            "Reads the members between two names, the lowest first",
             "2.8.9",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements being returned. If M is constant (e.g. always asking for the first 10 \
-             elements with LIMIT), you can consider it O(log(N)).",
+            "O(log N + M) for M members, with N stored elements",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
+        .deprecated("6.2.0", "`ZRANGE ... BYLEX`")
         .arguments(&[
             arg::key("key", 0),
             arg::string("min"),
@@ -150,14 +139,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of members in a sorted set, by lexicographical range, ordered from \
-             higher to lower strings.",
+            "Reads the members between two names, the highest first",
             "2.8.9",
-            "O(log(N)+M) with N being the number of elements in the sorted set and M the number \
-             of elements being returned. If M is constant (e.g. always asking for the first 10 \
-             elements with LIMIT), you can consider it O(log(N)).",
+            "O(log N + M) for M members, with N stored elements",
         )
-        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
+        .deprecated("6.2.0", "`ZRANGE ... REV BYLEX`")
         .arguments(&[
             arg::key("key", 0),
             arg::string("max"),

@@ -20,10 +20,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW delete")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Changes (or acquires) ownership of messages in a consumer group, as if the messages \
-             were delivered to the specified consumer.",
+            "Finds idle pending entries of a group, and gives them to a consumer",
             "6.2.0",
-            "O(1) if COUNT is small.",
+            "O(log N) per examined entry, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -41,10 +40,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW update")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Changes (or acquires) ownership of a message in a consumer group, as if the message \
-             was delivered to the specified consumer.",
+            "Gives the named pending entries to a consumer, if they are idle long enough",
             "5.0.0",
-            "O(log N) with N being the number of messages in the PEL of the consumer group.",
+            "O(log N) per id, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),

@@ -18,9 +18,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update delete")
         .docs(
-            "Acknowledges and deletes one or multiple messages for a stream consumer group.",
+            "Acknowledges entries for a group, and deletes them from the stream",
             "8.2.0",
-            "O(1) for each message ID processed.",
+            "O(log N) per id and group, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("group"), POLICY, IDS]),
     Command::new("xdelex", xdelex)
@@ -29,9 +29,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW delete")
         .docs(
-            "Deletes one or multiple entries from the stream.",
+            "Deletes stream entries, with a rule for those that groups still refer to",
             "8.2.0",
-            "O(1) for each single item to delete in the stream, regardless of the stream size.",
+            "O(log N) per id and group, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), POLICY, IDS]),
 ];

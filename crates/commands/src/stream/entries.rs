@@ -25,10 +25,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW update")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Appends a new entry to a stream",
+            "Adds an entry at the end of a stream, and can trim the oldest ones",
             "5.0.0",
-            "O(1) when adding a new entry, O(N) when trimming where N being the number of entries \
-             evicted.",
+            "O(log N) per added or trimmed entry, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -44,11 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW delete")
         .docs(
-            "Removes the specified entries from the stream. Returns the number of items actually \
-             deleted, that may be different from the number of IDs passed in case certain IDs do \
-             not exist.",
+            "Deletes stream entries by their ids",
             "5.0.0",
-            "O(1) for each single item to delete in the stream, regardless of the stream size.",
+            "O(log N) per id, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("id").multiple()]),
     Command::new("xlen", xlen)
@@ -56,16 +53,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Return the number of entries in a stream", "5.0.0", "O(1)")
+        .docs("Counts the entries of a stream", "5.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::key("key", 0)]),
     Command::new("xrange", xrange)
         .arity(-4)
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of elements in a stream, with IDs matching the specified IDs interval",
+            "Reads the stream entries between two ids, the oldest first",
             "5.0.0",
-            RANGE_COMPLEXITY,
+            "O(log N + M) for M entries, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -78,10 +75,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Return a range of elements in a stream, with IDs matching the specified IDs interval, \
-             in reverse order (from greater to smaller IDs) compared to XRANGE",
+            "Reads the stream entries between two ids, the newest first",
             "5.0.0",
-            RANGE_COMPLEXITY,
+            "O(log N + M) for M entries, with N stored elements",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -95,7 +91,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW update")
-        .docs("An internal command for replicating stream values", "5.0.0", "O(1)")
+        .docs(
+            "Overwrites the last id and the counters of a stream",
+            "5.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::string("last-id"),
@@ -108,18 +108,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW delete")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Trims the stream to (approximately if '~' is passed) a certain size",
+            "Drops the oldest entries of a stream, down to a length or up to an id",
             "5.0.0",
-            "O(N), with N being the number of evicted entries. Constant times are very small \
-             however, since entries are organized in macro nodes containing multiple entries that \
-             can be released with a single deallocation.",
+            "O(log N) per examined entry, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::block("trim", TRIM), POLICY.since("8.2.0")]),
 ];
-
-const RANGE_COMPLEXITY: &str = "O(N) with N being the number of elements being returned. If N is \
-                                constant (e.g. always asking for the first 10 elements with \
-                                COUNT), you can consider it O(1).";
 
 const TRIM: &[Argument] = &[
     arg::one_of(

@@ -18,18 +18,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW update")
         .docs(
-            "Marks a pending message as correctly processed, effectively removing it from the \
-             pending entries list of the consumer group. Return value of the command is the number \
-             of messages successfully acknowledged, that is, the IDs we were actually able to \
-             resolve in the PEL.",
+            "Ends the pending state of entries in a consumer group",
             "5.0.0",
-            "O(1) for each message ID processed.",
+            "O(log N) per id, with N stored elements",
         )
         .arguments(&[arg::key("key", 0), arg::string("group"), arg::string("id").multiple()]),
     Command::container("xgroup", SUBCOMMANDS).docs(
-        "A container for consumer groups commands",
+        "Manages a stream's consumer groups",
         "5.0.0",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
 ];
 
@@ -39,7 +36,11 @@ const SUBCOMMANDS: &[Command] = &[
         .write()
         .denyoom()
         .key(2, "RW insert")
-        .docs("Create a consumer group.", "5.0.0", "O(1)")
+        .docs(
+            "Adds a group that reads after an id; MKSTREAM creates a missing stream",
+            "5.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::string("groupname"),
@@ -52,33 +53,45 @@ const SUBCOMMANDS: &[Command] = &[
         .write()
         .denyoom()
         .key(2, "RW insert")
-        .docs("Create a consumer in a consumer group.", "6.2.0", "O(1)")
+        .docs(
+            "Adds a consumer to a group before its first read",
+            "6.2.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(CONSUMER),
     Command::new("xgroup|delconsumer", delete_consumer)
         .arity(5)
         .write()
         .key(2, "RW delete")
-        .docs("Delete a consumer from a consumer group.", "5.0.0", "O(1)")
+        .docs(
+            "Drops a consumer, and forgets its pending entries",
+            "5.0.0",
+            "O(N) for N pending entries of the group, at most",
+        )
         .arguments(CONSUMER),
     Command::new("xgroup|destroy", destroy)
         .arity(4)
         .write()
         .key(2, "RW delete")
         .docs(
-            "Destroy a consumer group.",
+            "Drops a group with its consumers and pending entries",
             "5.0.0",
-            "O(N) where N is the number of entries in the group's pending entries list (PEL).",
+            "O(log N) with N stored elements; pending entries are freed in the background",
         )
         .arguments(&[arg::key("key", 0), arg::string("groupname")]),
-    Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of XGROUP", "5.0.0", "O(1)"),
     Command::new("xgroup|setid", set_id)
         .arity(-5)
         .write()
         .key(2, "RW update")
-        .docs("Set a consumer group to an arbitrary last delivered ID value.", "5.0.0", "O(1)")
+        .docs(
+            "Chooses the id after which a group continues to read",
+            "5.0.0",
+            "O(log N) with N stored elements",
+        )
         .arguments(&[arg::key("key", 0), arg::string("groupname"), LAST_ID, ENTRIES_READ]),
 ];
 
@@ -167,23 +180,6 @@ fn delete_consumer(
     reply.count(cx.stream(&args[2]).group(&args[3]).remove_consumer(&args[4])?);
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "CREATE <key> <groupname> <id|$> [option]",
-    "    Create a new consumer group. Options are:",
-    "    * MKSTREAM",
-    "      Create the empty stream if it does not exist.",
-    "    * ENTRIESREAD entries_read",
-    "      Set the group's entries_read counter (internal use).",
-    "CREATECONSUMER <key> <groupname> <consumer>",
-    "    Create a new consumer in the specified group.",
-    "DELCONSUMER <key> <groupname> <consumer>",
-    "    Remove the specified consumer.",
-    "DESTROY <key> <groupname>",
-    "    Remove the specified group.",
-    "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-    "    Set the current group ID and entries_read counter.",
-];
 
 /// `XACK key group id …`
 fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -13,9 +13,9 @@ use crate::definition::Command;
 use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("xinfo", SUBCOMMANDS).docs(
-    "A container for stream introspection commands",
+    "Describes a stream, its groups and their consumers",
     "5.0.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -24,23 +24,35 @@ const SUBCOMMANDS: &[Command] = &[
         .readonly()
         .key(2, "RO access")
         .tips(&["nondeterministic_output"])
-        .docs("List the consumers in a consumer group", "5.0.0", "O(1)")
+        .docs(
+            "Describes each consumer of a group: pending entries and idle time",
+            "5.0.0",
+            "O(log N + M) for M consumers, with N stored elements",
+        )
         .arguments(&[arg::key("key", 0), arg::string("groupname")]),
     Command::new("xinfo|groups", groups)
         .arity(3)
         .readonly()
         .key(2, "RO access")
-        .docs("List the consumer groups of a stream", "5.0.0", "O(1)")
+        .docs(
+            "Describes each group of a stream: position, lag and pending entries",
+            "5.0.0",
+            "O(log N) per group, with N stored elements",
+        )
         .arguments(&[arg::key("key", 0)]),
-    Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),
     Command::new("xinfo|stream", stream)
         .arity(-3)
         .readonly()
         .key(2, "RO access")
-        .docs("Get information about a stream", "5.0.0", "O(1)")
+        .docs(
+            "Describes a stream; FULL includes its entries, groups and consumers",
+            "5.0.0",
+            "O(log N + M) for M entries, groups and consumers, with N stored elements",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::block("full", &[arg::integer("count").token("COUNT").optional()])
@@ -98,15 +110,6 @@ fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
     reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
     reply.field("lag").integer_or_null(extent.lag(group));
 }
-
-const HELP: &[&str] = &[
-    "CONSUMERS <key> <groupname>",
-    "    Show consumers of <groupname>.",
-    "GROUPS <key>",
-    "    Show the stream consumer groups.",
-    "STREAM <key> [FULL [COUNT <count>]",
-    "    Show information about the stream.",
-];
 
 /// How many entries `XINFO STREAM FULL` shows by default.
 const DEFAULT_COUNT: usize = 10;

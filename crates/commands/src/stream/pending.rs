@@ -17,14 +17,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
     .key(1, "RO access")
     .tips(&["nondeterministic_output"])
     .docs(
-        "Return information and entries from a stream consumer group pending entries list, \
-         that are messages fetched but never acknowledged.",
+        "Summarizes or lists the entries that a group has not acknowledged",
         "5.0.0",
-        "O(N) with N being the number of elements returned, so asking for a small fixed number \
-         of entries per call is O(1). O(M), where M is the total number of entries scanned \
-         when used with the IDLE filter. When the command returns just the summary and the \
-         list of consumers is small, it runs in O(1) time; otherwise, an additional O(N) time \
-         for iterating every consumer.",
+        "O(N) for N examined pending entries; in the summary, N consumers",
     )
     .arguments(&[
         arg::key("key", 0),

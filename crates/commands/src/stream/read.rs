@@ -27,13 +27,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_after(("STREAMS", 1), first_key, 2, "RO access")
         .docs(
-            "Return never seen elements in multiple streams, with IDs greater than the ones \
-             reported by the caller for each stream. Can block.",
+            "Reads the entries after an id in each stream, and can wait for new ones",
             "5.0.0",
-            "For each stream mentioned: O(N) with N being the number of elements being returned, \
-             it means that XREAD-ing with a fixed COUNT is O(1). Note that when the BLOCK option \
-             is used, XADD will pay O(M) time in order to serve the M clients blocked on the \
-             stream getting new data.",
+            "O(log N + M) for M entries of a stream, with N stored elements",
         )
         .arguments(&[
             arg::integer("count").token("COUNT").optional(),
@@ -47,13 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("blocking")
         .keys_after(("STREAMS", 4), first_key, 2, "RO access")
         .docs(
-            "Return new entries from a stream using a consumer group, or access the history of the \
-             pending entries for a given consumer. Can block.",
+            "Delivers entries to a consumer of a group, and can wait for new ones",
             "5.0.0",
-            "For each stream mentioned: O(M) with M being the number of elements returned. If M is \
-             constant (e.g. always asking for the first 10 elements with COUNT), you can consider \
-             it O(1). On the other side when XREADGROUP blocks, XADD will pay the O(N) time in \
-             order to serve the N clients blocked on the stream getting new data.",
+            "O(log N) per examined entry, with N stored elements",
         )
         .arguments(&[
             arg::block("group_consumer", &[arg::string("group"), arg::string("consumer")])

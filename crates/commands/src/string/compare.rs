@@ -18,10 +18,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RW access delete variable_flags")
         .key_flags_by(delex_flags)
         .docs(
-            "Delete a key if its value or the digest of its value meets a condition",
+            "Deletes a key, optionally only if its string or digest passes a comparison",
             "8.4.0",
-            "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string \
-             value.",
+            "O(1); a comparison reads the whole string",
         )
         .arguments(&[
             arg::key("key", 0),
@@ -42,9 +41,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RO access")
         .docs(
-            "Return the XXH3 hash of the value of a key",
+            "Computes the XXH3 digest of a string, for conditional writes",
             "8.4.0",
-            "O(N) where N is the length of the string value.",
+            "O(N) for a string of N bytes",
         )
         .arguments(&[arg::key("key", 0)]),
 ];

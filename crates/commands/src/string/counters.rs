@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
-        .docs("Increment the integer value of a key by one", "1.0.0", "O(1)")
+        .docs("Adds 1 to a counter; a missing key counts as 0", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("decr", decr)
         .arity(2)
@@ -23,7 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
-        .docs("Decrement the integer value of a key by one", "1.0.0", "O(1)")
+        .docs("Subtracts 1 from a counter; a missing key counts as 0", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0)]),
     Command::new("incrby", incrby)
         .arity(3)
@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
-        .docs("Increment the integer value of a key by the given amount", "1.0.0", "O(1)")
+        .docs("Adds an integer to a counter; a missing key counts as 0", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::integer("increment")]),
     Command::new("decrby", decrby)
         .arity(3)
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
-        .docs("Decrement the integer value of a key by the given number", "1.0.0", "O(1)")
+        .docs("Subtracts an integer from a counter; a missing key counts as 0", "1.0.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::integer("decrement")]),
     Command::new("incrbyfloat", incrbyfloat)
         .arity(3)
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "RW access update")
-        .docs("Increment the float value of a key by the given amount", "2.6.0", "O(1)")
+        .docs("Adds a decimal number to a counter; a missing key counts as 0", "2.6.0", "O(1)")
         .arguments(&[arg::key("key", 0), arg::double("increment")]),
 ];
 

@@ -13,9 +13,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
     .readonly()
     .keys_in(1, 1, 1, "RO access")
     .docs(
-        "Find longest common substring",
+        "Finds the longest subsequence that two strings share",
         "7.0.0",
-        "O(N*M) where N and M are the lengths of s1 and s2, respectively",
+        "O(N*M) for strings of N and M bytes",
     )
     .arguments(&[
         arg::key("key1", 0),

@@ -16,11 +16,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW insert")
         .docs(
-            "Append a value to a key",
+            "Adds bytes at the end of a string, and returns the new length",
             "2.0.0",
-            "O(1). The amortized time complexity is O(1) assuming the appended value is small \
-             and the already present value is of any size, since the dynamic string library \
-             used by Redis will double the free space available on every reallocation.",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
         .arguments(&[arg::key("key", 0), arg::string("value")]),
     Command::new("strlen", strlen)
@@ -28,18 +26,20 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO")
-        .docs("Get the length of the value stored in a key", "2.2.0", "O(1)")
+        .docs(
+            "Counts the bytes of a string",
+            "2.2.0",
+            "Reads one record: the string, or its last chunk",
+        )
         .arguments(&[arg::key("key", 0)]),
     Command::new("getrange", getrange)
         .arity(4)
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Get a substring of the string stored at a key",
+            "Reads the bytes of a string between two offsets",
             "2.4.0",
-            "O(N) where N is the length of the returned string. The complexity is ultimately \
-             determined by the returned length, but because creating a substring from an \
-             existing string is very cheap, it can be considered O(1) for small strings.",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("end")]),
     Command::new("substr", getrange)
@@ -47,11 +47,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .key(1, "RO access")
         .docs(
-            "Get a substring of the string stored at a key",
+            "The older name of GETRANGE",
             "1.0.0",
-            "O(N) where N is the length of the returned string. The complexity is ultimately \
-             determined by the returned length, but because creating a substring from an \
-             existing string is very cheap, it can be considered O(1) for small strings.",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
         )
         .deprecated("2.0.0", "`GETRANGE`")
         .arguments(&[arg::key("key", 0), arg::integer("start"), arg::integer("end")]),
@@ -61,11 +59,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .key(1, "RW update")
         .docs(
-            "Overwrite part of a string at key starting at the specified offset",
+            "Writes bytes into a string at an offset, and fills any gap with zeros",
             "2.2.0",
-            "O(1), not counting the time taken to copy the new string in place. Usually, this \
-             string is very small so the amortized complexity is O(1). Otherwise, complexity \
-             is O(M) with M being the length of the value argument.",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
         )
         .arguments(&[arg::key("key", 0), arg::integer("offset"), arg::string("value")]),
 ];

@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .readonly()
         .fast()
         .key(1, "RO access")
-        .docs("Get the value of a key", "1.0.0", "O(1)")
+        .docs("Reads a string; null for a missing key", "1.0.0", "O(N) for a string of N bytes")
         .arguments(&[arg::key("key", 0)]),
     Command::new("set", set)
         .arity(-3)
@@ -27,7 +27,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .key(1, "RW access update variable_flags")
         .key_flags_by(set_flags)
-        .docs("Set the string value of a key", "1.0.0", "O(1)")
+        .docs(
+            "Writes a string, optionally with a condition and a deadline",
+            "1.0.0",
+            "O(N) for a string of N bytes",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::string("value"),
@@ -63,21 +67,29 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .fast()
         .key(1, "OW insert")
-        .docs("Set the value of a key, only if the key does not exist", "1.0.0", "O(1)")
+        .docs("Writes a string, unless the key exists", "1.0.0", "O(N) for a string of N bytes")
         .arguments(&[arg::key("key", 0), arg::string("value")]),
     Command::new("setex", setex)
         .arity(4)
         .write()
         .denyoom()
         .key(1, "OW update")
-        .docs("Set the value and expiration of a key", "2.0.0", "O(1)")
+        .docs(
+            "Writes a string that expires after some seconds",
+            "2.0.0",
+            "O(N) for a string of N bytes",
+        )
         .arguments(&[arg::key("key", 0), arg::integer("seconds"), arg::string("value")]),
     Command::new("psetex", psetex)
         .arity(4)
         .write()
         .denyoom()
         .key(1, "OW update")
-        .docs("Set the value and expiration in milliseconds of a key", "2.6.0", "O(1)")
+        .docs(
+            "Writes a string that expires after some milliseconds",
+            "2.6.0",
+            "O(N) for a string of N bytes",
+        )
         .arguments(&[arg::key("key", 0), arg::integer("milliseconds"), arg::string("value")]),
     Command::new("getset", getset)
         .arity(3)
@@ -86,8 +98,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access update")
         .hits()
-        .docs("Set the string value of a key and return its old value", "1.0.0", "O(1)")
-        .deprecated("6.2.0", "`SET` with the `!GET` argument")
+        .docs(
+            "Writes a string, and returns the one that it replaces",
+            "1.0.0",
+            "O(N) for N bytes of both strings",
+        )
+        .deprecated("6.2.0", "`SET ... GET`")
         .arguments(&[arg::key("key", 0), arg::string("value")]),
     Command::new("getdel", getdel)
         .arity(2)
@@ -95,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access delete")
         .hits()
-        .docs("Get the value of a key and delete the key", "6.2.0", "O(1)")
+        .docs("Reads a string and deletes it in one step", "6.2.0", "O(N) for a string of N bytes")
         .arguments(&[arg::key("key", 0)]),
     Command::new("getex", getex)
         .arity(-2)
@@ -103,7 +119,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .key(1, "RW access update")
         .hits()
-        .docs("Get the value of a key and optionally set its expiration", "6.2.0", "O(1)")
+        .docs(
+            "Reads a string, and can set or clear its deadline",
+            "6.2.0",
+            "O(N) for a string of N bytes",
+        )
         .arguments(&[
             arg::key("key", 0),
             arg::one_of(
@@ -124,11 +144,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .fast()
         .keys_in(1, -1, 1, "RO access")
         .tips(&["request_policy:multi_shard"])
-        .docs(
-            "Get the values of all the given keys",
-            "1.0.0",
-            "O(N) where N is the number of keys to retrieve.",
-        )
+        .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("mset", mset)
         .arity(-3)
@@ -136,11 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .keys_in(1, -1, 2, "OW update")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
-        .docs(
-            "Set multiple keys to multiple values",
-            "1.0.1",
-            "O(N) where N is the number of keys to set.",
-        )
+        .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
         .arguments(&[
             arg::block("key_value", &[arg::key("key", 0), arg::string("value")]).multiple()
         ]),
@@ -150,9 +162,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .keys_in(1, -1, 2, "OW insert")
         .docs(
-            "Set multiple keys to multiple values, only if none of the keys exist",
+            "Writes several strings in one step, unless one of the keys exists",
             "1.0.1",
-            "O(N) where N is the number of keys to set.",
+            "O(N) for N bytes of all strings",
         )
         .arguments(&[
             arg::block("key_value", &[arg::key("key", 0), arg::string("value")]).multiple()
@@ -163,9 +175,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .denyoom()
         .counted_keys(1, 2, "OW update")
         .docs(
-            "Set the values and a common expiration of one or more keys",
+            "Writes several strings in one step, with a common condition and deadline",
             "8.4.0",
-            "O(N) where N is the number of keys to set.",
+            "O(N) for N bytes of all strings",
         )
         .arguments(&[
             arg::integer("numkeys"),

@@ -33,30 +33,30 @@ pub(super) const COMMANDS: &[Command] = &[
         .fast()
         .same_everywhere()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs("Ping the server", "1.0.0", "O(1)")
+        .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
         .arguments(&[arg::string("message").optional()]),
     Command::new("echo", echo)
         .arity(2)
         .fast()
         .flags("loading stale")
         .same_everywhere()
-        .docs("Echo the given string", "1.0.0", "O(1)")
+        .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
         .arguments(&[arg::string("message")]),
     Command::new("auth", auth)
         .arity(-2)
         .fast()
         .flags("noscript loading stale no_auth allow_busy")
         .docs(
-            "Authenticate to the server",
+            "Logs in with a password, as the default user or a named one",
             "1.0.0",
-            "O(N) where N is the number of passwords defined for the user",
+            "O(N) for N passwords of the user",
         )
         .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
     Command::new("hello", hello)
         .arity(-1)
         .fast()
         .flags("noscript loading stale no_auth allow_busy")
-        .docs("Handshake with Redis", "6.0.0", "O(1)")
+        .docs("Chooses the protocol version, can log in, and describes the server", "6.0.0", "O(1)")
         .arguments(&[arg::block(
             "arguments",
             &[
@@ -76,18 +76,22 @@ pub(super) const COMMANDS: &[Command] = &[
         .fast()
         .flags("noscript loading stale no_auth allow_busy")
         .in_multi()
-        .docs("Reset the connection", "6.2.0", "O(1)"),
+        .docs(
+            "Returns this connection to the state of a new one",
+            "6.2.0",
+            "O(N) for N subscriptions, watched keys and queued commands",
+        ),
     Command::new("quit", quit)
         .arity(-1)
         .fast()
         .flags("noscript loading stale no_auth allow_busy")
         .in_multi()
-        .docs("Close the connection", "1.0.0", "O(1)"),
+        .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
     Command::new("select", select)
         .arity(2)
         .fast()
         .flags("loading stale")
-        .docs("Change the selected database for the current connection", "1.0.0", "O(1)")
+        .docs("Chooses the database for this connection's later commands", "1.0.0", "O(1)")
         .arguments(&[arg::integer("index")]),
 ];
 

@@ -31,21 +31,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("pubsub noscript loading stale")
         .subscribes()
         .channels(Channels::All)
-        .docs(
-            "Listen for messages published to the given channels",
-            "2.0.0",
-            "O(N) where N is the number of channels to subscribe to.",
-        )
+        .docs("Starts to receive the messages of channels", "2.0.0", "O(N) for N channels")
         .arguments(&[arg::string("channel").multiple()]),
     Command::new("unsubscribe", unsubscribe)
         .arity(-1)
         .flags("pubsub noscript loading stale")
         .subscribes()
-        .docs(
-            "Stop listening for messages posted to the given channels",
-            "2.0.0",
-            "O(N) where N is the number of clients already subscribed to a channel.",
-        )
+        .docs("Ends the subscriptions to some or all channels", "2.0.0", "O(N) for N channels")
         .arguments(&[arg::string("channel").optional().multiple()]),
     Command::new("psubscribe", psubscribe)
         .arity(-2)
@@ -53,21 +45,16 @@ pub(super) const COMMANDS: &[Command] = &[
         .subscribes()
         .channels(Channels::Patterns)
         .docs(
-            "Listen for messages published to channels matching the given patterns",
+            "Starts to receive the messages of channels whose names fit patterns",
             "2.0.0",
-            "O(N) where N is the number of patterns the client is already subscribed to.",
+            "O(N) for N patterns",
         )
         .arguments(&[arg::block("pattern", &[arg::pattern("pattern")]).multiple()]),
     Command::new("punsubscribe", punsubscribe)
         .arity(-1)
         .flags("pubsub noscript loading stale")
         .subscribes()
-        .docs(
-            "Stop listening for messages posted to channels matching the given patterns",
-            "2.0.0",
-            "O(N+M) where N is the number of patterns the client is already subscribed and M is the \
-             number of total patterns subscribed in the system (by any client).",
-        )
+        .docs("Ends the subscriptions to some or all patterns", "2.0.0", "O(N) for N patterns")
         .arguments(&[arg::pattern("pattern").optional().multiple()]),
     Command::new("ssubscribe", ssubscribe)
         .arity(-2)
@@ -75,11 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "not_key")
         .subscribes()
         .channels(Channels::All)
-        .docs(
-            "Listen for messages published to the given shard channels",
-            "7.0.0",
-            "O(N) where N is the number of shard channels to subscribe to.",
-        )
+        .docs("Starts to receive the messages of shard channels", "7.0.0", "O(N) for N channels")
         .arguments(&[arg::string("shardchannel").multiple()]),
     Command::new("sunsubscribe", sunsubscribe)
         .arity(-1)
@@ -87,9 +70,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "not_key")
         .subscribes()
         .docs(
-            "Stop listening for messages posted to the given shard channels",
+            "Ends the subscriptions to some or all shard channels",
             "7.0.0",
-            "O(N) where N is the number of clients already subscribed to a shard channel.",
+            "O(N) for N channels",
         )
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("publish", publish)
@@ -99,10 +82,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .channels(Channels::First)
         .same_everywhere()
         .docs(
-            "Post a message to a channel",
+            "Sends a message to a channel's subscribers, on all nodes",
             "2.0.0",
-            "O(N+M) where N is the number of clients subscribed to the receiving channel and M is \
-             the total number of subscribed patterns (by any client).",
+            "O(N) for N receivers, subscribed patterns and nodes",
         )
         .arguments(&[arg::string("channel"), arg::string("message")]),
     Command::new("spublish", spublish)
@@ -111,16 +93,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("pubsub loading stale")
         .key(1, "not_key")
         .channels(Channels::First)
-        .docs(
-            "Post a message to a shard channel",
-            "7.0.0",
-            "O(N) where N is the number of clients subscribed to the receiving shard channel.",
-        )
+        .docs("Sends a message to a shard channel's subscribers", "7.0.0", "O(N) for N receivers")
         .arguments(&[arg::string("shardchannel"), arg::string("message")]),
     Command::container("pubsub", SUBCOMMANDS).docs(
-        "A container for Pub/Sub commands",
+        "Shows channels and their subscriptions",
         "2.8.0",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
 ];
 
@@ -129,50 +107,45 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
-            "List active channels",
+            "Lists the channels that have subscribers",
             "2.8.0",
-            "O(N) where N is the number of active channels, and assuming constant time pattern \
-             matching (relatively short channels and patterns)",
+            "O(N) for N channels with subscribers",
         )
         .arguments(&[arg::pattern("pattern").optional()]),
     Command::new("pubsub|numpat", count_patterns).arity(2).flags("pubsub loading stale").docs(
-        "Get the count of unique patterns pattern subscriptions",
+        "Counts the distinct patterns that have subscribers",
         "2.8.0",
         "O(1)",
     ),
     Command::new("pubsub|numsub", count_subscribers)
-        .arity(-2).about_server()
+        .arity(-2)
+        .about_server()
         .flags("pubsub loading stale")
         .docs(
-            "Get the count of subscribers for channels",
+            "Counts each channel's subscribers, without those of patterns",
             "2.8.0",
-            "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
+            "O(N) for N named channels",
         )
         .arguments(&[arg::string("channel").optional().multiple()]),
     Command::new("pubsub|shardchannels", shard_channels)
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
-            "List active shard channels",
+            "Lists the shard channels that have subscribers",
             "7.0.0",
-            "O(N) where N is the number of active shard channels, and assuming constant time \
-             pattern matching (relatively short shard channels).",
+            "O(N) for N channels with subscribers",
         )
         .arguments(&[arg::pattern("pattern").optional()]),
     Command::new("pubsub|shardnumsub", count_shard_subscribers)
-        .arity(-2).about_server()
+        .arity(-2)
+        .about_server()
         .flags("pubsub loading stale")
-        .docs(
-            "Get the count of subscribers for shard channels",
-            "7.0.0",
-            "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
-        )
+        .docs("Counts each shard channel's subscribers", "7.0.0", "O(N) for N named channels")
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
-    Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, HELP, reply)).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "6.2.0",
-        "O(1)",
-    ),
+    Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
 ];
 
 /// Why a connection that receives messages may not run a command. With RESP2, a client could not
@@ -427,18 +400,3 @@ fn count(cx: &ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Rep
         reply.count(registry.subscribers(kind, name));
     }
 }
-
-const HELP: &[&str] = &[
-    "CHANNELS [<pattern>]",
-    "    Return the currently active channels matching a <pattern> (default: '*').",
-    "NUMPAT",
-    "    Return number of subscriptions to patterns.",
-    "NUMSUB [<channel> ...]",
-    "    Return the number of subscribers for the specified channels, excluding",
-    "    pattern subscriptions(default: no channels).",
-    "SHARDCHANNELS [<pattern>]",
-    "    Return the currently active shard level channels matching a <pattern> (default: \
-     '*').",
-    "SHARDNUMSUB [<shardchannel> ...]",
-    "    Return the number of subscribers for the specified shard level channel(s)",
-];

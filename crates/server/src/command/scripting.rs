@@ -19,39 +19,54 @@ use crate::server::Server;
 
 /// Flags of all commands that run a script.
 pub(crate) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys";
-const COMPLEXITY: &str = "Depends on the script that is executed.";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", eval)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
-        .docs("Execute a Lua script server side", "2.6.0", COMPLEXITY)
+        .docs(
+            "Runs Lua code as one atomic step",
+            "2.6.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha", eval_sha)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
-        .docs("Execute a Lua script server side", "2.6.0", COMPLEXITY)
+        .docs(
+            "Runs the cached script with this digest",
+            "2.6.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(SHA_ARGUMENTS),
     Command::new("eval_ro", eval)
         .arity(-3)
         .readonly()
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
-        .docs("Execute a read-only Lua script server side", "7.0.0", COMPLEXITY)
+        .docs(
+            "Runs Lua code that may only read",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha_ro", eval_sha)
         .arity(-3)
         .readonly()
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
-        .docs("Execute a read-only Lua script server side", "7.0.0", COMPLEXITY)
+        .docs(
+            "Runs the cached script with this digest, and lets it only read",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(SHA_ARGUMENTS),
     Command::container("script", SUBCOMMANDS).docs(
-        "A container for Lua scripts management commands",
+        "Manages the cache of Lua scripts",
         "2.6.0",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
 ];
 
@@ -75,9 +90,9 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
-            "Load the specified Lua script into the script cache.",
+            "Compiles and caches a script, and returns its digest for EVALSHA",
             "2.6.0",
-            "O(N) with N being the length in bytes of the script body.",
+            "O(N) for N bytes of code",
         )
         .arguments(&[arg::string("script")]),
     Command::new("script|exists", exists)
@@ -86,21 +101,16 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .docs(
-            "Check existence of scripts in the script cache.",
+            "Checks which of these digests belong to cached scripts",
             "2.6.0",
-            "O(N) with N being the number of scripts to check (so checking a single script is an \
-             O(1) operation).",
+            "O(N) for N digests",
         )
         .arguments(&[arg::string("sha1").multiple()]),
     Command::new("script|flush", flush)
         .arity(-2)
         .flags("noscript")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs(
-            "Remove all the scripts from the script cache.",
-            "2.6.0",
-            "O(N) with N being the number of scripts in cache",
-        )
+        .docs("Empties the cache of scripts", "2.6.0", "O(N) for N cached scripts")
         .arguments(&[arg::one_of(
             "async",
             &[arg::token("async", "ASYNC"), arg::token("sync", "SYNC")],
@@ -111,11 +121,11 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-        .docs("Kill the script currently in execution.", "2.6.0", "O(1)"),
-    Command::new("script|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+        .docs("Stops a running script that has not written yet", "2.6.0", "O(1)"),
+    Command::new("script|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of SCRIPT", "5.0.0", "O(1)"),
 ];
 
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
@@ -193,14 +203,3 @@ fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     reply.ok();
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "EXISTS <sha1> [<sha1> ...]",
-    "    Return information about the existence of the scripts in the script cache.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Flush the Lua scripts cache. Very dangerous on replicas.",
-    "KILL",
-    "    Kill the currently executing Lua script.",
-    "LOAD <script>",
-    "    Load a script into the scripts cache without executing it.",
-];

@@ -17,15 +17,15 @@ pub(super) const COMMANDS: &[Command] = &[
         .fast()
         .flags("noscript loading stale allow_busy")
         .in_multi()
-        .docs("Mark the start of a transaction block", "1.2.0", "O(1)"),
+        .docs("Begins to queue commands for a transaction", "1.2.0", "O(1)"),
     Command::new("exec", exec)
         .arity(1)
         .flags("noscript loading stale skip_slowlog")
         .in_multi()
         .docs(
-            "Execute all commands issued after MULTI",
+            "Runs the queued commands as one step, unless a watched key has changed",
             "1.2.0",
-            "Depends on commands in the transaction",
+            "The sum of the queued commands",
         ),
     Command::new("discard", discard)
         .arity(1)
@@ -33,9 +33,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("noscript loading stale allow_busy")
         .in_multi()
         .docs(
-            "Discard all commands issued after MULTI",
+            "Drops the queued commands, and stops watching keys",
             "2.0.0",
-            "O(N), when N is the number of queued commands",
+            "O(N) for N queued commands and watched keys",
         ),
     Command::new("watch", watch)
         .arity(-2)
@@ -44,16 +44,16 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys_in(1, -1, 1, "RO")
         .in_multi()
         .docs(
-            "Watch the given keys to determine execution of the MULTI/EXEC block",
+            "Lets the next EXEC run only if these keys stay unchanged",
             "2.2.0",
-            "O(1) for every key.",
+            "O(N) for N keys",
         )
         .arguments(&[arg::key("key", 0).multiple()]),
     Command::new("unwatch", unwatch)
         .arity(1)
         .fast()
         .flags("noscript loading stale allow_busy")
-        .docs("Forget about all watched keys", "2.2.0", "O(1)"),
+        .docs("Ends each WATCH of this connection", "2.2.0", "O(N) for N watched keys"),
 ];
 
 /// `MULTI`

@@ -31,10 +31,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .same_everywhere()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
-            "Wait for the synchronous replication of all the write commands sent in the \
-             context of the current connection",
+            "Waits until enough replicas have this connection's writes, and counts them",
             "3.0.0",
-            "O(1)",
+            "O(1), and the wait",
         )
         .arguments(&[arg::integer("numreplicas"), arg::integer("timeout")]),
     Command::new("waitaof", wait_aof)
@@ -43,10 +42,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .same_everywhere()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
-            "Wait until all writes of the connection are synced to the disk of this server and \
-             of replicas",
+            "Waits until this connection's writes are on disk, here and on replicas",
             "7.2.0",
-            "O(1)",
+            "O(1), and the wait",
         )
         .arguments(&[
             arg::integer("numlocal"),

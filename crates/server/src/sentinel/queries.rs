@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use aryavarth_commands::help;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::MasterName;
 
@@ -9,26 +10,15 @@ use super::overview::{Health, Instance, Overview};
 use super::session::{Answer, printable, wrong_arity};
 use crate::version::{REDIS_VERSION, VERSION};
 
-const HELP: &[&str] = &[
-    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "CKQUORUM <master-name>",
-    "    Check whether enough nodes are reachable to elect a leader.",
-    "FAILOVER <master-name>",
-    "    Hand the leadership over to another node.",
-    "GET-MASTER-ADDR-BY-NAME <master-name>",
-    "    Return the host and the port of the leader; null if this node knows none.",
-    "MASTER <master-name>",
-    "    Show the state of the leader.",
-    "MASTERS",
-    "    Show the state of the leader, once for each name.",
-    "MYID",
-    "    Return the ID of this node.",
-    "REPLICAS <master-name>",
-    "    Show the nodes that do not lead.",
-    "SENTINELS <master-name>",
-    "    Show the Sentinel ports of the other nodes.",
-    "HELP",
-    "    Print this help.",
+const HELP: &[(&str, &str)] = &[
+    ("CKQUORUM <master-name>", "Checks that enough nodes are reachable to elect a leader"),
+    ("FAILOVER <master-name>", "Hands the leadership over to another node"),
+    ("GET-MASTER-ADDR-BY-NAME <master-name>", "Names the leader's host and port, if it is known"),
+    ("MASTER <master-name>", "Describes the leader"),
+    ("MASTERS", "Describes the leader, once for each name"),
+    ("MYID", "Names this node"),
+    ("REPLICAS <master-name>", "Describes the nodes that do not lead"),
+    ("SENTINELS <master-name>", "Describes the Sentinel ports of the other nodes"),
 ];
 
 type Fields = Vec<(&'static str, String)>;
@@ -90,8 +80,7 @@ impl<'a> Queries<'a> {
                 reply.bulk(id.to_string().as_bytes());
             }
             ("help", 2) => {
-                reply.array(HELP.len());
-                HELP.iter().for_each(|line| reply.simple(line));
+                help::write(reply, "SENTINEL", HELP);
             }
             (
                 "get-master-addr-by-name"

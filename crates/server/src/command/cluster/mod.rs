@@ -10,9 +10,9 @@
 //! support.
 
 mod admin;
+mod refused;
 mod replies;
 mod slots;
-mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,8 @@ use aryavarth_data::error::{CommandError, CommandResult, LOADING, clipped, whole
 use aryavarth_node::{ClusterNode, ClusterView, Clustered};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
+pub(crate) use refused::refusal;
 use slots::{count_keys_in_slot, get_keys_in_slot};
-use text::HELP;
-pub(crate) use text::refusal;
 
 use crate::cluster_wide::compare;
 use crate::command::Command;
@@ -40,9 +39,9 @@ use crate::server::Server;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("cluster", SUBCOMMANDS).docs(
-        "A container for Redis Cluster commands.",
+        "Shows and changes the nodes and shards of a cluster",
         "3.0.0",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
     Command::new("readonly", read_only)
         .arity(-1)
@@ -50,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("loading stale")
         .categories("connection")
         .docs(
-            "Let reads be answered by followers, of what is no older than a limit",
+            "Lets followers answer this connection's reads, with bounded staleness",
             "3.0.0",
             "O(1)",
         )
@@ -60,9 +59,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .fast()
         .flags("loading stale")
         .categories("connection")
-        .docs("Have reads answered by leaders alone", "3.0.0", "O(1)"),
+        .docs("Ends READONLY, so that only leaders answer this connection", "3.0.0", "O(1)"),
     Command::new("asking", asking).arity(1).fast().categories("connection").docs(
-        "Does nothing: slots do not move from node to node",
+        "Has no effect, as slots never migrate between two nodes",
         "3.0.0",
         "O(1)",
     ),
@@ -72,87 +71,100 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|slots", slots)
         .arity(2)
         .flags("loading stale")
-        .tips(&["nondeterministic_output"]).docs(
-            "Return the mapping of slots to nodes",
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Lists each range of slots with its leader and followers",
             "3.0.0",
-            "O(N) where N is the number of shards and their replicas",
+            "O(N) for N nodes and shards",
         )
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
-    Command::new("cluster|shards", shards).arity(2).flags("loading stale").tips(&["nondeterministic_output"]).docs(
-        "Return the mapping of shards to nodes",
-        "7.0.0",
-        "O(N) where N is the number of shards and their replicas",
-    ),
-    Command::new("cluster|nodes", nodes).arity(2).flags("stale").tips(&["nondeterministic_output"]).docs(
-        "Return the nodes, with the slots that each leads",
-        "3.0.0",
-        "O(N) where N is the number of nodes and shards",
-    ),
-    Command::new("cluster|info", info).arity(2).flags("stale").tips(&["nondeterministic_output"]).docs(
-        "Return information about the state of the cluster",
-        "3.0.0",
-        "O(N) where N is the number of shards",
-    ),
+    Command::new("cluster|shards", shards)
+        .arity(2)
+        .flags("loading stale")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Describes the slots of each leader, with the roles and health of their nodes",
+            "7.0.0",
+            "O(N) for N nodes and shards",
+        ),
+    Command::new("cluster|nodes", nodes)
+        .arity(2)
+        .flags("stale")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Describes each node in a line, with the slots that it leads",
+            "3.0.0",
+            "O(N) for N nodes and shards",
+        ),
+    Command::new("cluster|info", info)
+        .arity(2)
+        .flags("stale")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Reports the cluster's health, and counts its slots and nodes",
+            "3.0.0",
+            "O(N) for N nodes and shards",
+        ),
     Command::new("cluster|myid", my_id).arity(2).flags("stale").docs(
-        "Return the name of the node",
+        "Names this node",
         "3.0.0",
         "O(1)",
     ),
     Command::new("cluster|myshardid", my_id).arity(2).flags("stale").docs(
-        "Return the name of the node, as it leads alone",
+        "Works as CLUSTER MYID, as each node leads its own choice of shards",
         "7.2.0",
         "O(1)",
     ),
     Command::new("cluster|keyslot", key_slot)
         .arity(3)
         .flags("stale")
-        .docs("Return the slot of a key", "3.0.0", "O(N) where N is the number of bytes of the key")
+        .docs("Computes the slot to which a key belongs", "3.0.0", "O(N) for N bytes of the key")
         .arguments(&[arg::string("key")]),
     Command::new("cluster|countkeysinslot", count_keys_in_slot)
         .arity(3)
         .flags("stale")
         .docs(
-            "Return how many keys of a slot the node has",
+            "Counts this node's keys of one slot",
             "3.0.0",
-            "O(N) where N is the number of all keys of the node",
+            "O(N) for N keys of this node, in all slots",
         )
         .arguments(&[arg::integer("slot")]),
     Command::new("cluster|getkeysinslot", get_keys_in_slot)
         .arity(4)
         .flags("stale")
-        .tips(&["nondeterministic_output"]).docs(
-            "Return keys of a slot that the node has",
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Lists this node's keys of one slot",
             "3.0.0",
-            "O(N) where N is the number of all keys of the node",
+            "O(N) for N keys of this node, in all slots",
         )
         .arguments(&[arg::integer("slot"), arg::integer("count")]),
-    Command::new("cluster|links", links).arity(2).flags("stale").tips(&["nondeterministic_output"]).docs(
-        "Return the links to other nodes",
-        "7.0.0",
-        "O(N) where N is the number of nodes",
-    ),
+    Command::new("cluster|links", links)
+        .arity(2)
+        .flags("stale")
+        .tips(&["nondeterministic_output"])
+        .docs("Describes this node's connections to its peers", "7.0.0", "O(N) for N nodes"),
     Command::new("cluster|count-failure-reports", count_failure_reports)
         .arity(3)
         .flags("admin stale")
-        .tips(&["nondeterministic_output"]).docs("Return whether the leader of the meta group cannot reach a node", "3.0.0", "O(1)")
+        .tips(&["nondeterministic_output"])
+        .docs("Replies 1 if a node is unreachable, and otherwise 0", "3.0.0", "O(N) for N nodes")
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|replicas", replicas)
         .arity(3)
         .flags("admin stale")
-        .tips(&["nondeterministic_output"]).docs(
-            "Return the nodes that follow in shards that a node leads",
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Lists the followers of the shards that a node leads",
             "5.0.0",
-            "O(N) where N is the number of shards",
+            "O(N) for N nodes and shards",
         )
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|slaves", replicas)
         .arity(3)
         .flags("admin stale")
-        .tips(&["nondeterministic_output"]).docs(
-            "Return the nodes that follow in shards that a node leads",
-            "3.0.0",
-            "O(N) where N is the number of shards",
-        )
+        .tips(&["nondeterministic_output"])
+        .docs("The older name of CLUSTER REPLICAS", "3.0.0", "O(N) for N nodes and shards")
         .deprecated("5.0.0", "`CLUSTER REPLICAS`")
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|repair", repair)
@@ -161,21 +173,21 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript")
         .key(2, "RW access update")
         .docs(
-            "Write the value of a key again, so that every replica has an intact record of it",
+            "Writes a key's value again, so that each replica has an intact record",
             "7.2.0",
-            "O(1)",
+            "O(N) for a value of N bytes",
         )
         .arguments(&[arg::key("key", 0)]),
     Command::new("cluster|status", status).arity(2).flags("admin stale no_multi").docs(
-        "Return all of the cluster for its operator, as JSON",
+        "Reports all nodes and shards for operators, as JSON",
         "7.2.0",
-        "O(N) where N is the number of nodes and shards",
+        "O(N) for N nodes and shards",
     ),
     Command::new("cluster|drain", drain)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Have a node's replicas and leaderships moved to others, unless shards would have fewer copies",
+            "Moves all replicas off a node; with FORCE, even if shards lose a copy",
             "7.2.0",
             "O(1); the moves take as long as copying the data",
         )
@@ -183,22 +195,22 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|undrain", undrain)
         .arity(3)
         .flags("admin noscript stale no_multi")
-        .docs("Keep a node that is being drained", "7.2.0", "O(1)")
+        .docs("Ends the drain of a node, which stays in the cluster", "7.2.0", "O(1)")
         .arguments(&[arg::integer("id")]),
     Command::new("cluster|recover", recover)
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Show what is lost if shards without a majority continue from a survivor, or confirm that",
+            "Shows what is lost if shards without a majority continue, or confirms that",
             "7.2.0",
-            "O(N) where N is the number of shards; waits some seconds for nodes that do not answer",
+            "O(N) for N shards; waits some seconds for nodes that do not answer",
         )
         .arguments(&[arg::string("code").token("CONFIRM").optional()]),
     Command::new("cluster|remove", remove)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Drain a node and remove it once it is empty, or remove one that is lost for good",
+            "Drains a node and then removes it; LOST removes one that will not return",
             "7.2.0",
             "O(1); replicas of a lost node are rebuilt from others",
         )
@@ -211,25 +223,25 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Forget earlier transfers, and balance leaders again",
+            "Forgets earlier transfers, and balances the leaders again",
             "7.2.0",
-            "O(N) where N is the number of shards",
+            "O(N) for N shards",
         ),
     Command::new("cluster|finalize", finalize)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
-            "End an upgrade: use the features of the new release, and refuse the old one",
+            "Ends an upgrade: enables the new release's features, and refuses the old one",
             "7.2.0",
-            "O(N) where N is the number of nodes",
+            "O(N) for N nodes",
         ),
     Command::new("cluster|transfer", transfer)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Have a node lead a shard, or all shards that it follows in",
+            "Makes a node the leader of one shard, or of all in which it votes",
             "7.2.0",
-            "O(N) where N is the number of shards",
+            "O(N) for N shards",
         )
         .arguments(&[
             arg::one_of("which", &[arg::integer("shard"), arg::token("all", "ALL")]),
@@ -239,12 +251,13 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Found a cluster of the nodes that the setting `join` lists, if none of them has one",
+            "Creates a cluster of the nodes in `join`; INIT ALONE, of this node only",
             "7.2.0",
-            "O(N) where N is the number of nodes",
+            "O(N) for N nodes",
         )
         .arguments(&[
-            arg::block("shards", &[arg::token("shards", "SHARDS"), arg::integer("count")]).optional(),
+            arg::block("shards", &[arg::token("shards", "SHARDS"), arg::integer("count")])
+                .optional(),
             arg::block(
                 "replicas",
                 &[arg::token("replication-factor", "REPLICATION-FACTOR"), arg::integer("nodes")],
@@ -255,7 +268,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Have a node that belongs to no cluster join one, by a member's peer address",
+            "Lets this new node join the cluster of the member at this peer address",
             "3.0.0",
             "O(1)",
         )
@@ -264,7 +277,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(3)
         .flags("admin noscript stale no_multi")
         .docs(
-            "Set on how many nodes each shard is: 1, 3 or 5",
+            "Sets how many nodes keep each shard: 1, 3 or 5",
             "7.2.0",
             "O(1); the moves take as long as copying the data",
         )
@@ -272,12 +285,11 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|enable-sharding", enable_sharding)
         .arity(2)
         .flags("admin noscript stale no_multi")
-        .docs("Make a replicated server a sharded cluster, for good", "7.2.0", "O(1)"),
-    Command::new("cluster|help", |cx, _, reply| help::show(cx.spec, HELP, reply)).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "5.0.0",
-        "O(1)",
-    ),
+        .docs("Turns a replicated server into a sharded cluster, permanently", "7.2.0", "O(1)"),
+    Command::new("cluster|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of CLUSTER", "5.0.0", "O(1)"),
 ];
 
 /// The text of Redis.

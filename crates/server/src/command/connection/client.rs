@@ -6,7 +6,6 @@
 //! ```
 
 mod kill;
-mod text;
 mod tracking;
 
 use std::collections::BTreeSet;
@@ -24,7 +23,6 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
 
 use self::kill::kill;
-use self::text::HELP;
 use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::clients::pause::Paused;
 use crate::clients::{Client, ClientId, UnblockReply};
@@ -33,14 +31,14 @@ use crate::run::ServerContext;
 use crate::session::ReplyMode;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS).docs(
-    "A container for client connection commands",
+    "Shows and controls connections",
     "2.4.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("client|id", id).arity(2).flags("noscript loading stale").docs(
-        "Returns the client ID for the current connection",
+        "Returns the number that identifies this connection",
         "5.0.0",
         "O(1)",
     ),
@@ -48,16 +46,12 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("noscript loading stale")
         .tips(&["nondeterministic_output"])
-        .docs("Returns information about the current client connection.", "6.2.0", "O(1)"),
+        .docs("Describes this connection, as a line of CLIENT LIST", "6.2.0", "O(1)"),
     Command::new("client|list", list)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output"])
-        .docs(
-            "Get the list of client connections",
-            "2.4.0",
-            "O(N) where N is the number of client connections",
-        )
+        .docs("Describes connections, one in each line", "2.4.0", "O(N) for N connections")
         .arguments(&[
             arg::one_of(
                 "normal_master_replica_pubsub",
@@ -80,9 +74,9 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
-            "Kill the connection of a client",
+            "Closes the connections that match all filters; with SKIPME no, also this one",
             "2.4.0",
-            "O(N) where N is the number of client connections",
+            "O(N) for N connections",
         )
         .arguments(&[arg::one_of(
             "filter",
@@ -119,10 +113,10 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(3)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("Set the current connection name", "2.6.9", "O(1)")
+        .docs("Labels this connection, for CLIENT LIST", "2.6.9", "O(1)")
         .arguments(&[arg::string("connection-name")]),
     Command::new("client|getname", get_name).arity(2).flags("noscript loading stale").docs(
-        "Get the current connection name",
+        "Reads the name that CLIENT SETNAME gave this connection",
         "2.6.9",
         "O(1)",
     ),
@@ -130,7 +124,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(4)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("Set information specific to the client or connection", "7.2.0", "O(1)")
+        .docs("Records the name or version of the client library, for CLIENT LIST", "7.2.0", "O(1)")
         .arguments(&[arg::one_of(
             "attr",
             &[arg::string("libname").token("LIB-NAME"), arg::string("libver").token("LIB-VER")],
@@ -138,22 +132,21 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("client|no-evict", no_evict)
         .arity(3)
         .flags("admin noscript loading stale")
-        .docs("Set client eviction mode for the current connection", "7.0.0", "O(1)")
+        .docs("Exempts this connection from being closed at maxmemory-clients", "7.0.0", "O(1)")
         .arguments(&[arg::one_of("enabled", &[arg::token("on", "ON"), arg::token("off", "OFF")])]),
     Command::new("client|no-touch", no_touch)
         .arity(3)
         .flags("noscript loading stale")
-        .docs(
-            "Set whether commands of the connection alter the time of last use of the keys \
-             they access",
-            "7.2.0",
-            "O(1)",
-        )
+        .docs("Keeps this connection's commands from marking keys as used", "7.2.0", "O(1)")
         .arguments(&[arg::one_of("enabled", &[arg::token("on", "ON"), arg::token("off", "OFF")])]),
     Command::new("client|pause", pause)
         .arity(-3)
         .flags("admin noscript loading stale")
-        .docs("Stop processing commands from clients for some time", "2.9.50", "O(1)")
+        .docs(
+            "Holds back all commands of clients, or only writes, for some milliseconds",
+            "2.9.50",
+            "O(1)",
+        )
         .arguments(&[
             arg::integer("timeout"),
             arg::one_of("mode", &[arg::token("write", "WRITE"), arg::token("all", "ALL")])
@@ -161,14 +154,18 @@ const SUBCOMMANDS: &[Command] = &[
                 .since("6.2.0"),
         ]),
     Command::new("client|unpause", unpause).arity(2).flags("admin noscript loading stale").docs(
-        "Resume processing of clients that were paused",
+        "Ends a CLIENT PAUSE early",
         "6.2.0",
-        "O(N) Where N is the number of paused clients",
+        "O(N) for N waiting clients",
     ),
     Command::new("client|reply", reply)
         .arity(3)
         .flags("noscript loading stale")
-        .docs("Instruct the server whether to reply to commands", "3.2.0", "O(1)")
+        .docs(
+            "Switches the replies to this connection on or off, or omits the next one",
+            "3.2.0",
+            "O(1)",
+        )
         .arguments(&[arg::one_of(
             "on_off_skip",
             &[arg::token("on", "ON"), arg::token("off", "OFF"), arg::token("skip", "SKIP")],
@@ -177,9 +174,9 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
-            "Unblock a client blocked in a blocking command from a different connection",
+            "Ends the wait of another client, as a timeout or with an error",
             "5.0.0",
-            "O(log N) where N is the number of client connections",
+            "O(N) for N connections, at most",
         )
         .arguments(&[
             arg::integer("client-id"),
@@ -193,9 +190,9 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-3)
         .flags("noscript loading stale")
         .docs(
-            "Enable or disable server assisted client side caching support",
+            "Switches invalidation messages for a client's own cache on or off",
             "6.0.0",
-            "O(1). Some options may introduce additional complexity.",
+            "O(1) without prefixes; prefixes are compared with each other",
         )
         .arguments(&[
             arg::one_of("status", &[arg::token("on", "ON"), arg::token("off", "OFF")]),
@@ -210,25 +207,28 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("noscript loading stale")
         .docs(
-            "Return information about server assisted client side caching for the current \
-             connection",
+            "Shows the options of CLIENT TRACKING that are in force",
             "6.2.0",
-            "O(1)",
+            "O(N) for N prefixes",
         ),
     Command::new("client|caching", caching)
         .arity(3)
         .flags("noscript loading stale")
-        .docs("Instruct the server about tracking or not keys in the next request", "6.0.0", "O(1)")
+        .docs(
+            "Decides whether the next command's keys are tracked, after OPTIN or OPTOUT",
+            "6.0.0",
+            "O(1)",
+        )
         .arguments(&[arg::one_of("mode", &[arg::token("yes", "YES"), arg::token("no", "NO")])]),
     Command::new("client|getredir", get_redirection).arity(2).flags("noscript loading stale").docs(
-        "Get tracking notifications redirection client ID if any",
+        "Names the client that gets this connection's invalidations",
         "6.0.0",
         "O(1)",
     ),
-    Command::new("client|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("client|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of CLIENT", "5.0.0", "O(1)"),
 ];
 
 /// `CLIENT ID`

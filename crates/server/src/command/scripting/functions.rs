@@ -23,7 +23,6 @@ use crate::scripting::functions::{Libraries, Loaded};
 use crate::scripting::running::Kind;
 use crate::server::Server;
 
-const COMPLEXITY: &str = "Depends on the function that is executed.";
 /// The flags of commands that change libraries. They wait for the log, which a transaction cannot.
 const CHANGE: &str = "write noscript no_multi";
 const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
@@ -33,19 +32,27 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
-        .docs("Invoke a function", "7.0.0", COMPLEXITY)
+        .docs(
+            "Runs a stored Lua function as one atomic step",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(ARGUMENTS),
     Command::new("fcall_ro", call)
         .arity(-3)
         .readonly()
         .flags(FLAGS)
         .counted_keys(2, 1, "RO access")
-        .docs("Invoke a read-only function", "7.0.0", COMPLEXITY)
+        .docs(
+            "Runs a stored Lua function that has the flag no-writes",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
         .arguments(ARGUMENTS),
     Command::container("function", SUBCOMMANDS).docs(
-        "A container for function commands",
+        "Manages the stored libraries of Lua functions",
         "7.0.0",
-        "Depends on subcommand.",
+        "See each subcommand",
     ),
 ];
 
@@ -62,19 +69,23 @@ const SUBCOMMANDS: &[Command] = &[
         .flags(CHANGE)
         .denyoom()
         .tips(TO_ALL)
-        .docs("Create a function with the given arguments", "7.0.0", "O(1)")
+        .docs(
+            "Compiles and stores a library; REPLACE overwrites one of the same name",
+            "7.0.0",
+            "O(N) for N bytes of all libraries",
+        )
         .arguments(&[arg::token("replace", "REPLACE").optional(), arg::string("function-code")]),
     Command::new("function|delete", delete)
         .arity(3)
         .flags(CHANGE)
         .tips(TO_ALL)
-        .docs("Delete a function by name", "7.0.0", "O(1)")
+        .docs("Removes one library", "7.0.0", "O(N) for N bytes of all libraries")
         .arguments(&[arg::string("library-name")]),
     Command::new("function|flush", flush)
         .arity(-2)
         .flags(CHANGE)
         .tips(TO_ALL)
-        .docs("Deleting all functions", "7.0.0", "O(N) where N is the number of functions deleted")
+        .docs("Removes every library", "7.0.0", "O(N) for N bytes of all libraries")
         .arguments(&[arg::one_of(
             "async",
             &[arg::token("async", "ASYNC"), arg::token("sync", "SYNC")],
@@ -85,18 +96,18 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript")
         .tips(&["nondeterministic_output_order"])
         .docs(
-            "List information about all the functions",
+            "Describes the libraries and their functions; WITHCODE adds the source",
             "7.0.0",
-            "O(N) where N is the number of functions",
+            "O(N) for N bytes of all libraries",
         )
         .arguments(&[
             arg::string("library-name-pattern").token("LIBRARYNAME").optional(),
             arg::token("withcode", "WITHCODE").optional(),
         ]),
     Command::new("function|dump", dump_all).arity(2).flags("noscript").docs(
-        "Dump all functions into a serialized binary payload",
+        "Encodes all libraries as a payload for FUNCTION RESTORE",
         "7.0.0",
-        "O(N) where N is the number of functions",
+        "O(N) for N bytes of all libraries",
     ),
     Command::new("function|restore", restore)
         .arity(-3)
@@ -104,9 +115,9 @@ const SUBCOMMANDS: &[Command] = &[
         .denyoom()
         .tips(TO_ALL)
         .docs(
-            "Restore all the functions on the given payload",
+            "Stores the libraries of a payload; by default, a name in use is an error",
             "7.0.0",
-            "O(N) where N is the number of functions on the payload",
+            "O(N) for N bytes of all libraries",
         )
         .arguments(&[
             arg::string("serialized-value"),
@@ -125,20 +136,19 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(
-            "Return information about the function currently running (name, description, \
-             duration)",
+            "Names the running function, and counts libraries and functions",
             "7.0.0",
-            "O(1)",
+            "O(N) for N libraries",
         ),
     Command::new("function|kill", kill)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-        .docs("Kill the function currently in execution.", "7.0.0", "O(1)"),
-    Command::new("function|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+        .docs("Stops a running function that has not written yet", "7.0.0", "O(1)"),
+    Command::new("function|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "7.0.0", "O(1)"),
+        .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),
 ];
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
@@ -340,43 +350,3 @@ fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     reply.ok();
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "LOAD [REPLACE] <FUNCTION CODE>",
-    "    Create a new library with the given library name and code.",
-    "DELETE <LIBRARY NAME>",
-    "    Delete the given library.",
-    "LIST [LIBRARYNAME PATTERN] [WITHCODE]",
-    "    Return general information on all the libraries:",
-    "    * Library name",
-    "    * The engine used to run the Library",
-    "    * Library description",
-    "    * Functions list",
-    "    * Library code (if WITHCODE is given)",
-    "    It also possible to get only function that matches a pattern using LIBRARYNAME \
-     argument.",
-    "STATS",
-    "    Return information about the current function running:",
-    "    * Function name",
-    "    * Command used to run the function",
-    "    * Duration in MS that the function is running",
-    "    If no function is running, return nil",
-    "    In addition, returns a list of available engines.",
-    "KILL",
-    "    Kill the current running function.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Delete all the libraries.",
-    "DUMP",
-    "    Return a serialized payload representing the current libraries, can be restored \
-     using FUNCTION RESTORE command",
-    "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
-    "    Restore the libraries represented by the given payload, it is possible to give a \
-     restore policy to",
-    "    control how to handle existing libraries (default APPEND):",
-    "    * FLUSH: delete all existing libraries.",
-    "    * APPEND: appends the restored libraries to the existing libraries. On collision, \
-     abort.",
-    "    * REPLACE: appends the restored libraries to the existing libraries, On collision, \
-     replace the old",
-    "      libraries with the new libraries.",
-];

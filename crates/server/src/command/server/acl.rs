@@ -24,35 +24,34 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("acl", SUBCOMMANDS).docs(
-    "A container for Access List Control commands ",
+    "Manages users and their permissions",
     "6.0.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|whoami", who_am_i).arity(2).flags("noscript loading stale").docs(
-        "Return the name of the user associated to the current connection",
+        "Names the user of this connection",
         "6.0.0",
         "O(1)",
     ),
     Command::new("acl|list", list).arity(2).flags("admin noscript loading stale").docs(
-        "List the current ACL rules in ACL config file format",
+        "Prints each user as a line of rules",
         "6.0.0",
-        "O(N). Where N is the number of configured users.",
+        "O(N) for N rules of all users",
     ),
     Command::new("acl|users", users).arity(2).flags("admin noscript loading stale").docs(
-        "List the username of all the configured ACL rules",
+        "Names all users",
         "6.0.0",
-        "O(N). Where N is the number of configured users.",
+        "O(N) for N users",
     ),
     Command::new("acl|getuser", get_user)
         .arity(3)
         .flags("admin noscript loading stale")
         .docs(
-            "Get the rules for a specific ACL user",
+            "Describes one user's flags, password hashes and permissions",
             "6.0.0",
-            "O(N). Where N is the number of password, command and pattern rules that the user \
-             has.",
+            "O(N) for N rules of the user",
         )
         .arguments(&[arg::string("username")]),
     Command::new("acl|setuser", set_user)
@@ -60,9 +59,9 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
-            "Modify or create the rules for a specific ACL user",
+            "Applies rules to a user, who is created if missing",
             "6.0.0",
-            "O(N). Where N is the number of rules provided.",
+            "O(N) for N rules of the user",
         )
         .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]),
     Command::new("acl|deluser", delete_users)
@@ -70,32 +69,28 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
-            "Remove the specified ACL users and the associated rules",
+            "Removes users, and closes their connections",
             "6.0.0",
-            "O(1) amortized time considering the typical user.",
+            "O(N) for N users and connections",
         )
         .arguments(&[arg::string("username").multiple()]),
     Command::new("acl|cat", categories)
         .arity(-2)
         .flags("noscript loading stale")
-        .docs(
-            "List the ACL categories or the commands inside a category",
-            "6.0.0",
-            "O(1) since the categories and commands are a fixed set.",
-        )
+        .docs("Names all categories, or the commands of one", "6.0.0", "O(N) for N known commands")
         .arguments(&[arg::string("categoryname").optional()]),
     Command::new("acl|genpass", generate)
         .arity(-2)
         .flags("noscript loading stale")
-        .docs("Generate a pseudorandom secure password to use for ACL users", "6.0.0", "O(1)")
+        .docs("Draws a random password in hexadecimal digits; 256 bits by default", "6.0.0", "O(1)")
         .arguments(&[arg::integer("bits").optional()]),
     Command::new("acl|log", log)
         .arity(-2)
         .flags("admin noscript loading stale")
         .docs(
-            "List latest events denied because of ACLs in place",
+            "Lists or forgets the recent failed logins and denied requests",
             "6.0.0",
-            "O(N) with N being the number of entries shown.",
+            "O(N) for N entries",
         )
         .arguments(&[arg::one_of(
             "operation",
@@ -106,25 +101,20 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs(
-            "Save the current ACL rules in the configured ACL file",
-            "6.0.0",
-            "O(N). Where N is the number of configured users.",
-        ),
+        .docs("Writes the users to aclfile", "6.0.0", "O(N) for N rules of all users"),
     Command::new("acl|load", load).arity(2).flags("admin noscript loading stale").docs(
-        "Reload the ACLs from the configured ACL file",
+        "Replaces the users by those in aclfile, if all its lines are valid",
         "6.0.0",
-        "O(N). Where N is the number of configured users.",
+        "O(N) for N rules of all users",
     ),
     Command::new("acl|dryrun", dry_run)
         .arity(-4)
         .about_server()
         .flags("admin noscript loading stale")
         .docs(
-            "Returns whether the user can execute the given command without executing the \
-             command.",
+            "Checks a user's permissions for a request, and runs nothing",
             "7.0.0",
-            "O(1).",
+            "O(N*M) for N arguments and M patterns of the user",
         )
         .arguments(&[
             arg::string("username"),
@@ -134,10 +124,10 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET_USER,
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
-    Command::new("acl|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("acl|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "6.0.0", "O(1)"),
+        .docs("Lists the subcommands of ACL", "6.0.0", "O(1)"),
 ];
 
 /// The default `count` of `ACL LOG`.
@@ -375,39 +365,3 @@ fn dry_run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     }
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "CAT [<category>]",
-    "    List all commands that belong to <category>, or all command categories",
-    "    when no category is specified.",
-    "DELUSER <username> [<username> ...]",
-    "    Delete a list of users.",
-    "DRYRUN <username> <command> [<arg> ...]",
-    "    Returns whether the user can execute the given command without executing the \
-     command.",
-    "GETUSER <username>",
-    "    Get the user's details.",
-    "GENPASS [<bits>]",
-    "    Generate a secure 256-bit user password. The optional `bits` argument can",
-    "    be used to specify a different size.",
-    "LIST",
-    "    Show users details in config file format.",
-    "LOAD",
-    "    Reload users from the ACL file.",
-    "LOG [<count> | RESET]",
-    "    Show the ACL log entries.",
-    "SAVE",
-    "    Save the current config to the ACL file.",
-    "SETUSER <username> <attribute> [<attribute> ...]",
-    "    Create or modify a user with the specified attributes.",
-    "USERS",
-    "    List all the registered usernames.",
-    "WHOAMI",
-    "    Return the current connection username.",
-    "CLUSTER-SETUSER <username> <attribute> [<attribute> ...]",
-    "    Create or modify a user on all nodes.",
-    "CLUSTER-DELUSER <username> [<username> ...]",
-    "    Delete a list of users on all nodes.",
-    "CLUSTER-UNSETUSER <username> [<username> ...]",
-    "    Let each node use its own users of these names again.",
-];

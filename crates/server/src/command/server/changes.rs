@@ -19,9 +19,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
     .reads_all_values()
     .flags("admin noscript no_multi")
     .docs(
-        "Return the committed changes of keys after a position, or wait for them",
+        "Reads the committed changes after a position, or waits for them",
         "7.0.0",
-        "O(N) where N is the number of changes that are read",
+        "O(N) for N examined changes",
     )
     .arguments(&[
         arg::string("position"),

@@ -12,12 +12,11 @@ use crate::command::{Command, registry};
 use crate::run::ServerContext;
 
 const FLAGS: &str = "admin noscript stale no_multi";
-const COMPLEXITY: &str = "O(N) where N is the number of cluster-wide settings and users";
 
 pub(super) const SET: Command = Command::new("config|cluster-set", set)
     .arity(-4)
     .flags(FLAGS)
-    .docs("Set configuration parameters on all nodes", "7.2.0", COMPLEXITY)
+    .docs("Changes settings on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
     .arguments(&[
         arg::block("parameter_value", &[arg::string("parameter"), arg::string("value")]).multiple()
     ]);
@@ -37,7 +36,11 @@ fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
     .arity(-3)
     .flags(FLAGS)
-    .docs("Let each node use its own value of configuration parameters", "7.2.0", COMPLEXITY)
+    .docs(
+        "Lets each node use its own values of these settings again",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
     .arguments(&[arg::string("parameter").multiple()]);
 
 /// `CONFIG CLUSTER-UNSET parameter [parameter …]`
@@ -55,7 +58,11 @@ fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
     .arity(-3)
     .flags(FLAGS)
-    .docs("Modify or create an ACL user on all nodes", "7.2.0", COMPLEXITY)
+    .docs(
+        "Applies rules to a user on all nodes",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
     .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]);
 
 /// `ACL CLUSTER-SETUSER username [rule …]`
@@ -74,7 +81,7 @@ pub(super) fn set_user(
 pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
     .arity(-3)
     .flags(FLAGS)
-    .docs("Remove ACL users on all nodes", "7.2.0", COMPLEXITY)
+    .docs("Removes users on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
     .arguments(&[arg::string("username").multiple()]);
 
 /// `ACL CLUSTER-DELUSER username [username …]`
@@ -95,7 +102,11 @@ pub(super) fn delete_users(
 pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", unset_users)
     .arity(-3)
     .flags(FLAGS)
-    .docs("Let each node use its own ACL users of these names", "7.2.0", COMPLEXITY)
+    .docs(
+        "Lets each node use its own users of these names again",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
     .arguments(&[arg::string("username").multiple()]);
 
 /// `ACL CLUSTER-UNSETUSER username [username …]`

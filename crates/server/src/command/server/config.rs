@@ -22,9 +22,9 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS).docs(
-    "A container for server configuration commands",
+    "Reads and changes settings",
     "2.0.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -32,20 +32,16 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(-3)
         .about_server()
         .flags("admin noscript loading stale")
-        .docs(
-            "Get the values of configuration parameters",
-            "2.0.0",
-            "O(N) when N is the number of configuration parameters provided",
-        )
+        .docs("Reads the settings whose names fit patterns", "2.0.0", "O(N) for N patterns")
         .arguments(&[arg::block("parameter", &[arg::string("parameter")]).multiple()]),
     Command::new("config|set", set)
         .arity(-4)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs(
-            "Set configuration parameters to the given values",
+            "Changes all named settings, or none if one is refused",
             "2.0.0",
-            "O(N) when N is the number of configuration parameters provided",
+            "O(N) for N settings",
         )
         .arguments(&[arg::block(
             "parameter_value",
@@ -56,18 +52,22 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("Rewrite the configuration file with the in memory configuration", "2.8.0", "O(1)"),
+        .docs(
+            "Saves the changed settings to the server's file, and keeps its comments",
+            "2.8.0",
+            "O(N) for N lines of the file",
+        ),
     Command::new("config|resetstat", reset_stats)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs("Reset the stats returned by INFO", "2.0.0", "O(1)"),
+        .docs("Sets the counters of INFO to zero", "2.0.0", "O(N) for N known commands"),
     cluster_wide::SET,
     cluster_wide::UNSET,
-    Command::new("config|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("config|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of CONFIG", "5.0.0", "O(1)"),
 ];
 
 /// `CONFIG GET parameter [parameter …]`
@@ -157,18 +157,3 @@ fn reset_stats(
     reply.ok();
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "GET <pattern>",
-    "    Return parameters matching the glob-like <pattern> and their values.",
-    "SET <directive> <value>",
-    "    Set the configuration <directive> to <value>.",
-    "RESETSTAT",
-    "    Reset statistics reported by the INFO command.",
-    "REWRITE",
-    "    Rewrite the configuration file.",
-    "CLUSTER-SET <directive> <value>",
-    "    Set the configuration <directive> to <value> on all nodes.",
-    "CLUSTER-UNSET <directive>",
-    "    Let each node use its own value of <directive> again.",
-];

@@ -16,9 +16,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
     .fast()
     .flags("noscript no_multi")
     .docs(
-        "Swaps two Redis databases",
+        "Exchanges the keys of two databases",
         "4.0.0",
-        "O(N) where N is the count of clients watching or blocking on keys from both databases.",
+        "O(1) on a single server; O(N) for N keys on a replicated one",
     )
     .arguments(&[arg::integer("index1"), arg::integer("index2")])];
 

@@ -12,10 +12,12 @@ use super::lifecycle;
 use crate::command::Command;
 use crate::run::ServerContext;
 
-pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
-    .arity(-2)
-    .flags("admin noscript loading stale")
-    .docs("A container for debugging commands", "1.0.0", "Depends on subcommand.")];
+pub(crate) const COMMANDS: &[Command] =
+    &[Command::new("debug", debug).arity(-2).flags("admin noscript loading stale").docs(
+        "Has aids for the tests of clients; DEBUG HELP lists them",
+        "1.0.0",
+        "See each subcommand",
+    )];
 
 /// Subcommands of Redis that crash it, or show and change its internals.
 const INTERNAL: &str = "\
@@ -52,7 +54,10 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         // As `SAVE`, it waits for writes, which wait for the transaction.
         (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
-        (b"help", 2) => help::show(cx.spec, HELP, reply),
+        (b"help", 2) => {
+            help::write(reply, "DEBUG", HELP);
+            Ok(())
+        }
         (subcommand, _) => Err(refusal(subcommand, &args[1])),
     }
 }
@@ -169,21 +174,16 @@ fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-const HELP: &[&str] = &[
-    "ERROR <string>",
-    "    Return an error with <string> as message.",
-    "LOG <message>",
-    "    Write <message> to the log of the server.",
-    "OBJECT <key>",
-    "    Show the encoding and the length of the value of <key>.",
-    "PROTOCOL <type>",
-    "    Reply with a test value of the specified type. <type> can be: string,",
-    "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
-    "    true, false.",
-    "RELOAD",
-    "    Write a checkpoint, as SAVE does. The data is on disk already.",
-    "SET-ACTIVE-EXPIRE <0|1>",
-    "    Setting it to 0 keeps expired keys in DBSIZE. Setting it to 1 removes them again.",
-    "SLEEP <seconds>",
-    "    Rest the connection for <seconds>. Decimals allowed.",
+const HELP: &[(&str, &str)] = &[
+    ("ERROR <text>", "Replies with the text as an error"),
+    ("LOG <text>", "Writes the text to the server's log"),
+    ("OBJECT <key>", "Shows the encoding and the length of a value"),
+    (
+        "PROTOCOL (ATTRIB | ARRAY | BIGNUM | DOUBLE | FALSE | INTEGER | MAP | NULL | PUSH | SET | \
+         STRING | TRUE | VERBATIM)",
+        "Sends an example of this kind of reply",
+    ),
+    ("RELOAD", "Writes a checkpoint, as SAVE does; the data is on disk already"),
+    ("SET-ACTIVE-EXPIRE (0 | 1)", "With 0, expired keys stay in DBSIZE; 1 removes them again"),
+    ("SLEEP <seconds>", "Delays only this connection, also for a fraction of a second"),
 ];

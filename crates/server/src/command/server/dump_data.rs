@@ -29,9 +29,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
     .reads_all_values()
     .flags("admin noscript no_multi")
     .docs(
-        "Read the shard of a slot as of one moment, in parts, for `aryavarth backup`",
+        "Reads the shard of a slot as of one moment, in parts, for `aryavarth backup`",
         "7.2.0",
-        "O(N) where N is the size of a part",
+        "O(N) for N bytes of a part",
     )
     .arguments(&[arg::one_of(
         "step",

@@ -20,9 +20,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         .about_all_keys()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(
-            "Remove all keys from the current database",
+            "Empties this connection's database",
             "1.0.0",
-            "O(N) where N is the number of keys in the selected database",
+            "O(N) for N keys; other writes wait meanwhile",
         )
         .arguments(&[arg::one_of(
             "async",
@@ -37,11 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .write()
         .about_all_keys()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs(
-            "Remove all keys from all databases",
-            "1.0.0",
-            "O(N) where N is the total number of keys in all databases",
-        )
+        .docs("Empties every database", "1.0.0", "O(N) for N keys; other writes wait meanwhile")
         .arguments(&[arg::one_of(
             "async",
             &[

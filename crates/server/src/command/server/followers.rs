@@ -31,7 +31,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
     .fast()
     .flags("noscript loading stale")
     .categories("admin dangerous")
-    .docs("Return the role of the instance in the context of replication", "2.8.12", "O(1)")];
+    .docs(
+        "Says whether this server leads or follows, with peers and offsets",
+        "2.8.12",
+        "O(N) for N replicas",
+    )];
 
 /// `ROLE`: master, unless the server follows a Redis or the leader of a replicated server.
 /// In a cluster, its replicas are the followers of the

@@ -32,13 +32,17 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("loading stale")
         .categories("dangerous")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("Get information and statistics about the server", "1.0.0", "O(1)")
+        .docs(
+            "Reports the server's state and counters, in sections of text",
+            "1.0.0",
+            "O(N) for N connections, databases and shards",
+        )
         .arguments(&[arg::string("section").optional().multiple()]),
     Command::new("lolwut", lolwut)
         .arity(-1)
         .readonly()
         .fast()
-        .docs("Displays computer art and the version of the server", "5.0.0", "O(1)")
+        .docs("Draws a picture, and names this release", "5.0.0", "O(1)")
         .arguments(&[arg::integer("version").token("VERSION").optional()]),
 ];
 

@@ -27,16 +27,16 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
     .categories("connection")
     .tips(&["nondeterministic_output_order"])
     .docs(
-        "Get array of Redis command details",
+        "Describes each command: arity, flags and the positions of keys",
         "2.8.13",
-        "O(N) where N is the total number of Redis commands",
+        "O(N) for N known commands",
     )];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", count).arity(2).flags("loading stale").docs(
-        "Get total number of Redis commands",
+        "Counts the commands that this server knows",
         "2.8.13",
-        "O(1)",
+        "O(N) for N known commands",
     ),
     Command::new("command|docs", docs)
         .arity(-2)
@@ -44,9 +44,9 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
         .docs(
-            "Get array of specific Redis command documentation",
+            "Shows the summary, complexity and arguments of some or all commands",
             "7.0.0",
-            "O(N) where N is the number of commands to look up",
+            "O(N) for N described commands",
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
     Command::new("command|info", info)
@@ -55,34 +55,30 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
         .docs(
-            "Get array of specific Redis command details, or all when no argument is given.",
+            "Shows the arity, flags and key positions of some or all commands",
             "2.8.13",
-            "O(N) where N is the number of commands to look up",
+            "O(N) for N described commands",
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
     Command::new("command|getkeys", get_keys).arity(-3).about_server().flags("loading stale").docs(
-        "Extract keys given a full Redis command",
+        "Finds the keys in the request that follows as arguments",
         "2.8.13",
-        "O(N) where N is the number of arguments to the command",
+        "O(N) for N arguments",
     ),
     Command::new("command|getkeysandflags", get_keys_and_flags)
         .arity(-3)
         .about_server()
         .flags("loading stale")
         .docs(
-            "Extract keys and access flags given a full Redis command",
+            "Works as COMMAND GETKEYS, and adds how the request uses each key",
             "7.0.0",
-            "O(N) where N is the number of arguments to the command",
+            "O(N) for N arguments",
         ),
     Command::new("command|list", list)
         .arity(-2)
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
-        .docs(
-            "Get an array of Redis command names",
-            "7.0.0",
-            "O(N) where N is the total number of Redis commands",
-        )
+        .docs("Names the commands that this server knows", "7.0.0", "O(N) for N known commands")
         .arguments(&[arg::one_of(
             "filterby",
             &[
@@ -93,10 +89,10 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .token("FILTERBY")
         .optional()]),
-    Command::new("command|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("command|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of COMMAND", "5.0.0", "O(1)"),
 ];
 
 /// `COMMAND`
@@ -196,24 +192,3 @@ fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     reply.bulks(&names);
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "(no subcommand)",
-    "    Return details about all Redis commands.",
-    "COUNT",
-    "    Return the total number of commands in this Redis server.",
-    "LIST",
-    "    Return a list of all commands in this Redis server.",
-    "INFO [<command-name> ...]",
-    "    Return details about multiple Redis commands.",
-    "    If no command names are given, documentation details for all",
-    "    commands are returned.",
-    "DOCS [<command-name> ...]",
-    "    Return documentation details about multiple Redis commands.",
-    "    If no command names are given, documentation details for all",
-    "    commands are returned.",
-    "GETKEYS <full-command>",
-    "    Return the keys from a full Redis command.",
-    "GETKEYSANDFLAGS <full-command>",
-    "    Return the keys and the access flags from a full Redis command.",
-];

@@ -17,9 +17,9 @@ use crate::stats::CommandTotals;
 use crate::stats::latency::Series;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("latency", SUBCOMMANDS).docs(
-    "A container for latency diagnostics commands",
+    "Shows recorded delays",
     "2.8.13",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -27,29 +27,41 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("Return the latest latency samples for all events.", "2.8.13", "O(1)"),
+        .docs(
+            "Shows the newest and the longest delay of each event",
+            "2.8.13",
+            "O(N) for N events",
+        ),
     Command::new("latency|history", history)
         .arity(3)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("Return timestamp-latency samples for the event.", "2.8.13", "O(1)")
+        .docs(
+            "Lists the time and duration of an event's recent delays",
+            "2.8.13",
+            "O(N) for N recorded delays",
+        )
         .arguments(&[arg::string("event")]),
     Command::new("latency|reset", reset)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
-        .docs("Reset latency data for one or more events.", "2.8.13", "O(1)")
+        .docs("Forgets the delays of some or all events", "2.8.13", "O(N) for N events")
         .arguments(&[arg::string("event").optional().multiple()]),
     Command::new("latency|doctor", doctor)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("Return a human readable latency analysis report.", "2.8.13", "O(1)"),
+        .docs(
+            "Summarizes the recorded delays, and says where to look next",
+            "2.8.13",
+            "O(N) for N recorded delays",
+        ),
     Command::new("latency|graph", graph)
         .arity(3)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .docs("Return a latency graph for the event.", "2.8.13", "O(1)")
+        .docs("Draws the delays of an event as text", "2.8.13", "O(N) for N recorded delays")
         .arguments(&[arg::string("event")]),
     Command::new("latency|histogram", histogram)
         .arity(-2)
@@ -57,15 +69,15 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .docs(
-            "Return the cumulative distribution of latencies of a subset of commands or all.",
+            "Counts the calls of some or all commands by their duration",
             "7.0.0",
-            "O(N) where N is the number of commands with latency information being retrieved.",
+            "O(N) for N commands",
         )
         .arguments(&[arg::string("command").optional().multiple()]),
-    Command::new("latency|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("latency|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands.", "2.8.13", "O(1)"),
+        .docs("Lists the subcommands of LATENCY", "2.8.13", "O(1)"),
 ];
 
 /// The first bucket of nanoseconds whose end is a microsecond, in powers of two: 1024 of them.
@@ -205,24 +217,6 @@ fn cumulative(totals: &CommandTotals) -> Vec<(u64, u64)> {
     }
     steps
 }
-
-const HELP: &[&str] = &[
-    "DOCTOR",
-    "    Return a human readable latency analysis report.",
-    "GRAPH <event>",
-    "    Return an ASCII latency graph for the <event> class.",
-    "HISTORY <event>",
-    "    Return time-latency samples for the <event> class.",
-    "LATEST",
-    "    Return the latest latency samples for all events.",
-    "RESET [<event> ...]",
-    "    Reset latency data of one or more <event> classes.",
-    "    (default: reset all data for all event classes)",
-    "HISTOGRAM [COMMAND ...]",
-    "    Return a cumulative distribution of latencies in the format of a histogram for \
-     the specified command names.",
-    "    If no commands are specified then all histograms are replied.",
-];
 
 #[cfg(test)]
 mod tests {

@@ -26,16 +26,20 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("loading stale")
         .categories("admin dangerous")
         .tips(&["nondeterministic_output"])
-        .docs("Get the UNIX time stamp of the last successful save to disk", "1.0.0", "O(1)"),
+        .docs("Returns when the last save succeeded, in seconds since 1970", "1.0.0", "O(1)"),
     Command::new("save", save).arity(1).flags("admin noscript no_async_loading no_multi").docs(
-        "Synchronously save the dataset to disk",
+        "Writes a checkpoint and, except in a sharded cluster, the RDB file",
         "1.0.0",
-        "O(N) where N is the total number of keys in all databases",
+        "O(N) for N bytes of data, on another thread",
     ),
     Command::new("bgsave", background_save)
         .arity(-1)
         .flags("admin noscript no_async_loading")
-        .docs("Asynchronously save the dataset to disk", "1.0.0", "O(1)")
+        .docs(
+            "Begins a SAVE in the background; with TO, copies the store to a directory",
+            "1.0.0",
+            "O(N) for N bytes of data, on another thread",
+        )
         .arguments(&[
             arg::token("schedule", "SCHEDULE").optional().since("3.2.2"),
             arg::string("directory").token("TO").optional(),
@@ -43,22 +47,21 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("bgrewriteaof", rewrite_log)
         .arity(1)
         .flags("admin noscript no_async_loading")
-        .docs("Asynchronously rewrites the append-only file to disk", "1.0.0", "O(1)"),
+        .docs("Has no effect, as the server compacts its log by itself", "1.0.0", "O(1)"),
     Command::new("time", time)
         .arity(1)
         .fast()
         .flags("loading stale")
         .same_everywhere()
         .tips(&["nondeterministic_output"])
-        .docs("Return the current server time", "2.6.0", "O(1)"),
+        .docs("Reads the server's clock, as seconds since 1970 and microseconds", "2.6.0", "O(1)"),
     Command::new("shutdown", shutdown)
         .arity(-1)
         .flags("admin noscript loading stale no_multi allow_busy")
         .docs(
-            "Synchronously save the dataset to disk and then shut down the server",
+            "Ends the server gracefully",
             "1.0.0",
-            "O(N) when saving, where N is the total number of keys in all databases when \
-             saving data, otherwise O(1)",
+            "O(N) for N bytes of data, if it writes the RDB file",
         )
         .arguments(&[
             arg::one_of(

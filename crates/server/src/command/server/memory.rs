@@ -3,6 +3,7 @@
 //! Values are on disk, so the memory of a key is the size that `maxmemory` counts for it.
 
 use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
 use aryavarth_data::error::{CommandError, CommandResult, whole};
 use aryavarth_data::handles::all_keys;
 use aryavarth_data::handles::stored_size::stored_size;
@@ -13,9 +14,9 @@ use crate::os::{process, system};
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("memory", SUBCOMMANDS).docs(
-    "A container for memory diagnostics commands",
+    "Shows what uses memory",
     "4.0.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -24,40 +25,39 @@ const SUBCOMMANDS: &[Command] = &[
         .readonly()
         .key(2, "RO")
         .docs(
-            "Estimate the memory usage of a key",
+            "Returns the size of a key with its value, as maxmemory counts it",
             "4.0.0",
-            "O(N) where N is the number of samples.",
+            "O(N) for N sampled elements: 5 by default, all for 0",
         )
         .arguments(&[arg::key("key", 0), arg::integer("count").token("SAMPLES").optional()]),
     Command::new("memory|stats", stats)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("Show memory usage details", "4.0.0", "O(1)"),
+        .docs(
+            "Reports the memory of the process, the index and the clients",
+            "4.0.0",
+            "O(N) for N connections and databases",
+        ),
     Command::new("memory|doctor", doctor)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs("Outputs memory problems report", "4.0.0", "O(1)"),
+        .docs(
+            "Says whether the index or the clients use much memory",
+            "4.0.0",
+            "O(N) for N connections",
+        ),
     Command::new("memory|malloc-stats", malloc_stats)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .docs(
-            "Show allocator internal stats",
-            "4.0.0",
-            "Depends on how much memory is allocated, could be slow",
-        ),
+        .docs("Replies that the allocator has no statistics", "4.0.0", "O(1)"),
     Command::new("memory|purge", purge)
         .arity(2)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs(
-            "Ask the allocator to release memory",
-            "4.0.0",
-            "Depends on how much memory is allocated, could be slow",
-        ),
-    Command::new("memory|help", help).arity(2).flags("loading stale").docs(
-        "Show helpful text about the different subcommands",
-        "4.0.0",
-        "O(1)",
-    ),
+        .docs("Has no effect, and replies OK", "4.0.0", "O(1)"),
+    Command::new("memory|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of MEMORY", "4.0.0", "O(1)"),
 ];
 
 /// Number of elements of a large collection whose size is measured by default.
@@ -167,7 +167,7 @@ fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
         ));
     }
     if text.is_empty() {
-        text.push_str("I can't find any memory issue in this instance. ");
+        text.push_str("The use of memory is normal. ");
     }
     reply.verbatim(&format!(
         "{text}The index takes {index} bytes, buffers of clients {clients}; values are on disk.\n"
@@ -181,34 +181,12 @@ fn malloc_stats(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.bulk(b"Stats not supported for the current allocator");
+    reply.bulk(b"This allocator keeps no statistics");
     Ok(())
 }
 
 /// `MEMORY PURGE`: there is nothing to give back.
 fn purge(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.ok();
-    Ok(())
-}
-
-/// `MEMORY HELP`
-fn help(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    aryavarth_commands::help::write(
-        reply,
-        "MEMORY",
-        &[
-            "DOCTOR",
-            "    Return memory problems reports.",
-            "MALLOC-STATS",
-            "    Return internal statistics report from the memory allocator.",
-            "PURGE",
-            "    Attempt to purge dirty pages for reclamation by the allocator.",
-            "STATS",
-            "    Return information about the memory usage of the server.",
-            "USAGE <key> [SAMPLES <count>]",
-            "    Return memory in bytes used by <key> and its value. Nested values are",
-            "    sampled up to <count> times (default: 5, 0 means sample all).",
-        ],
-    );
     Ok(())
 }

@@ -9,34 +9,30 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMANDS).docs(
-    "A container for module commands",
+    "Answers questions about modules, which this server cannot load",
     "4.0.0",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("module|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+    Command::new("module|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "5.0.0", "O(1)"),
+        .docs("Lists the subcommands of MODULE", "5.0.0", "O(1)"),
     Command::new("module|list", list)
         .arity(2)
         .flags("admin noscript")
         .tips(&["nondeterministic_output_order"])
-        .docs(
-            "List all modules loaded by the server",
-            "4.0.0",
-            "O(N) where N is the number of loaded modules.",
-        ),
+        .docs("Names the modules that this server reports", "4.0.0", "O(1)"),
     Command::new("module|load", refuse)
         .arity(-3)
         .flags("admin noscript no_async_loading")
-        .docs("Load a module", "4.0.0", "O(1)")
+        .docs("Fails, as this server loads no modules", "4.0.0", "O(1)")
         .arguments(&[arg::string("path"), MODULE_ARGUMENTS]),
     Command::new("module|loadex", refuse)
         .arity(-3)
         .flags("admin noscript no_async_loading")
-        .docs("Load a module with extended parameters", "7.0.0", "O(1)")
+        .docs("Fails, as this server loads no modules", "7.0.0", "O(1)")
         .arguments(&[
             arg::string("path"),
             arg::block("configs", &[arg::string("name"), arg::string("value")])
@@ -49,7 +45,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("module|unload", refuse)
         .arity(3)
         .flags("admin noscript no_async_loading")
-        .docs("Unload a module", "4.0.0", "O(1)")
+        .docs("Fails, as this server loads no modules", "4.0.0", "O(1)")
         .arguments(&[arg::string("name")]),
 ];
 
@@ -65,5 +61,3 @@ fn list(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn refuse(_: &mut ServerContext<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     Err(CommandError::text("ERR this server does not support modules"))
 }
-
-const HELP: &[&str] = &["LIST", "    Return a list of loaded modules."];

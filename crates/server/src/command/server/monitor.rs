@@ -13,7 +13,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
     .arity(1)
     .reads_all_values()
     .flags("admin noscript loading stale")
-    .docs("Listen for all requests received by the server in real time", "1.0.0", "")];
+    .docs(
+        "Starts to receive a line for each command that clients run",
+        "1.0.0",
+        "O(1), and a message for each later command",
+    )];
 
 /// `MONITOR`
 fn monitor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

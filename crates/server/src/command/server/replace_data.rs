@@ -22,9 +22,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
     .writes_all_values()
     .flags("admin noscript no_multi")
     .docs(
-        "Loads new data beside the old data, and then replaces all keys and functions in one step",
+        "Loads new data beside the old, and then replaces all keys and functions in one step",
         "7.4.0",
-        "O(N) where N is the number of old and new keys",
+        "O(N) for N old and new keys",
     )
     .arguments(&[arg::one_of(
         "action",

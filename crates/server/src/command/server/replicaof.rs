@@ -18,16 +18,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
         .docs(
-            "Configures a server as replica of another, or promotes it to a master",
+            "Starts to follow a Redis; NO ONE ends that, and allows writes again",
             "5.0.0",
-            "O(1)",
+            "O(1); the data is copied in the background",
         )
         .arguments(&[arg::string("host"), arg::integer("port")]),
     Command::new("slaveof", replica_of)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
-        .docs("Sets a server as a replica of another, or promotes it to a master", "1.0.0", "O(1)")
+        .docs("The older name of REPLICAOF", "1.0.0", "O(1); the data is copied in the background")
         .deprecated("5.0.0", "`REPLICAOF`")
         .arguments(&[arg::string("host"), arg::integer("port")]),
 ];

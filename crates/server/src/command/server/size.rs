@@ -13,7 +13,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
     .fast()
     .about_all_keys()
     .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
-    .docs("Return the number of keys in the selected database", "1.0.0", "O(1)")];
+    .docs(
+        "Counts the keys of the database",
+        "1.0.0",
+        "O(1); a node that leads only some of its shards scans its keys",
+    )];
 
 /// `DBSIZE`
 fn db_size(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

@@ -11,9 +11,9 @@ use crate::run::ServerContext;
 use crate::stats::latency::SlowCommand;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("slowlog", SUBCOMMANDS).docs(
-    "A container for slow log commands",
+    "Shows the commands that ran or waited for long",
     "2.2.12",
-    "Depends on subcommand.",
+    "See each subcommand",
 )];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -22,29 +22,25 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .docs(
-            "Get the slow log's entries",
+            "Lists the newest slow commands: 10 by default, all for -1",
             "2.2.12",
-            "O(N) where N is the number of entries returned",
+            "O(N) for N listed commands",
         )
         .arguments(&[arg::integer("count").optional()]),
     Command::new("slowlog|len", len)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
-        .docs("Get the slow log's length", "2.2.12", "O(1)"),
+        .docs("Counts the recorded slow commands", "2.2.12", "O(1)"),
     Command::new("slowlog|reset", reset)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .docs(
-            "Clear all entries from the slow log",
-            "2.2.12",
-            "O(N) where N is the number of entries in the slowlog",
-        ),
-    Command::new("slowlog|help", |cx, _, reply| help::show(cx.spec, HELP, reply))
+        .docs("Forgets the recorded slow commands", "2.2.12", "O(N) for N recorded commands"),
+    Command::new("slowlog|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
         .arity(2)
         .flags("loading stale")
-        .docs("Show helpful text about the different subcommands", "6.2.0", "O(1)"),
+        .docs("Lists the subcommands of SLOWLOG", "6.2.0", "O(1)"),
 ];
 
 /// The default `count` of `SLOWLOG GET`.
@@ -96,15 +92,3 @@ fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     reply.ok();
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "GET [<count>]",
-    "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-    "    Entries are made of:",
-    "    id, timestamp, time in microseconds, arguments array, client IP and port,",
-    "    client name",
-    "LEN",
-    "    Return the length of the slowlog.",
-    "RESET",
-    "    Reset the slowlog.",
-];

@@ -29,17 +29,25 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
         .arity(-1)
         .flags("admin noscript loading stale allow_busy")
-        .docs("An internal command for configuring the replication stream", "3.0.0", "O(1)"),
+        .docs("Receives the options and acknowledgments of a replica", "3.0.0", "O(1)"),
     Command::new("sync", sync)
         .arity(1)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")
-        .docs("An internal command used in replication", "1.0.0", ""),
+        .docs(
+            "Makes this connection a replica, which gets all data and then each change",
+            "1.0.0",
+            "O(N) for N bytes of data",
+        ),
     Command::new("psync", sync)
         .arity(-3)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")
-        .docs("An internal command used in replication", "2.8.0", ""),
+        .docs(
+            "Makes this connection a replica, which resumes at an offset or gets all data",
+            "2.8.0",
+            "O(N) for N bytes that the replica lacks",
+        ),
 ];
 
 /// `REPLCONF name value …`
