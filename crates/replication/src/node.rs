@@ -112,9 +112,6 @@ impl Node {
     /// As [`Node::start`], on a simulated network and the current
     /// [`Host`](crate::simulation::Host).
     ///
-    /// # Errors
-    /// As [`Node::start`].
-    ///
     /// # Panics
     /// If there is no current host.
     #[cfg(feature = "simulation")]
@@ -292,9 +289,6 @@ impl Node {
 
     /// As [`hello`](Node::hello), with so many additional bytes. It uses a connection of its own, so a
     /// lost packet delays no other request.
-    ///
-    /// # Errors
-    /// As there.
     pub fn padded_hello<'a>(
         &'a self,
         address: &'a str,

@@ -214,9 +214,6 @@ impl Interpreter {
     }
 
     /// Calls a function of a library, and writes its reply. The library must have been loaded.
-    ///
-    /// # Errors
-    /// As [`eval`](Interpreter::eval).
     pub fn call(
         &mut self,
         (library, name): (&Library, &str),

@@ -159,9 +159,6 @@ pub fn start(config: Config, sources: &Sources) -> Result<Running> {
 }
 
 /// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
-///
-/// # Errors
-/// As [`start`].
 pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result<Running> {
     let disk: Arc<dyn Disk> = Arc::new(os_disk());
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
@@ -252,9 +249,6 @@ fn old_data(error: LoadError) -> Error {
 }
 
 /// Starts a server on `disk`, for tests with a simulated one.
-///
-/// # Errors
-/// As [`start`].
 pub fn start_on(disk: Arc<dyn Disk>, config: Config, sources: &Sources) -> Result<Running> {
     launch(disk, config, sources, Start::Resume, |_| ())
 }

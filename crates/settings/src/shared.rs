@@ -97,9 +97,6 @@ impl Config {
     }
 
     /// The names and values that the cluster stores for the arguments of `CONFIG CLUSTER-SET`.
-    ///
-    /// # Errors
-    /// As [`shared_name`] and [`assignments`](Config::assignments).
     pub fn to_shared(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -112,9 +109,6 @@ impl Config {
 impl LiveConfig {
     /// Changes settings for the cluster: all, or none. `CONFIG REWRITE` saves them only on a
     /// replicated server, where they are the result of `CONFIG SET`.
-    ///
-    /// # Errors
-    /// As [`set`](LiveConfig::set) and [`shared_name`].
     pub fn set_shared(
         &self,
         pairs: &[(&[u8], &[u8])],

@@ -96,9 +96,6 @@ pub(crate) async fn call(
 }
 
 /// Verifies the caller's proof, and answers with this node's own.
-///
-/// # Errors
-/// As [`call`].
 pub(crate) async fn answer(
     stream: &mut server::TlsStream<TcpStream>,
     secret: &Secret,

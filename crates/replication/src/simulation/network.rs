@@ -144,9 +144,6 @@ impl SimNetwork {
     }
 
     /// As [`send_join_request`](crate::send_join_request).
-    ///
-    /// # Errors
-    /// As there.
     pub async fn send_join_request(
         &self,
         stranger: Incarnation,

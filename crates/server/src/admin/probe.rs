@@ -20,9 +20,6 @@ pub fn ask_health(address: SocketAddr) -> io::Result<()> {
 }
 
 /// The addresses at which the server listens for clients. Empty while it starts.
-///
-/// # Errors
-/// As [`ask_health`].
 pub fn ask_addresses(address: SocketAddr) -> io::Result<Vec<String>> {
     let status: Value = serde_json::from_str(&get(address, "/status")?)?;
     let addresses = status["addresses"].as_array().into_iter().flatten();

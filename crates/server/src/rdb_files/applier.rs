@@ -46,9 +46,6 @@ pub(crate) trait Destination {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
 
     /// Waits until at most `in_flight` batches are not applied. Returns the commands that were refused.
-    ///
-    /// # Errors
-    /// As [`send`](Destination::send).
     fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
 }
 

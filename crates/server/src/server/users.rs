@@ -14,9 +14,6 @@ use crate::error::{Error, Result};
 
 impl Server {
     /// Reloads all users, or none if the file is invalid. Closes the connections of deleted users.
-    ///
-    /// # Errors
-    /// As [`load`].
     pub(crate) fn reload_users(&self) -> Result<()> {
         // Otherwise a password that is set meanwhile would be lost.
         self.config.hold(|config| load(&self.acl, config))?;

@@ -37,9 +37,6 @@ pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<Vec<u8>>, 
 }
 
 /// Adds a library to the payload of others, or replaces the one with its name.
-///
-/// # Errors
-/// As [`decode_functions`].
 pub fn add_function_library(payload: &[u8], code: &[u8]) -> Result<Vec<u8>, DumpError> {
     let mut codes = decode_functions(payload, payload.len().saturating_mul(MAX_RATIO))?;
     codes.retain(|other| name(other) != name(code));

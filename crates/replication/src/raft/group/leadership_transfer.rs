@@ -40,9 +40,6 @@ impl Group {
 
     /// On the leader: transfers leadership to another voter, because this node is about to stop or
     /// cannot apply entries.
-    ///
-    /// # Errors
-    /// As [`Group::transfer`].
     pub fn step_down(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let successor = match &self.0.peer_handler {

@@ -48,9 +48,6 @@ impl Group {
 
     /// On the leader: completes a change of voters that stopped in joint consensus, for example
     /// because its leader failed. Until then the old and the new voters must agree on each entry.
-    ///
-    /// # Errors
-    /// As [`set_voters`](Group::set_voters).
     pub async fn finish_change(&self) -> Result<()> {
         let goal = self.0.state().raft.members().goal().cloned();
         match goal {
