@@ -157,9 +157,6 @@ impl Compactor {
     /// times as large as its live records. Copies about as many bytes as were written since the
     /// store was opened, or one segment. So closing is quick, and the log stays small over many
     /// openings.
-    ///
-    /// # Errors
-    /// As [`run_background`](Compactor::run_background).
     pub fn run_on_close(&self) -> Result<()> {
         let written = self.log_end.lock().appended;
         if written == 0 || !self.has_much_stale() {
@@ -197,9 +194,6 @@ impl Compactor {
     }
 
     /// Compacts the whole log within the budget of the options, and reports progress.
-    ///
-    /// # Errors
-    /// As [`run_background`](Compactor::run_background).
     pub fn run_full(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         self.log_end.lock().retire_active_if_used();
         self.syncer.seal_filled()?;

@@ -31,18 +31,12 @@ impl Checkpointer {
     }
 
     /// As [`write`](Checkpointer::write), but throttled, so that commits do not wait for the disk.
-    ///
-    /// # Errors
-    /// As [`write`](Checkpointer::write).
     pub fn write_slowly(&self) -> Result<()> {
         self.write_during_maintenance(&mut self.maintenance.lock())
     }
 
     /// As [`write_slowly`](Checkpointer::write_slowly), for a caller that holds the maintenance
     /// lock. All records that it copied must be applied.
-    ///
-    /// # Errors
-    /// As [`write`](Checkpointer::write).
     pub fn write_during_maintenance(&self, survivors: &mut Survivors) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
         self.write_throttled(survivors, self.throttle(budget.max(1)).yielding(1.0))

@@ -60,9 +60,6 @@ impl Mapping {
     }
 
     /// Maps `length` bytes of `file`, which may be shorter, for reading and writing.
-    ///
-    /// # Errors
-    /// As [`read_only`](Mapping::read_only).
     pub(super) fn writable(file: &impl AsRawFd, length: usize) -> io::Result<Mapping> {
         let memory = MmapOptions::new().len(length).map_raw(file.as_raw_fd())?;
         Mapping::register(memory, Protection::ReadWrite)

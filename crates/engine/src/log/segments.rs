@@ -245,9 +245,6 @@ impl Segments {
 
     /// Seals segments whose records are all synced. Frees the space after their end, and maps them
     /// read-only from now on.
-    ///
-    /// # Errors
-    /// As [`save_manifest`](Segments::save_manifest).
     pub fn seal(&self, segments: &[Arc<Segment>]) -> Result<()> {
         if segments.is_empty() {
             return Ok(());
@@ -284,9 +281,6 @@ impl Segments {
     }
 
     /// Truncates a sealed segment. The records after `end` must no longer be needed.
-    ///
-    /// # Errors
-    /// As [`save_manifest`](Segments::save_manifest).
     pub fn cut(&self, segment: &Segment, end: u64) -> Result<()> {
         let capacity = segment.file().length();
         segment.cut(end);
@@ -317,9 +311,6 @@ impl Segments {
 
     /// Removes `victims` from the manifest and deletes their files, unless a snapshot may need them.
     /// Readers with locations in them can still read them.
-    ///
-    /// # Errors
-    /// As [`save_manifest`](Segments::save_manifest).
     pub fn retire(&self, victims: &[Arc<Segment>]) -> Result<()> {
         self.retirements.fetch_add(1, Ordering::AcqRel);
         {

@@ -157,9 +157,6 @@ impl<'a> Cursor<'a> {
     }
 
     /// As [`next`](Iterator::next), but `None` if the entry is behind `cut`.
-    ///
-    /// # Errors
-    /// As [`View::find`], also for the next function.
     pub fn next_before<R: Records>(
         &mut self,
         cut: Cut<'_>,

@@ -155,9 +155,6 @@ impl<'a> Leaf<'a> {
     }
 
     /// Number of entries before `cut`, which may be in another leaf.
-    ///
-    /// # Errors
-    /// As [`locate`](Leaf::locate).
     #[inline]
     pub fn count_before<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<usize, R::Error> {
         let (key, is_behind) = match cut {

@@ -126,9 +126,6 @@ pub fn recover(
 }
 
 /// As [`recover`], and reports progress after each segment.
-///
-/// # Errors
-/// As [`recover`].
 pub fn recover_with(
     options: &Options,
     names: &Names,

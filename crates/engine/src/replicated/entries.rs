@@ -19,8 +19,7 @@ impl ReplicatedLog {
     /// the next [`sync`](crate::KvStore::sync).
     ///
     /// # Errors
-    /// As [`KvStore::append`](crate::KvStore::append), and
-    /// [`Error::NoReplica`](crate::Error::NoReplica). The entries before the failed one were
+    /// Also [`Error::NoReplica`](crate::Error::NoReplica). The entries before the failed one were
     /// appended.
     ///
     /// # Panics
@@ -80,18 +79,12 @@ impl ReplicatedLog {
     /// Restarts the log after `base`, once a snapshot up to this entry was written to the store.
     /// The log is then empty, `base` is applied and purged, and `config` is the current
     /// configuration.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
     pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
         self.reset_with(base, config, &ResetWrites::default())
     }
 
     /// As [`reset`](ReplicatedLog::reset), together with `writes`. After a crash, either both have
     /// happened or neither.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
     pub fn reset_with(
         &self,
         base: EntryId,

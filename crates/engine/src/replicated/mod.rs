@@ -119,6 +119,11 @@ pub struct ReplicatedState {
 }
 
 /// The replicated log of one shard.
+///
+/// # Errors
+/// Changes have the errors of [`append`](crate::KvStore::append), and reads those of
+/// [`Keyspace::get`](crate::Keyspace::get). Both return [`NoReplica`](crate::Error::NoReplica) if
+/// the store has no replica of the shard.
 #[derive(Clone, Debug)]
 pub struct ReplicatedLog {
     store: KvStore,
@@ -130,9 +135,6 @@ impl KvStore {
     /// Opens the replicated log of `shard`, and creates it if necessary. Must not be combined with
     /// [`append`](KvStore::append) and [`apply`](KvStore::apply), which require that they are the
     /// only writers.
-    ///
-    /// # Errors
-    /// As [`write`](crate::Keyspace::write).
     pub fn create_replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
         LockedLogs::change(self.core(), |logs| logs.make_replica(shard))?;
         Ok(ReplicatedLog { store: self.clone(), shard })
@@ -185,9 +187,6 @@ impl KvStore {
     ///
     /// Not synced. But if the new log is on disk, so is the fact that everything `shard` has
     /// applied by now is committed.
-    ///
-    /// # Errors
-    /// As [`write`](crate::Keyspace::write), and [`Error::NoReplica`].
     pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
         LockedLogs::change(self.core(), |logs| logs.split_replica(shard, into, config))
@@ -255,9 +254,6 @@ impl ReplicatedLog {
     /// Removes all entries after `last`, or all entries if it is `None`. Durable after the next
     /// [`sync`](KvStore::sync).
     ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
-    ///
     /// # Panics
     /// If one of them was applied.
     pub fn truncate_after(&self, last: Option<EntryIndex>) -> Result<()> {
@@ -266,9 +262,6 @@ impl ReplicatedLog {
 
     /// Removes the entries up to `up_to`, which must be applied. They can no longer be read. Their
     /// values remain as long as the index refers to them.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
     ///
     /// # Panics
     /// If one of them was not applied.
@@ -287,9 +280,6 @@ impl ReplicatedLog {
     }
 
     /// Reads the entries with these indexes, up to about `max_bytes` of records, but at least one.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`](crate::Keyspace::get), and [`Error::NoReplica`].
     pub fn read(
         &self,
         indexes: std::ops::Range<EntryIndex>,
@@ -328,9 +318,6 @@ impl ReplicatedLog {
     }
 
     /// Removes the log: this node no longer has a replica of the shard. Its keys remain.
-    ///
-    /// # Errors
-    /// As [`append`](ReplicatedLog::append).
     pub fn forget(&self) -> Result<()> {
         LockedLogs::change(self.store.core(), |logs| logs.forget_replica(self.shard))
     }

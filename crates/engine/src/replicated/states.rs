@@ -98,9 +98,6 @@ impl LockedLogs<'_> {
     }
 
     /// Writes the states of all shards, so that the next opening knows what is committed now.
-    ///
-    /// # Errors
-    /// As [`Keyspace::write`](crate::Keyspace::write).
     pub fn write_states(&mut self) -> Result<()> {
         self.forget_dead();
         let state = |(shard, log): (&ShardId, &super::tables::ShardLog)| RecordDraft::State {

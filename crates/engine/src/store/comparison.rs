@@ -37,9 +37,6 @@ pub enum Verdict {
 
 impl Newest<'_> {
     /// Whether `current`, the newest value of a key, is as expected.
-    ///
-    /// # Errors
-    /// As [`read`](Newest::read).
     pub fn matches(
         &self,
         current: Option<Current>,
@@ -66,9 +63,6 @@ impl Newest<'_> {
 impl Comparison {
     /// Compares the newest value of `key` with the expected one, without holding the lock of the
     /// appender meanwhile.
-    ///
-    /// # Errors
-    /// As [`read_newest`](BatchWriter::read_newest).
     pub fn compare(
         &mut self,
         writer: &BatchWriter,

@@ -122,9 +122,6 @@ impl SetOutcome {
 /// Writes that depend on the current value.
 impl Keyspace {
     /// Sets the value of `key` if the condition in `options` holds.
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write).
     pub fn set_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -142,9 +139,6 @@ impl Keyspace {
     /// Sets the value of `key` to `new`, or removes the key if `new` is `None`, provided that the
     /// current value is as expected. The new value does not expire.
     /// [`set_with`](Keyspace::set_with) can set or keep an expiry time on the same condition.
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write).
     pub fn compare_and_swap(
         &self,
         key: impl AsRef<[u8]>,
@@ -215,9 +209,6 @@ impl Keyspace {
     /// assert_eq!(store.update("visits", add_one)?, Some(2_u64.to_le_bytes()));
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write), and as [`get`](Keyspace::get).
     pub fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -264,27 +255,18 @@ impl Keyspace {
     /// assert!(!store.persist("nothing")?);
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write), and as [`get`](Keyspace::get).
     pub fn expire_in(&self, key: impl AsRef<[u8]>, time_to_live: Duration) -> Result<bool> {
         self.change_lifetime(key.as_ref(), Lifetime::After(time_to_live))
     }
 
     /// Makes `key` expire at this time of day. Returns whether the key exists. See
     /// [`expire_in`](Keyspace::expire_in).
-    ///
-    /// # Errors
-    /// As [`expire_in`](Keyspace::expire_in).
     pub fn expire_at(&self, key: impl AsRef<[u8]>, moment: impl Into<UnixMillis>) -> Result<bool> {
         self.change_lifetime(key.as_ref(), Lifetime::Until(moment.into()))
     }
 
     /// Removes the expiry time of `key`. Returns whether the key exists. See
     /// [`expire_in`](Keyspace::expire_in).
-    ///
-    /// # Errors
-    /// As [`expire_in`](Keyspace::expire_in).
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.change_lifetime(key.as_ref(), Lifetime::Forever)
     }

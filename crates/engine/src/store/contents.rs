@@ -98,9 +98,6 @@ impl Contents {
     }
 
     /// As [`read`](Contents::read), but uses the time that `now` returns.
-    ///
-    /// # Errors
-    /// As [`read`](Contents::read).
     pub fn read_at<R>(
         &self,
         keyspace: &KeyspaceState,

@@ -142,9 +142,6 @@ impl Core {
     }
 
     /// Removes expired keys, and compacts the whole log.
-    ///
-    /// # Errors
-    /// See [`KvStore::compact`](crate::KvStore::compact).
     pub fn compact(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         self.maintenance.check_may_lock()?;
         self.contents.check_writable()?;
@@ -153,9 +150,6 @@ impl Core {
     }
 
     /// Writes the states of all replicated logs, if there are any.
-    ///
-    /// # Errors
-    /// As [`Keyspace::write`](crate::Keyspace::write).
     pub fn save_states(&self) -> Result<()> {
         if !self.replicas.in_use() {
             return Ok(());

@@ -360,9 +360,6 @@ impl NewerDeadline {
     /// Ensures that this record is durable before the merged copy of its
     /// value. Otherwise a power failure could remove that record, and all records before it, but
     /// keep its effect.
-    ///
-    /// # Errors
-    /// As [`sync`](Syncer::sync).
     pub fn sync(&self, contents: &Contents, syncer: &Syncer) -> Result<()> {
         let guard = pin();
         let segment = contents.segment(self.location, &guard);

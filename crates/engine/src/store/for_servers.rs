@@ -163,9 +163,6 @@ impl KvStore {
     ///
     /// # Panics
     /// If the batch has conditions.
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write).
     pub fn write_unsynced(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.assert_unconditional();
         if batch.is_empty() {
@@ -345,9 +342,6 @@ impl KvStore {
 
 impl Keyspace {
     /// Number of keys other than `keys`, which must be distinct. Writers wait during the count.
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
     pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
         let (core, keyspace) = (self.core(), &*self.state);
         core.contents.check_open()?;

@@ -103,9 +103,6 @@ impl Committer {
     }
 
     /// Waits until all batches that were appended before are applied.
-    ///
-    /// # Errors
-    /// See [`Keyspace::flush`](crate::Keyspace::flush).
     pub fn flush(&self) -> Result<()> {
         let appender = self.log_end.lock();
         self.contents.check_open()?;

@@ -40,6 +40,11 @@ use crate::store::submit::PendingWrite;
 /// ```
 ///
 /// Clones refer to the same keyspace. A keyspace that was dropped has no keys, and refuses writes.
+///
+/// # Errors
+/// Each method that reads has the errors of [`get`](Keyspace::get), and each that writes those of
+/// [`write`](Keyspace::write). Methods that need the order of keys return
+/// [`WrongKind`](crate::Error::WrongKind) in a hashed keyspace.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     pub(super) open: Arc<Open>,
@@ -93,9 +98,6 @@ impl Keyspace {
     }
 
     /// The value of `key` with its version and expiry time.
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         self.contents().read(&self.state, key.as_ref(), |record| self.contents().entry(record))
     }
@@ -112,9 +114,6 @@ impl Keyspace {
     /// assert_eq!(film[1000], 7);
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
     pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<PinnedValue>> {
         let key = key.as_ref();
         retry_if_file_gone(|| PinnedValue::read(self, key))
@@ -136,17 +135,11 @@ impl Keyspace {
     }
 
     /// Whether `key` has a value.
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
     pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.contents().read(&self.state, key.as_ref(), |_| ())?.is_some())
     }
 
     /// Sets the value of `key`. It does not expire.
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write).
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let (value, tag) = (value.as_ref(), ValueTag::PLAIN);
         let effect = Effect::Set { value, tag, expires_at: None };
@@ -155,9 +148,6 @@ impl Keyspace {
     }
 
     /// Removes `key`. Returns whether it had a value.
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write).
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let (keyspace, key) = (self.number(), key.as_ref());
         let decided = self.core().writer.write_decided(|newest| {

@@ -137,9 +137,6 @@ impl KvStore {
         feature = "server",
         doc = "A KVS1 store is converted, and its files are kept in `kvs1-originals`."
     )]
-    ///
-    /// # Errors
-    /// As [`open_with`](KvStore::open_with).
     pub fn open(directory: impl AsRef<Path>) -> Result<KvStore> {
         KvStore::open_with(directory, Options::default())
     }

@@ -168,9 +168,6 @@ impl BatchWriter {
     /// Writes `operation` if the newest value of its key has this version. Otherwise waits until
     /// the newer state is committed, and returns `None`. A long value is compared with the current
     /// one before the appender is locked, so that other writers need not wait.
-    ///
-    /// # Errors
-    /// See [`Keyspace::write`](crate::Keyspace::write).
     pub fn write_if_current(
         &self,
         operation: Operation<'_>,

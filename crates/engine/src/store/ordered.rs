@@ -54,33 +54,21 @@ impl Keyspace {
     }
 
     /// The entry with the smallest key.
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get), and [`Error::WrongKind`].
     pub fn first(&self) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(..)).only(End::Start)
     }
 
     /// The entry with the greatest key.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn last(&self) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(..)).only(End::End)
     }
 
     /// The entry with the smallest key in a range.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn first_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(range)).only(End::Start)
     }
 
     /// The entry with the greatest key in a range.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn last_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(range)).only(End::End)
     }
@@ -100,17 +88,11 @@ impl Keyspace {
     /// assert_eq!(jobs.pop_first()?, None);
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
-    ///
-    /// # Errors
-    /// As [`write`](Keyspace::write), and [`Error::WrongKind`].
     pub fn pop_first(&self) -> Result<Option<Entry>> {
         self.pop(End::Start)
     }
 
     /// Removes the entry with the greatest key, and returns it.
-    ///
-    /// # Errors
-    /// As [`pop_first`](Keyspace::pop_first).
     pub fn pop_last(&self) -> Result<Option<Entry>> {
         self.pop(End::End)
     }
@@ -146,9 +128,9 @@ impl Keyspace {
     #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
     ///
     /// # Errors
-    /// As [`write`](Keyspace::write), and [`Error::WrongKind`]. [`Error::TooLarge`] if a batch for the
-    /// keys is too long, and the manifest already lists 256 KiB of removed ranges with keys between
-    /// them. [Compact](crate::KvStore::compact) the store then.
+    /// Also [`Error::WrongKind`]. [`Error::TooLarge`] if a batch for the keys is too long, and the
+    /// manifest already lists 256 KiB of removed ranges with keys between them.
+    /// [Compact](crate::KvStore::compact) the store then.
     pub fn remove_range(&self, range: impl KeyRange) -> Result<u64> {
         self.remove_all(&Owned::new(range))
     }
@@ -175,9 +157,6 @@ impl Keyspace {
 
     /// Number of keys in a range. Takes the same time however many there are. Expired keys count
     /// until the store removes them.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn count(&self, range: impl KeyRange) -> Result<u64> {
         self.look(|tree, keys| {
             let ranks = tree.view(keys.guard).ranks(range.bounds(), keys)?;
@@ -187,17 +166,11 @@ impl Keyspace {
 
     /// Number of keys that are less than `key`, which need not exist. Expired keys count until the
     /// store removes them.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn rank(&self, key: impl AsRef<[u8]>) -> Result<u64> {
         self.look(|tree, keys| tree.view(keys.guard).rank(key.as_ref(), keys))
     }
 
     /// The entry with this [`rank`](Keyspace::rank), from 0. If it has expired, the next one.
-    ///
-    /// # Errors
-    /// As [`first`](Keyspace::first).
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
         let key = self.look(|tree, LogKeys { guard, .. }| {
             key_of_rank(self.contents(), &tree.view(guard), rank, guard)
@@ -210,7 +183,7 @@ impl Keyspace {
     /// removed a file; the last result counts.
     ///
     /// # Errors
-    /// As [`rank`](Keyspace::rank), and those of `read`.
+    /// Also those of `read`.
     #[cfg(feature = "server")]
     pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
         let contents = self.contents();

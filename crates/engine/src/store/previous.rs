@@ -42,9 +42,6 @@ pub fn find(contents: &Contents, guard: &Guard, wanted: Wanted<'_>) -> Result<Pr
 
 /// Finds the records of up to [`PREFETCHED`](crate::ordered::PREFETCHED) keys, and adds them to
 /// `found`. Only the keys of the first ordered keyspace are searched together.
-///
-/// # Errors
-/// As [`find`].
 pub fn find_together(
     contents: &Contents,
     guard: &Guard,

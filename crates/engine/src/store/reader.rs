@@ -59,9 +59,6 @@ impl Reader<'_> {
 
     /// Passes the entry of `key` to `take`. `None` if the key has no value. `take` may be called
     /// twice; the last result is returned.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`].
     #[inline]
     pub fn read<R>(
         &self,
@@ -97,9 +94,6 @@ impl Reader<'_> {
     pub const MAX_PREFETCH: usize = 16;
 
     /// As [`read`](Reader::read), but also finds an entry that has expired and was not removed yet.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`].
     pub fn read_expired<R>(
         &self,
         key: &[u8],

@@ -186,9 +186,6 @@ impl Keyspace {
 
     /// A random key. All keys have the same chance. `None` if the store is empty. `random` returns
     /// random numbers.
-    ///
-    /// # Errors
-    /// As [`get`](Keyspace::get).
     pub fn random_key(&self, mut random: impl FnMut() -> u64) -> Result<Option<Vec<u8>>> {
         const TRIES: usize = 100;
         for _ in 0..TRIES {

@@ -71,9 +71,6 @@ impl Syncer {
     }
 
     /// Syncs segments up to these offsets. The caller holds the [lock](Syncer::lock).
-    ///
-    /// # Errors
-    /// As [`sync`](Syncer::sync).
     pub fn sync_targets(&self, targets: &[(Arc<Segment>, u64)]) -> Result<()> {
         for (segment, end) in targets {
             if segment.synced() >= *end {

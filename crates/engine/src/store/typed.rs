@@ -93,6 +93,10 @@ impl StoredValue for String {
 /// }
 /// # Ok::<(), aryavarth::Error>(())
 /// ```
+///
+/// # Errors
+/// Each method has the errors of its untyped form. Reads also return [`Error::WrongType`] for bytes
+/// that cannot be decoded.
 pub struct TypedKeyspace<K, V> {
     keyspace: Keyspace,
     types: PhantomData<fn() -> (K, V)>,
@@ -123,9 +127,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// The value of `key`, or `None`.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`], and [`Error::WrongType`].
     pub fn get<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -135,9 +136,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// The value of `key` in a snapshot.
-    ///
-    /// # Errors
-    /// As [`Snapshot::get`], and [`Error::WrongType`].
     pub fn get_at<Q: ToKey + ?Sized>(&self, snapshot: &Snapshot, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -147,9 +145,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// The value of `key` in a transaction.
-    ///
-    /// # Errors
-    /// As [`Transaction::get`], and [`Error::WrongType`].
     pub fn get_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -159,9 +154,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// Whether `key` has a value.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`].
     pub fn contains<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<bool>
     where
         K: Borrow<Q>,
@@ -170,9 +162,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// Sets the value of `key`. It does not expire.
-    ///
-    /// # Errors
-    /// As [`Keyspace::write`].
     pub fn set<Q: ToKey + ?Sized>(&self, key: &Q, value: &V) -> Result<()>
     where
         K: Borrow<Q>,
@@ -203,9 +192,6 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
     }
 
     /// Removes `key`. Returns whether it had a value.
-    ///
-    /// # Errors
-    /// As [`Keyspace::write`].
     pub fn remove<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<bool>
     where
         K: Borrow<Q>,

@@ -70,9 +70,6 @@ pub(super) struct Lookup {
 
 impl BatchWriter {
     /// Appends a batch. On return it is applied, and as durable as the options require.
-    ///
-    /// # Errors
-    /// See [`Keyspace::write`](crate::Keyspace::write).
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
             let last = self.write_unsynced(operations)?;
@@ -93,9 +90,6 @@ impl BatchWriter {
     }
 
     /// Appends a batch and applies it without waiting for the disk.
-    ///
-    /// # Errors
-    /// See [`Keyspace::write`](crate::Keyspace::write).
     pub fn write_unsynced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         self.compactor
             .with_space(|| claim_of(operations), || self.try_to_write_unsynced(operations))

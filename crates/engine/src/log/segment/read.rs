@@ -126,9 +126,6 @@ impl Segment {
     }
 
     /// The header of the record at `offset`. Does not check the checksum, as the rest is not read.
-    ///
-    /// # Errors
-    /// As [`record`](Segment::record).
     pub fn header(&self, guard: &Guard, offset: u64) -> Result<Header> {
         let readable = self.end().saturating_sub(offset);
         let length = readable.min(record::HEADER_LENGTH as u64) as usize;
@@ -159,9 +156,6 @@ impl Segment {
     ///
     /// A match needs no checksum, because the bytes equal the key. A mismatch is accepted only if
     /// the checksum matches. Otherwise corruption could make an existing key appear missing.
-    ///
-    /// # Errors
-    /// As [`record`](Segment::record).
     pub fn match_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<Option<Found>> {
         let file = &**self.file.load(guard).expect("a segment always has a file");
         if !file.has_faulted()
@@ -175,9 +169,6 @@ impl Segment {
 
     /// Compares the key of the record at `offset` with `key`. As for
     /// [`match_key`](Segment::match_key), only equal keys need no checksum.
-    ///
-    /// # Errors
-    /// As [`record`](Segment::record).
     pub fn compare_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<cmp::Ordering> {
         let file = &**self.file.load(guard).expect("a segment always has a file");
         if !file.has_faulted()
@@ -190,9 +181,6 @@ impl Segment {
     }
 
     /// As [`match_key`](Segment::match_key), but always checks the checksum.
-    ///
-    /// # Errors
-    /// As [`record`](Segment::record).
     pub fn match_key_proven(
         &self,
         guard: &Guard,

@@ -25,9 +25,6 @@ pub(super) struct Registry {
 impl Segments {
     /// Raises the format version before the first such record is written, so that older releases
     /// refuse the store.
-    ///
-    /// # Errors
-    /// As [`save_manifest`](Segments::save_manifest).
     pub fn allow(&self, records: Records) -> Result<()> {
         let mut registry = self.registry();
         let before = registry.records;
@@ -63,9 +60,6 @@ impl Segments {
     }
 
     /// Sets the origin of the data.
-    ///
-    /// # Errors
-    /// As [`save_manifest`](Segments::save_manifest).
     pub fn set_origin(&self, origin: Origin) -> Result<()> {
         let mut registry = self.registry();
         registry.origin = origin;

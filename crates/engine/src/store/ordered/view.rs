@@ -15,6 +15,9 @@ use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
 /// One version of an ordered keyspace. Expired keys count until the store removes them.
+///
+/// # Errors
+/// A method fails if it cannot read a record that it needs.
 pub struct OrderedView<'v> {
     contents: &'v Contents,
     tree: View<'v>,
@@ -38,25 +41,16 @@ impl OrderedView<'_> {
     }
 
     /// Number of keys that are less than `key`, which need not exist.
-    ///
-    /// # Errors
-    /// As [`Keyspace::rank`](crate::Keyspace::rank), also for the next functions.
     pub fn rank(&self, key: &[u8]) -> Result<u64> {
         self.tree.rank(key, self.records)
     }
 
     /// Whether `key` exists.
-    ///
-    /// # Errors
-    /// As [`rank`](OrderedView::rank).
     pub fn contains(&self, key: &[u8]) -> Result<bool> {
         Ok(self.tree.find(key, self.records)?.is_some())
     }
 
     /// The key with this rank, from 0.
-    ///
-    /// # Errors
-    /// As [`rank`](OrderedView::rank).
     pub fn key_at(&self, rank: u64) -> Result<Option<Vec<u8>>> {
         let Some(location) = self.tree.nth(rank) else { return Ok(None) };
         self.records.with_key(location, |key| Some(key.to_vec()))
@@ -64,9 +58,6 @@ impl OrderedView<'_> {
 
     /// Passes the entry with this rank, from 0, to `take`. `None` if there is none, or if it has
     /// expired. `take` may be called twice; the last result is returned.
-    ///
-    /// # Errors
-    /// As [`rank`](OrderedView::rank), or if the entry cannot be read.
     pub fn entry_at<T>(
         &self,
         rank: u64,
@@ -79,9 +70,6 @@ impl OrderedView<'_> {
     /// Passes the first entry in a range of keys to `take`, or the last one. `None` if there is
     /// none. Ignores expired entries. Searches once and reads only this entry, so it is faster than
     /// a [`Range`](crate::Range). `take` may be called twice; the last result is returned.
-    ///
-    /// # Errors
-    /// As [`rank`](OrderedView::rank), or if the entry cannot be read.
     pub fn outermost<T>(
         &self,
         range: (Bound<&[u8]>, Bound<&[u8]>),

@@ -68,6 +68,10 @@ use crate::store::iterate::Iter;
 /// }
 /// # Ok::<(), aryavarth::Error>(())
 /// ```
+///
+/// # Errors
+/// Reads have the errors of [`Keyspace::get`]. They also return [`Error::SnapshotEnded`] after the
+/// end of the snapshot, and [`Error::OtherStore`] for a keyspace of another store.
 #[derive(Clone)]
 pub struct Snapshot(Arc<Begun>);
 
@@ -154,25 +158,16 @@ impl Drop for Begun {
 /// keyspace that was created later is empty.
 impl Snapshot {
     /// The value of `key`, or `None`.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`], [`Error::SnapshotEnded`], and [`Error::OtherStore`].
     pub fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.read(keyspace, key.as_ref(), &mut |record| record.value.to_vec())
     }
 
     /// The value of `key` with its version and expiry time.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn get_entry(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         self.read(keyspace, key.as_ref(), &mut |record| self.contents().entry(record))
     }
 
     /// Whether `key` has a value.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn contains(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.read(keyspace, key.as_ref(), &mut |_| ())?.is_some())
     }
@@ -186,9 +181,6 @@ impl Snapshot {
     }
 
     /// Whether there are no keys.
-    ///
-    /// # Errors
-    /// As [`len`](Snapshot::len).
     pub fn is_empty(&self, keyspace: &Keyspace) -> Result<bool> {
         Ok(self.len(keyspace)? == 0)
     }
@@ -212,9 +204,6 @@ impl Snapshot {
 impl Snapshot {
     /// Passes the entry of `key` to `take`. `None` if the key had no value. `take` may be called twice; the
     /// last result is returned.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn read_entry<R>(
         &self,
         keyspace: &Keyspace,

@@ -26,9 +26,6 @@ impl Snapshot {
 
     /// Number of keys in a range. Takes the same time however many there are. Includes keys that had
     /// expired, but were not removed yet.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn count(&self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         let ranks = self.search(keyspace, |tree, keys| tree.ranks(range.bounds(), keys))?;
         Ok(ranks.map_or(0, |ranks| ranks.end - ranks.start))
@@ -36,17 +33,11 @@ impl Snapshot {
 
     /// Number of keys that are less than `key`, which need not exist. Expired keys count as in
     /// [`count`](Snapshot::count).
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn rank(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<u64> {
         Ok(self.search(keyspace, |tree, keys| tree.rank(key.as_ref(), keys))?.unwrap_or(0))
     }
 
     /// The entry with this [`rank`](Snapshot::rank), from 0. If it had expired, the next one.
-    ///
-    /// # Errors
-    /// As [`get`](Snapshot::get).
     pub fn nth(&self, keyspace: &Keyspace, rank: u64) -> Result<Option<Entry>> {
         let find = |tree: View<'_>, keys: &LogKeys<'_>| {
             key_of_rank(self.contents(), &tree, rank, keys.guard)
@@ -58,7 +49,7 @@ impl Snapshot {
     /// As [`Keyspace::in_order`], for the version of the snapshot.
     ///
     /// # Errors
-    /// As [`get`](Snapshot::get), and those of `read`.
+    /// Also those of `read`.
     #[cfg(feature = "server")]
     pub fn in_order<T>(
         &self,

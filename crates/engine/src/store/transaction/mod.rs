@@ -44,6 +44,10 @@ const MOST_IN_FLIGHT: usize = 4096;
 ///
 /// Each method takes a keyspace of the same store; a [`KvStore`] stands for its default keyspace.
 /// Reads return what the transaction has written itself.
+///
+/// # Errors
+/// Reads have the errors of [`Keyspace::get`], and also [`Error::OtherStore`] and
+/// [`Error::Conflict`]. Methods with a range need an ordered keyspace.
 #[derive(Debug)]
 pub struct Transaction {
     snapshot: Snapshot,
@@ -143,9 +147,6 @@ fn empty_if_dropped<T>(found: Result<Option<T>>) -> Result<Option<T>> {
 /// Reads and writes.
 impl Transaction {
     /// The value of `key`, or `None`.
-    ///
-    /// # Errors
-    /// As [`Keyspace::get`], [`Error::OtherStore`], and [`Error::Conflict`].
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.snapshot.check_store(keyspace)?;
         let (number, key) = (keyspace.number(), key.as_ref());
@@ -171,9 +172,6 @@ impl Transaction {
     }
 
     /// Whether `key` has a value.
-    ///
-    /// # Errors
-    /// As [`get`](Transaction::get).
     pub fn contains(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.get(keyspace, key)?.is_some())
     }
@@ -182,7 +180,7 @@ impl Transaction {
     /// A write by others to any key in the range is a conflict, also if not all keys are read.
     ///
     /// # Errors
-    /// As [`get`](Transaction::get), and [`Error::WrongKind`].
+    /// Also [`Error::WrongKind`].
     pub fn range(
         &mut self,
         keyspace: &Keyspace,
@@ -196,9 +194,6 @@ impl Transaction {
 
     /// Iterates over the keys that begin with `prefix`, as they are now; in order if the keyspace is
     /// ordered. A write by others to such a key is a conflict. In a hashed keyspace, each write is.
-    ///
-    /// # Errors
-    /// As [`get`](Transaction::get).
     pub fn iter_prefix(
         &mut self,
         keyspace: &Keyspace,
@@ -251,9 +246,6 @@ impl Transaction {
     /// their number. A write by others to any key in the range is a conflict.
     ///
     /// It writes a record for each key, so [`Keyspace::remove_range`] is faster for many keys.
-    ///
-    /// # Errors
-    /// As [`range`](Transaction::range).
     pub fn remove_range(&mut self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         keyspace.tree()?;
         let range = Owned::new(range);
