@@ -3,7 +3,7 @@
 use super::live::{
     Changes, Declined, LiveConfig, SetError, Target, amended, is_secret, one_line, resolve,
 };
-use super::redis::GROUPS;
+use super::setting::Section;
 use super::table::{Config, SETTINGS};
 use super::types::Switch;
 
@@ -51,11 +51,6 @@ fn obstacle(name: &str) -> Option<&'static str> {
     }
 }
 
-fn names_with_effect() -> impl Iterator<Item = &'static str> {
-    let options = GROUPS.iter().filter(|group| group.has_effect).flat_map(|group| group.options);
-    SETTINGS.iter().map(|setting| setting.name).chain(options.map(|option| option.name))
-}
-
 /// The name under which the cluster stores a setting.
 ///
 /// # Errors
@@ -72,7 +67,8 @@ pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
 impl Config {
     /// The values in which nodes should agree, without secrets.
     pub fn shareable(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let names = names_with_effect().filter(|name| obstacle(name).is_none());
+        let compared = SETTINGS.iter().filter(|setting| setting.section != Section::Compatibility);
+        let names = compared.map(|setting| setting.name).filter(|name| obstacle(name).is_none());
         names.filter(|name| !is_secret(name.as_bytes())).map(|name| (name, self.shown(name)))
     }
 
@@ -101,9 +97,6 @@ impl Config {
     }
 
     /// The names and values that the cluster stores for the arguments of `CONFIG CLUSTER-SET`.
-    ///
-    /// # Errors
-    /// As [`shared_name`] and [`assignments`](Config::assignments).
     pub fn to_shared(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -116,9 +109,6 @@ impl Config {
 impl LiveConfig {
     /// Changes settings for the cluster: all, or none. `CONFIG REWRITE` saves them only on a
     /// replicated server, where they are the result of `CONFIG SET`.
-    ///
-    /// # Errors
-    /// As [`set`](LiveConfig::set) and [`shared_name`].
     pub fn set_shared(
         &self,
         pairs: &[(&[u8], &[u8])],

@@ -84,12 +84,11 @@ impl Link {
         config: &Config,
         pace: Pace,
     ) -> Result<Input, Failure> {
-        let option = |name| config.redis.named(name);
         let now = clock::monotonic();
         let link = Link {
             stream,
             master: Arc::clone(master),
-            patience: Duration::from_secs(option("repl-timeout").parse().unwrap_or(60)),
+            patience: config.repl_timeout.duration(),
             last_read: now,
             last_beat: now,
             beat: Beat::Nothing,
@@ -98,9 +97,9 @@ impl Link {
         };
         let mut input = Connection::with_capacity(BUFFER, link);
         let port = if config.port == 0 { config.tls_port } else { config.port };
-        let announced = option("replica-announce-port").parse().ok().filter(|port| *port > 0);
+        let announced = Some(config.replica_announce_port).filter(|port| *port > 0);
         input.greet(login(config), announced.unwrap_or(port))?;
-        let host = option("replica-announce-ip");
+        let host = config.replica_announce_ip.as_str();
         if !host.is_empty() {
             input.ask_line(&cmd("REPLCONF").arg("ip-address").arg(host))?;
         }
@@ -251,9 +250,8 @@ fn answer(reply: &str) -> Option<Answer> {
 
 /// The command that logs in at the source, if there is a password.
 pub(super) fn login(config: &Config) -> Option<Command> {
-    let [user, password] = ["masteruser", "masterauth"].map(|name| config.redis.named(name));
-    let user = (!user.is_empty()).then(|| user.to_owned());
-    (!password.is_empty()).then(|| Login { user, password: password.into() }.command())
+    let user = Some(config.masteruser.as_str().to_owned()).filter(|user| !user.is_empty());
+    config.masterauth.reveal().map(|password| Login { user, password: password.into() }.command())
 }
 
 pub(super) fn needs_password() -> Failure {
