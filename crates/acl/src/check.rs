@@ -269,8 +269,8 @@ pub fn dry_run<A: Arguments + ?Sized>(
     Ok(denial.map(|denial| denial.verbose(&user, spec, arguments)))
 }
 
-/// `ACL CAT category`: the full names of the commands in it; `None` if there is no such category.
+/// `ACL CAT category`: the full names of the commands in it; `None` if there are none.
 pub fn commands_in(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
-    let category = Categories::named(category)?;
-    Some(commands.in_category(category).map(|spec| spec.full_name).collect())
+    let found = commands.in_category(Categories::named(category)?).map(|spec| spec.full_name);
+    Some(Vec::from_iter(found)).filter(|names| !names.is_empty())
 }

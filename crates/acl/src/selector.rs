@@ -154,11 +154,11 @@ impl Selector {
                 self.add_key_pattern(pattern, access)
             }
             [b'&', pattern @ ..] => self.add_channel_pattern(pattern),
-            [b'+', name @ ..] if absent::is_named_by(name) && !has_spaces(name) => {
+            [b'+', name @ ..] if absent::is_named_by(name, commands) && !has_spaces(name) => {
                 self.note(name, Permission::Allow);
                 Ok(())
             }
-            [b'-', name @ ..] if absent::is_named_by(name) && !has_spaces(name) => {
+            [b'-', name @ ..] if absent::is_named_by(name, commands) && !has_spaces(name) => {
                 self.note(name, Permission::Deny);
                 Ok(())
             }

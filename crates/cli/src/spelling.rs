@@ -10,8 +10,7 @@
 use std::borrow::Cow;
 
 use aryavarth::ValueTag;
-use aryavarth_topology::ValueType;
-use aryavarth_values::types;
+use aryavarth_values::types::{self, ValueType};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
@@ -70,8 +69,8 @@ pub fn from_base64(text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
 
 /// The name of the type of a value. `None` for strings. For a type of a later release, and for the root
 /// of a large collection, this is the number.
-pub fn type_name(tag: ValueTag) -> Option<Cow<'static, str>> {
-    match ValueType::of(tag).filter(|value_type| value_type.tag() == tag) {
+pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
+    match ValueType::of(tag, value).filter(|value_type| value_type.tag() == tag) {
         Some(ValueType::String) => None,
         Some(value_type) => Some(value_type.name().into()),
         None => Some(tag.number().to_string().into()),
@@ -85,7 +84,9 @@ pub fn tag_named(name: &str) -> Result<ValueTag, String> {
     }
     let number = name.parse().ok().filter(|number| *number <= ValueTag::MAX);
     number.map(ValueTag::new).ok_or_else(|| {
-        let known = ValueType::ALL.map(ValueType::name).join(", ");
+        let mut known = Vec::from_iter(ValueType::all());
+        known.sort_by_key(|it| it.number());
+        let known = Vec::from_iter(known.into_iter().map(ValueType::name)).join(", ");
         format!("unknown type {name:?}; known: {known}")
     })
 }
@@ -127,7 +128,7 @@ impl<'a> JsonEntry<'a> {
         JsonEntry {
             key,
             key_base64,
-            value_type: type_name(record.tag),
+            value_type: type_name(record.tag, &record.value),
             value,
             value_base64,
             version: record.version,

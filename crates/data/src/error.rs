@@ -60,6 +60,11 @@ impl CommandError {
     pub const WRONG_TYPE: CommandError =
         CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
 
+    /// Whether it is [`WRONG_TYPE`](CommandError::WRONG_TYPE).
+    pub fn is_wrong_type(&self) -> bool {
+        matches!(self, CommandError::Text(text) if text.starts_with("WRONGTYPE "))
+    }
+
     /// A fixed text, with its code: `ERR …`.
     pub const fn text(text: &'static str) -> CommandError {
         CommandError::Text(Cow::Borrowed(text))

@@ -161,7 +161,7 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
             "hash" => "HGETALL ?",
             "zset" => "ZRANGE ? 0 -1 WITHSCORES",
             "stream" => "XINFO STREAM ? FULL COUNT 0",
-            _ => return Err(Failure::Fault(format!("cannot read the type {kind}"))),
+            _ => "DUMP ?",
         };
         reads.push(words_with(read, key));
         let deadlines = deadline(&header[0]).map(|at| (None, at)).into_iter().collect();
@@ -229,7 +229,12 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
             all.chunks(2).map(|it| format!("{}={}", text(&it[0]), score(&it[1]))).collect()
         }
         "stream" => stream_elements(value),
-        _ => vec![text(value)],
+        "string" => vec![text(value)],
+        // A payload, without the version of the server and the checksum.
+        _ => match value.bytes().and_then(<[u8]>::split_last_chunk::<10>) {
+            Some((payload, _)) => vec![text(&Value::Bulk(payload.to_vec()))],
+            None => vec![text(value)],
+        },
     }
 }
 

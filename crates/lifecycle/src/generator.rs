@@ -2,6 +2,7 @@
 
 use fastrand::Rng;
 
+use crate::modules;
 use crate::settings::Configuration;
 
 const TABLE: &str = include_str!("commands.txt");
@@ -47,6 +48,7 @@ pub fn has_row(command: &str) -> bool {
 pub struct Generator<'a> {
     random: &'a mut Rng,
     rows: Vec<Row>,
+    families: Vec<&'static str>,
     family: &'static str,
     tag: &'static str,
     last_key: String,
@@ -56,15 +58,20 @@ pub struct Generator<'a> {
 
 impl<'a> Generator<'a> {
     pub fn new(random: &'a mut Rng, configuration: &Configuration) -> Generator<'a> {
-        let rows = rows().filter(|row| row.condition.is_none_or(|it| configuration.has(it)));
-        let rows = rows.collect();
-        Generator { random, rows, family: "", tag: "", last_key: String::new(), large: 0 }
+        let holds = |it| {
+            if modules::is_named_by(it) { modules::is_loaded(it) } else { configuration.has(it) }
+        };
+        let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
+        let of_modules = rows.iter().filter(|row| row.condition.is_some_and(modules::is_named_by));
+        // Once for each row: a run with modules is mainly about their types.
+        let families = TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
+        Generator { random, rows, families, family: "", tag: "", last_key: String::new(), large: 0 }
     }
 
     /// Some commands of each type in each database, as the first data of a run.
     pub fn first_pipeline(&mut self) -> Vec<String> {
         let mut lines = vec![self.fill("FUNCTION LOAD library")];
-        for family in TYPES {
+        for family in self.families.clone() {
             self.burst(family, 10, &mut lines);
         }
         lines
@@ -76,7 +83,7 @@ impl<'a> Generator<'a> {
             self.copies(&mut lines);
         }
         for _ in 0..self.random.usize(1..5) {
-            let (family, count) = (self.pick(&TYPES), self.pick(&[3, 10, 10, 60]));
+            let (family, count) = (self.pick(&self.families.clone()), self.pick(&[3, 10, 10, 60]));
             self.burst(family, count, &mut lines);
             for (family, rarity) in [("soon", 4), ("server", 10), ("huge", 40)] {
                 if self.random.u8(..rarity) == 0 {
@@ -139,6 +146,9 @@ impl<'a> Generator<'a> {
 
     fn line_of(&mut self, family: &str) -> String {
         let rows = self.rows.iter().filter(|row| row.family == family);
+        // Redis refuses `COPY` for most module types.
+        let rows =
+            rows.filter(|row| TYPES.contains(&self.family) || !row.pattern.starts_with("COPY"));
         let patterns: Vec<&str> = rows.map(|row| row.pattern).collect();
         // The first row of a family creates its keys.
         let is_first = family != "any" && family != "soon" && self.random.u8(..5) == 0;
@@ -205,6 +215,6 @@ mod tests {
     #[test]
     fn commands_without_a_row_are_noticed() {
         assert!(["setnx", "xgroup|create", "pfdebug"].into_iter().all(has_row));
-        assert!(!["bf.add", "xgroup|rename", "key"].into_iter().any(has_row));
+        assert!(!["no.such", "xgroup|rename", "key"].into_iter().any(has_row));
     }
 }

@@ -17,6 +17,7 @@ mod coverage;
 mod events;
 mod failure;
 mod generator;
+mod modules;
 mod process;
 mod run;
 mod script;
@@ -47,6 +48,7 @@ const CANDIDATES: usize = 12;
 /// Compare our servers with a real Redis across restarts, moves, backups and changes of settings
 ///
 /// The variables REDIS_8_8, VALKEY_9_1 and REDIS_7_0 name directories with a `redis-server`.
+/// REDIS_MODULES may list the files of modules, whose types then take part.
 #[derive(Parser)]
 struct Options {
     /// Directory of `aryavarth` and `aryavarth-server` [default: that of this program]

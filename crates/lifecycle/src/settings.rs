@@ -106,6 +106,7 @@ impl Configuration {
     pub fn lines(&self) -> Vec<String> {
         let rows = SETTINGS.iter().zip(&self.0);
         let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
+        lines.extend(crate::modules::our_setting());
         if self.has("topology=sharded") {
             // A sharded cluster refuses this setting.
             lines.retain(|line| !line.starts_with("save "));

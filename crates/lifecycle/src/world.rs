@@ -14,6 +14,7 @@ use crate::arguments::expand;
 use crate::client::{Client, Words, call, info, text, words, words_with};
 use crate::contents::{Contents, Tolerance};
 use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::modules;
 use crate::process::{self, Server};
 use crate::settings::Configuration;
 use crate::site::{Endpoint, Site};
@@ -50,7 +51,8 @@ impl<'a> World<'a> {
     ) -> Result<World<'a>> {
         let users = root.join("model.acl");
         fs::write(&users, FIRST_USERS)?;
-        let settings = format!("{PEER_SETTINGS}aclfile {}", users.display());
+        let settings =
+            format!("{PEER_SETTINGS}{}aclfile {}", modules::redis_settings(), users.display());
         let mut model =
             Server::new(redis(programs, configuration), &root.join("model"), &settings)?;
         model.start()?;
@@ -90,7 +92,11 @@ impl<'a> World<'a> {
     /// A Redis that is not started yet.
     pub fn peer_in(&self, dir: &str, settings: &str) -> Result<Server> {
         let program = redis(self.programs, &self.configuration);
-        Server::new(program, dir.as_ref(), &format!("{PEER_SETTINGS}{settings}"))
+        Server::new(
+            program,
+            dir.as_ref(),
+            &format!("{PEER_SETTINGS}{}{settings}", modules::redis_settings()),
+        )
     }
 
     pub fn empty_peer(&self, settings: &str) -> Result<Server> {

@@ -84,6 +84,8 @@ pub struct Announced {
     pub only_functions: bool,
     /// It recognizes the end of a snapshot of unknown length.
     pub finds_end: bool,
+    /// It is a server of ours, which keeps values of module types, or stops at an unknown one.
+    pub has_module_types: bool,
     /// The format in which it reads deadlines of hash fields, if it is known to keep them.
     pub format: Option<aryavarth_values::rdb::Format>,
     /// The port on which the replica listens.

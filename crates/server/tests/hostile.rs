@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::{Running, Server, start_on};
 use aryavarth_settings::{Config, Sources};
-use aryavarth_topology::{ValueType, sealed};
+use aryavarth_topology::sealed;
+use aryavarth_values::types::ValueType;
 
 #[path = "support/delay.rs"]
 mod delay;

@@ -160,6 +160,9 @@ settings! {
         /// What replicas get: auto refuses a replica that may lose deadlines of hash fields; redis-7.4
         /// sends them to all; redis-7 drops them; redis-6 also drops functions and some counters of streams
         "replica-format" replica_format: ReplicaFormat = ReplicaFormat::Auto, Live;
+        /// Whether each Redis that follows this server has the modules for its values, such as Bloom
+        /// filters; if not, it is refused while there are such values
+        "replicas-have-modules" replicas_have_modules: Switch = Switch::No, Live;
         /// Who can load the dump file: auto is the oldest Redis that keeps all data, or Valkey 9 if that
         /// wrote the last file; redis-7 drops deadlines of hash fields; valkey-9 also applies to `DUMP`
         "rdb-format" rdb_format: RdbFormat = RdbFormat::Auto, Live;

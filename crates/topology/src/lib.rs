@@ -57,7 +57,6 @@
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
 //! | `position.rs` | positions in a change stream |
 //! | `version.rs` | the cluster version, which decides when new features are used |
-//! | `value_type.rs` | the types of values: string, list, … |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 
@@ -87,7 +86,6 @@ pub mod status;
 mod testing;
 mod topology;
 mod usage;
-mod value_type;
 mod version;
 
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
@@ -117,5 +115,4 @@ pub use topology::{
     MAX_SETTINGS, MAX_VOTERS, Move, NewNode, Replicas, ReplicationFactor, Topology,
 };
 pub use usage::{Measure, SplitLimits, Usage, UsageHistory, Usages};
-pub use value_type::{ValueType, is_root};
 pub use version::ClusterVersion;

@@ -30,6 +30,8 @@ impl ClusterVersion {
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// Chunks of snapshots are compressed with LZ4.
     pub const COMPRESSED_SNAPSHOTS: ClusterVersion = ClusterVersion(2);
+    /// Values may have the tag of module types, whose first byte names the type.
+    pub const MODULE_TYPES: ClusterVersion = ClusterVersion(2);
     /// The version of this release.
     pub const NEWEST: ClusterVersion = ClusterVersion(2);
 

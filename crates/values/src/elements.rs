@@ -66,6 +66,8 @@ pub enum Part {
     /// The same fields by deadline: the name follows the [deadline](with_deadline). They have no
     /// values.
     Deadlines = 7,
+    /// The chunks of a value of a [module type](crate::module), by [position](position_suffix).
+    Body = 8,
 }
 
 /// The parts that contain each element of a collection once: from `main` to `last`.

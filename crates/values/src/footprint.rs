@@ -5,15 +5,17 @@
 //! | key | its length and 16; 8 more with a deadline |
 //! | string, chunk of a string, block of a stream | its length; a string that is an integer counts 0 |
 //! | item, field, value of a field, member, score | its size in a listpack or an intset |
+//! | value of a module type | its state and its whole body, also the chunks that are not stored |
 //!
 //! These are the most compact encodings of Redis, which its settings can extend to any length. So a
 //! collection counts about the same whether it has one record or one for each element.
 
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_topology::{ValueType, is_root};
 
 use crate::elements::{self, ElementRef, Part};
+use crate::module::Header;
 use crate::stream::ElementKey;
+use crate::types::{ValueType, is_root};
 use crate::{hash, integer, list, set, sorted_set};
 
 /// What each key needs besides its name: the header of an object, and a place in a table.
@@ -55,6 +57,8 @@ impl<'a> Measured<'a> {
 pub fn longest_needed(tag: ValueTag) -> usize {
     if tag == ValueTag::PLAIN || tag == ValueType::Stream.tag() {
         LONGEST_INTEGER
+    } else if is_root(tag) {
+        aryavarth::limits::MAX_VALUE_LENGTH
     } else {
         LONGEST_PACKED
     }
@@ -63,9 +67,12 @@ pub fn longest_needed(tag: ValueTag) -> usize {
 /// The size of a key with its value. Without the elements, if the value is a root.
 pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
     let packed = value.bytes;
-    let content = match ValueType::of(tag) {
-        _ if is_root(tag) => 0,
+    let content = match ValueType::of(tag, packed) {
         _ if value.length > longest_needed(tag) => value.length as u64,
+        Some(ValueType::Module(_)) if is_root(tag) => {
+            Header::of_root(packed).map_or(0, |it| (it.state.len() + it.body_length) as u64)
+        }
+        _ if is_root(tag) => 0,
         Some(ValueType::String) if value.integer().is_some() => 0,
         Some(ValueType::List) => list::Items::of(packed).map(item).sum(),
         Some(ValueType::Set) => set::Members::of(packed).map(|it| member(it.as_bytes())).sum(),

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `types` | the trait of all collections, and the table of types |
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
+//! | `module` | all further types: their trait, and their stored form |
 //! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
 //! | `dump` | all keys of a snapshot of the store, in pieces |
 //! | `footprint` | the bytes that a value counts for `maxmemory` |
@@ -39,6 +40,8 @@ pub mod integer;
 pub mod lcs;
 pub mod list;
 pub mod listpack;
+pub mod module;
+mod murmur;
 pub mod packing;
 pub mod picks;
 pub mod range;

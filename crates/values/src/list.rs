@@ -9,12 +9,10 @@
 
 use std::ops::Range;
 
-use aryavarth_topology::ValueType;
-
 use super::elements::{Element, MIDDLE, Part, Put, SPACING, Scattered, position_suffix};
 use super::integer;
 use super::rdb::Object;
-use super::types::{Collection, Exchange};
+use super::types::{Collection, Exchange, ValueType};
 
 /// Maximum bytes of a packed length: enough for 32 bits.
 const MAX_WIDTH: usize = 5;

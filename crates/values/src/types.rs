@@ -1,18 +1,18 @@
-//! The trait of all collections, and the table of their types.
+//! The table of types, the traits of collections, and what can be done with a stored value of any type.
+
+mod row;
+mod table;
+mod value_type;
 
 use aryavarth::{UnixMillis, ValueTag};
-pub use aryavarth_topology::ValueType;
-use aryavarth_topology::is_root;
 
-use super::chunks;
-use super::elements::{Element, MainParts, Part, Put, Scattered, root};
-use super::hash::{self, Hash};
-use super::integer;
-use super::list::List;
-use super::rdb::Object;
-use super::set::Set;
-use super::sorted_set::SortedSet;
-use super::stream::Stream;
+use self::row::{CollectionFunctions, Functions};
+pub use self::row::{Length, Row, TypeInfo};
+pub use self::value_type::{ModuleType, ValueType, is_module, is_root};
+use crate::elements::{CollectionId, Element, MainParts, Part, Put, Scattered, root};
+use crate::module::{self, Header, ModuleValue};
+use crate::rdb::Object;
+use crate::{chunks, hash, integer};
 
 /// A value with elements. A small one is stored in one record, a large one in many, see
 /// [`elements`](super::elements).
@@ -102,79 +102,38 @@ pub trait Exchange: Collection {
     fn is_valid(&self) -> bool;
 }
 
-/// The functions of a type of collections, on packed bytes.
-#[derive(Clone, Copy, Debug)]
-pub struct Family {
-    value_type: ValueType,
-    encoding: fn(&[u8]) -> Option<&'static str>,
-    is_valid: fn(&[u8]) -> bool,
-    scatter: fn(&[u8], &mut Put<'_>) -> Option<Division>,
-    unpack: fn(&[u8]) -> Option<Object>,
-    pack: fn(Object) -> Option<Vec<u8>>,
-    parts: MainParts,
-    gather: fn(&mut dyn Iterator<Item = Element>) -> Option<Vec<u8>>,
-}
-
-impl Family {
-    pub const fn of<C: Exchange>() -> Family {
-        Family {
-            value_type: C::TYPE,
-            encoding: |bytes| C::decode(bytes).map(|value| value.encoding()),
-            is_valid: |bytes| {
-                C::decode(bytes)
-                    .is_some_and(|value| value.is_valid() && is_canonical(&value, bytes))
-            },
-            scatter: |bytes, put| {
-                let value = C::decode(bytes)?;
-                Some(Division { scattered: value.scatter(put), end: value.end() })
-            },
-            unpack: |bytes| C::decode(bytes).map(C::into_object),
-            pack: |object| {
-                let mut bytes = Vec::new();
-                C::from_object(object)?.encode(&mut bytes);
-                Some(bytes)
-            },
-            parts: MainParts { main: C::MAIN, last: C::LAST },
-            gather: |elements| {
-                let mut bytes = Vec::new();
-                C::gather(elements)?.encode(&mut bytes);
-                Some(bytes)
-            },
-        }
-    }
-
-    fn find(tag: ValueTag) -> Option<&'static Family> {
-        let value_type = ValueType::of(tag)?;
-        FAMILIES.iter().find(|family| family.value_type == value_type)
-    }
-}
-
 /// The result of [`scatter`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Division {
     pub scattered: Scattered,
     /// When the last element expires, if all elements do.
-    pub end: Option<UnixMillis>,
+    end: Option<UnixMillis>,
+    /// The encoded header of a value of a module type, which its root keeps.
+    header: Option<Vec<u8>>,
 }
 
-/// Whether a collection is stored with these bytes, whatever the deadline of its key.
-fn is_canonical<C: Collection>(value: &C, bytes: &[u8]) -> bool {
-    let mut again = Vec::with_capacity(bytes.len());
-    value.encode(&mut again);
-    match expiring_hash(C::TYPE.tag(), bytes, None) {
-        Some((bytes, _)) => bytes == again,
-        None => bytes == again,
+impl Division {
+    pub fn new(scattered: Scattered, end: Option<UnixMillis>) -> Division {
+        Division { scattered, end, header: None }
+    }
+
+    /// The root of the value, if its elements were stored with this id.
+    pub fn root(&self, id: CollectionId) -> Vec<u8> {
+        self.header.as_ref().map_or_else(|| id.root_until(self.end), |it| id.module_root(it))
     }
 }
 
-/// All types of collections. To add one, add an entry.
-const FAMILIES: &[Family] = &[
-    Family::of::<List>(),
-    Family::of::<Set>(),
-    Family::of::<SortedSet>(),
-    Family::of::<Hash>(),
-    Family::of::<Stream<'static>>(),
-];
+fn collection(value_type: ValueType) -> Option<&'static CollectionFunctions> {
+    match &value_type.row().functions {
+        Functions::Collection(functions) => Some(functions),
+        Functions::String | Functions::Module(_) => None,
+    }
+}
+
+/// The functions for a value in one record. `None` for a root, or an unknown type.
+fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static Functions> {
+    ValueType::of(tag, bytes).filter(|_| !is_root(tag)).map(|it| &it.row().functions)
+}
 
 /// Longest string, in bytes, that Redis stores together with its header.
 const LONGEST_EMBEDDED: usize = 44;
@@ -182,65 +141,67 @@ const LONGEST_EMBEDDED: usize = 44;
 /// The encoding that Redis would choose for a value, as `OBJECT ENCODING` replies. `None` if the
 /// value is malformed, or of an unknown type.
 pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
-    if is_root(tag) {
-        return Some(match ValueType::of(tag)? {
-            ValueType::String => "raw",
-            ValueType::List => "quicklist",
-            ValueType::Set | ValueType::Hash => "hashtable",
-            ValueType::SortedSet => "skiplist",
-            ValueType::Stream => "stream",
-        });
+    match functions(tag, bytes) {
+        Some(Functions::Collection(it)) => (it.encoding)(bytes),
+        Some(Functions::String) if integer::parse_i64(bytes).is_some() => Some("int"),
+        Some(Functions::String) if bytes.len() <= LONGEST_EMBEDDED => Some("embstr"),
+        _ => ValueType::of(tag, bytes).map(|it| it.info().encoding),
     }
-    if tag != ValueTag::PLAIN {
-        return (Family::find(tag)?.encoding)(bytes);
-    }
-    Some(match bytes {
-        bytes if integer::parse_i64(bytes).is_some() => "int",
-        bytes if bytes.len() <= LONGEST_EMBEDDED => "embstr",
-        _ => "raw",
-    })
 }
 
 /// Whether commands could have stored this value, which is no root. Checks each byte, for values of
 /// unknown origin.
 pub fn is_valid(tag: ValueTag, bytes: &[u8]) -> bool {
-    tag == ValueTag::PLAIN
-        || (!is_root(tag) && Family::find(tag).is_some_and(|family| (family.is_valid)(bytes)))
+    functions(tag, bytes).is_some_and(|functions| match functions {
+        Functions::String => true,
+        Functions::Collection(it) => (it.is_valid)(bytes),
+        Functions::Module(_) => Header::of_packed(bytes).is_some_and(|(it, _)| it.is_valid()),
+    })
 }
 
 /// Calls `put` with all elements that a large collection has in the store, see
-/// [`Collection::scatter`]. `None` if the value is no collection, or malformed.
+/// [`Collection::scatter`]. `None` if the value is a string, or malformed.
 pub fn scatter(tag: ValueTag, bytes: &[u8], put: &mut Put<'_>) -> Option<Division> {
-    if is_root(tag) { None } else { (Family::find(tag)?.scatter)(bytes, put) }
+    match functions(tag, bytes)? {
+        Functions::String => None,
+        Functions::Collection(it) => (it.scatter)(bytes, put),
+        Functions::Module(_) => {
+            let (header, body) = Header::of_packed(bytes)?;
+            let scattered = module::scatter(body, put);
+            let header = (scattered == Scattered::Yes).then(|| header.encode());
+            Some(Division { scattered, end: None, header })
+        }
+    }
 }
 
 /// The parts of a large collection that contain each element once.
 pub fn main_parts(value_type: ValueType) -> Option<MainParts> {
     match value_type {
         ValueType::String => Some(MainParts::only(Part::Chunks)),
-        _ => Family::find(value_type.tag()).map(|family| family.parts),
+        ValueType::Module(_) => Some(module::CHUNKS),
+        _ => collection(value_type).map(|it| it.parts),
     }
 }
 
 /// Packs a large collection into one value. `elements` are those of its [main parts](main_parts), in
-/// order. `None` if they are malformed.
+/// order. `None` if they are malformed. A module type needs its root: see [`Header::gather`].
 pub fn gather(
     value_type: ValueType,
     elements: &mut dyn Iterator<Item = Element>,
 ) -> Option<Vec<u8>> {
     match value_type {
         ValueType::String => chunks::join(elements),
-        _ => (Family::find(value_type.tag())?.gather)(elements),
+        _ => (collection(value_type)?.gather)(elements),
     }
 }
 
 /// A stored value as plain data. `None` if it is malformed, of an unknown type, or the root of a
 /// large collection.
 pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
-    match tag {
-        tag if is_root(tag) => None,
-        ValueTag::PLAIN => Some(Object::String(bytes.to_vec())),
-        tag => (Family::find(tag)?.unpack)(bytes),
+    match functions(tag, bytes)? {
+        Functions::String => Some(Object::String(bytes.to_vec())),
+        Functions::Collection(it) => (it.unpack)(bytes),
+        Functions::Module(_) => ModuleValue::unpack(bytes).map(Object::Module),
     }
 }
 
@@ -249,7 +210,8 @@ pub fn pack(object: Object) -> Option<(ValueTag, Vec<u8>)> {
     let tag = object.value_type().tag();
     match object {
         Object::String(bytes) => Some((tag, bytes)),
-        object => (Family::find(tag)?.pack)(object).map(|bytes| (tag, bytes)),
+        Object::Module(value) => Some((tag, value.pack())),
+        object => (collection(object.value_type())?.pack)(object).map(|bytes| (tag, bytes)),
     }
 }
 

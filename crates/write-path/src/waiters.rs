@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, UnixMillis};
 use aryavarth_resp::OwnedRequest;
-use aryavarth_topology::ValueType;
+use aryavarth_values::types::ValueType;
 
 /// Memory of a key that a command waits for, in addition to its bytes: its line, with an entry for
 /// the command.

@@ -1,6 +1,8 @@
 //! Commands of Redis and Valkey that this server lacks. The error for them names the missing
 //! feature, and ACL rules may name them.
 
+use super::CommandList;
+
 /// Missing features, and the commands that need them.
 const KINDS: &[(&str, &str)] = &[
     ("ids of producers, by which streams recognize repeated entries", "xcfgset xidmprecord"),
@@ -30,19 +32,16 @@ const OTHERS: &str = "\
 /// How the commands of the modules begin that Redis 8 and Valkey are shipped with.
 const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. topk. ts.";
 
-/// The categories of arrays and of those modules.
-const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
-
-/// Whether an ACL rule names what only Redis or Valkey have: `vadd`, `script|debug`, `@array`. Such
+/// Whether an ACL rule names what only Redis or Valkey have: `vadd`, `script|debug`. Such
 /// a rule allows and denies nothing here.
-pub fn is_named_by(rule: &[u8]) -> bool {
+pub fn is_named_by(rule: &[u8], commands: CommandList) -> bool {
     let rule = rule.to_ascii_lowercase();
     let command = rule.split(|byte| *byte == b'|').next().unwrap_or_default();
     let words = |text: &'static str| text.split(' ').map(str::as_bytes);
     absent(command).is_some()
         || words(OTHERS).any(|name| name == rule || name == command)
-        || words(MODULES).any(|prefix| command.starts_with(prefix))
-        || words(CATEGORIES).any(|name| name == rule)
+        || words(MODULES)
+            .any(|prefix| command.starts_with(prefix) && commands.find(command).is_none())
 }
 
 /// What this server lacks for a command of Redis. `None` if Redis does not have the command either,

@@ -186,6 +186,16 @@ mod categories {
             TRANSACTION = "transaction",
             /// About scripts.
             SCRIPTING = "scripting",
+            // Those of Redis 8 and its modules. Rules may name them all; `ACL CAT` has those with commands.
+            ARRAY = "array",
+            BLOOM = "bloom",
+            CMS = "cms",
+            CUCKOO = "cuckoo",
+            JSON = "json",
+            SEARCH = "search",
+            TDIGEST = "tdigest",
+            TIMESERIES = "timeseries",
+            TOPK = "topk",
         }
     }
 }

@@ -45,6 +45,11 @@ impl CommandList {
         following.take_while(move |next| is_container && next.is_subcommand())
     }
 
+    /// The names of the categories that have commands.
+    pub fn categories(self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().fold(Categories::NONE, |all, spec| all.with(spec.categories)).names()
+    }
+
     /// The commands and subcommands in a category.
     pub fn in_category(self, category: Categories) -> impl Iterator<Item = &'static Spec> {
         self.0.iter().copied().filter(move |spec| spec.categories.contains(category))

@@ -38,7 +38,7 @@ pub fn run(arguments: &Get, context: &Context, output: &mut Output) -> Result<()
 /// Fails with [`Exit::Input`] if the value is not a string. Its bytes mean nothing to users.
 /// `--json` prints it as JSON.
 fn refuse_collection(record: &Record) -> Result<()> {
-    let Some(name) = type_name(record.tag) else { return Ok(()) };
+    let Some(name) = type_name(record.tag, &record.value) else { return Ok(()) };
     let text = format!("{} has a value of type {name}, not a string", named(&record.key));
     let advice = "add --json to print it";
     Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))

@@ -50,7 +50,7 @@ fn text(record: &Record, values: Values) -> Vec<u8> {
     escape(&record.key, &mut line);
     if values == Values::Shown {
         line.push(b'\t');
-        match type_name(record.tag) {
+        match type_name(record.tag, &record.value) {
             None => escape(&record.value, &mut line),
             Some(name) => match spell_value(record.tag, &record.value).0 {
                 Some(JsonValue::Collection(json)) => escape(json.to_string().as_bytes(), &mut line),

@@ -11,8 +11,8 @@ use std::ops::ControlFlow;
 use aryavarth::{
     BatchPlace, EntryId, KeyspaceNumber, KvStore, LogOperation, LogRecord, StoreAccess, read_log,
 };
-use aryavarth_topology::{CHANGES, ELEMENTS, ValueType, is_root};
-use aryavarth_values::types;
+use aryavarth_topology::{CHANGES, ELEMENTS};
+use aryavarth_values::types::{self, ValueType, is_module, is_root};
 use serde::Serialize;
 
 use super::Context;
@@ -169,11 +169,16 @@ fn resolve(
         *large = Some(LargeCollections::of(&store)?);
     }
     let Some(large) = large else { return Ok(Content::Known) };
-    let tag = record.tag;
+    let (tag, value_type) = (record.tag, ValueType::of(record.tag, value));
     let expires_at = types::key_deadline(tag, value, record.expires_at);
     record.expires_at = expires_at;
     let root =
         Record { key: key.clone(), value: std::mem::take(value), tag, version: None, expires_at };
+    (record.tag, *value) = value_type.map_or((tag, Vec::new()), |it| (it.tag(), it.prefix()));
+    // Each change of a module type writes its root. All of them would show the newest body.
+    if is_module(tag) {
+        return Ok(Content::Unknown);
+    }
     // All corruption is reported at the end of the log.
     match large.resolve(root, Detail::Value, &mut |_| Ok(())) {
         Ok(Some(whole)) => {
@@ -184,14 +189,13 @@ fn resolve(
         Err(failure) if !failure.is(Exit::Input) => return Err(failure),
         Ok(None) | Err(_) => {}
     }
-    record.tag = ValueType::of(tag).map_or(tag, ValueType::tag);
     Ok(Content::Unknown)
 }
 
 fn line(record: &LogRecord, view: View, content: Content) -> Line<'_> {
     let shown = match &record.operation {
-        LogOperation::Set { key, .. } if content == Content::Unknown => {
-            Shown::Key(JsonRecord::set_without_value(key, record.tag, record.expires_at))
+        LogOperation::Set { key, value } if content == Content::Unknown => {
+            Shown::Key(JsonRecord::set_without_value(key, (record.tag, value), record.expires_at))
         }
         LogOperation::Set { key, value } => {
             let deadline = types::key_deadline(record.tag, value, record.expires_at);

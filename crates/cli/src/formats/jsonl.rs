@@ -18,8 +18,7 @@ use std::borrow::Cow;
 
 use aryavarth::kvs1::{self, Command};
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_topology::ValueType;
-use aryavarth_values::types;
+use aryavarth_values::types::{self, ValueType};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -58,18 +57,22 @@ impl<'a> JsonRecord<'a> {
         (tag, value): (ValueTag, &'a [u8]),
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
+        let set = JsonRecord::set_without_value(key, (tag, value), expires_at);
         let (value, value_base64) = spell_value(tag, value);
-        let set = JsonRecord::deadline(key, tag, expires_at);
-        JsonRecord { cmd: "Set", value, value_base64, ..set }
+        JsonRecord { value, value_base64, ..set }
     }
 
     /// The creation of a large collection whose elements no longer exist.
     pub fn set_without_value(
         key: &'a [u8],
-        tag: ValueTag,
+        (tag, prefix): (ValueTag, &[u8]),
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
-        JsonRecord { cmd: "Set", ..JsonRecord::deadline(key, tag, expires_at) }
+        JsonRecord {
+            cmd: "Set",
+            value_type: type_name(tag, prefix),
+            ..JsonRecord::deadline(key, tag, expires_at)
+        }
     }
 
     /// A record of a key that keeps its value, with another deadline or none.
@@ -78,7 +81,7 @@ impl<'a> JsonRecord<'a> {
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
-        let (value_type, expires_at) = (type_name(tag), expires_at.map(|at| at.0));
+        let (value_type, expires_at) = (type_name(tag, &[]), expires_at.map(|at| at.0));
         JsonRecord { cmd: "Deadline", value_type, expires_at, ..JsonRecord::remove(key) }
     }
 
@@ -165,11 +168,12 @@ impl Line {
         let has_value = self.value.is_some() || self.value_base64.is_some();
         match self.cmd.to_ascii_lowercase().as_str() {
             "set" => {
-                let tag = self.value_type.map_or(Ok(ValueTag::PLAIN), |name| tag_named(&name))?;
+                let tag = self.value_type.as_deref().map_or(Ok(ValueTag::PLAIN), tag_named)?;
+                let named = self.value_type.and_then(|name| ValueType::named(name.as_bytes()));
                 let expires_at = self.expires_at.map(UnixMillis);
                 let text = match (self.value, &self.value_base64) {
                     (Some(json @ (Value::Array(_) | Value::Object(_))), None) => {
-                        let value = collection(tag, json)?;
+                        let value = collection(tag, named, json)?;
                         return Ok(Operation::Set { key, value, tag, expires_at });
                     }
                     (Some(Value::String(text)), _) => Some(text),
@@ -178,6 +182,9 @@ impl Line {
                 };
                 let value = bytes("value", text, self.value_base64)?;
                 let value = value.ok_or("\"value\" is missing")?;
+                if let Some(named) = named.filter(|it| ValueType::of(tag, &value) != Some(*it)) {
+                    return Err(format!("\"value\" is not a valid {}", named.name()));
+                }
                 // A collection as it is stored may have the deadline of its key.
                 let expires_at = types::key_deadline(tag, &value, expires_at);
                 Ok(Operation::Set { key, value, tag, expires_at })
@@ -194,10 +201,10 @@ impl Line {
 }
 
 /// A collection as it is stored.
-fn collection(tag: ValueTag, json: Value) -> Result<Vec<u8>, String> {
+fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Vec<u8>, String> {
     let is_collection =
         |value_type: &ValueType| value_type.tag() == tag && *value_type != ValueType::String;
-    let value_type = ValueType::of(tag).filter(is_collection);
+    let value_type = named.or(ValueType::of(tag, &[])).filter(is_collection);
     let value_type =
         value_type.ok_or("\"value\" is a collection, but \"type\" does not name one")?;
     let name = value_type.name();

@@ -212,7 +212,9 @@ impl Format {
     /// Appends `record` as a line. Only `jsonl` has the database. The error says why the format cannot
     /// represent the record.
     pub fn write(self, database: u64, record: &Record, line: &mut Vec<u8>) -> Result<(), String> {
-        if let (Format::Tsv | Format::Lines, Some(name)) = (self, type_name(record.tag)) {
+        if let (Format::Tsv | Format::Lines, Some(name)) =
+            (self, type_name(record.tag, &record.value))
+        {
             let key = named(&record.key);
             return Err(format!("{key} has a value of type {name}: only jsonl preserves types"));
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_values::types::{TypeInfo, ValueType};
 
 use super::connection::Connection;
 use super::failure;
@@ -24,16 +25,6 @@ pub enum Measure {
     /// The access frequency of the policies `allkeys-lfu` and `volatile-lfu`.
     Uses,
 }
-
-/// The types in the order of the summary: name, command for the length, unit.
-const TYPES: [(&str, &str, &str); 6] = [
-    ("list", "LLEN", "items"),
-    ("hash", "HLEN", "fields"),
-    ("string", "STRLEN", "bytes"),
-    ("stream", "XLEN", "entries"),
-    ("set", "SCARD", "members"),
-    ("zset", "ZCARD", "members"),
-];
 
 /// Prints all keys that match the pattern.
 pub fn list(options: &Options, output: &mut Output) -> Result<()> {
@@ -136,14 +127,14 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
         let types = keys.iter().map(|key| cmd("TYPE").arg(key)).collect::<Vec<_>>();
         let types = pipeline(connection, &types)?;
         let known = types.iter().map(|reply| match reply {
-            Value::Simple(name) => TYPES.iter().find(|(known, ..)| known == name),
+            Value::Simple(name) => ValueType::named(name.as_bytes()).map(ValueType::info),
             _ => None,
         });
         // A key that was deleted meanwhile has no type.
         let known: Vec<_> =
             keys.iter().zip(known).filter_map(|(key, kind)| Some((key, kind?))).collect();
-        let sizes = known.iter().map(|(key, (_, length, _))| match measure {
-            Measure::Elements => cmd(length).arg(key),
+        let sizes = known.iter().map(|(key, info)| match (measure, info.length) {
+            (Measure::Elements, Some(length)) => cmd(length.command).arg(key),
             _ => match options.memory_samples {
                 Some(samples) => cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").number(samples),
                 None => cmd("MEMORY").arg("USAGE").arg(key),
@@ -151,7 +142,7 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
         });
         let sizes = pipeline(connection, &sizes.collect::<Vec<_>>())?;
         let percent = 100.0 * sampled as f64 / all.max(1) as f64;
-        for ((key, (name, _, unit)), size) in known.iter().zip(&sizes) {
+        for ((key, info @ TypeInfo { name, .. }), size) in known.iter().zip(&sizes) {
             let Value::Integer(size) = size else { continue };
             let size = u64::try_from(*size).unwrap_or(0);
             let sample = samples.entry(name).or_default();
@@ -160,7 +151,7 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
             length += key.len();
             sampled += 1;
             if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
-                let (name_of_key, unit) = (quoted(key), unit_of(measure, unit));
+                let (name_of_key, unit) = (quoted(key), unit_of(measure, info));
                 output.line(&format!(
                     "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
                 ))?;
@@ -172,8 +163,8 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
     summary(measure, &samples, sampled, length, output)
 }
 
-fn unit_of(measure: Measure, unit: &'static str) -> &'static str {
-    if measure == Measure::Memory { "bytes" } else { unit }
+fn unit_of(measure: Measure, info: &TypeInfo) -> &'static str {
+    info.length.filter(|_| measure == Measure::Elements).map_or("bytes", |length| length.unit)
 }
 
 fn summary(
@@ -183,23 +174,26 @@ fn summary(
     length: usize,
     output: &mut Output,
 ) -> Result<()> {
+    let is_shown =
+        |it: &ValueType| !matches!(it, ValueType::Module(_)) || samples.contains_key(it.name());
+    let types = || ValueType::all().filter(is_shown).map(ValueType::info);
     let average = |total: f64, count: u64| if count == 0 { 0.0 } else { total / count as f64 };
     output.line(&format!(
         "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!\n\
          Total key length in bytes is {length} (avg len {:.2})\n",
         average(length as f64, sampled)
     ))?;
-    for (name, _, unit) in TYPES {
+    for info @ TypeInfo { name, .. } in types() {
         if let Some((size, key)) = samples.get(name).and_then(|sample| sample.largest.as_ref()) {
-            let unit = unit_of(measure, unit);
+            let unit = unit_of(measure, info);
             output.line(&format!("Biggest {name:>6} found '{key}' has {size} {unit}"))?;
         }
     }
     output.line("")?;
-    for (name, _, unit) in TYPES {
+    for info @ TypeInfo { name, .. } in types() {
         let (keys, total) = samples.get(name).map_or((0, 0), |sample| (sample.keys, sample.total));
         let percent = average(100.0 * keys as f64, sampled);
-        let (unit, average) = (unit_of(measure, unit), average(total as f64, keys));
+        let (unit, average) = (unit_of(measure, info), average(total as f64, keys));
         output.line(&format!(
             "{keys} {name}s with {total} {unit} ({percent:05.2}% of keys, avg size {average:.2})"
         ))?;

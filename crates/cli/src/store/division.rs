@@ -8,9 +8,9 @@
 //! If the import ends between them, the server removes the elements like those of a deleted collection.
 
 use aryavarth::{Keyspace, KvStore, ValueTag, WriteBatch};
-use aryavarth_topology::{ELEMENTS, Slot, ValueType, is_root};
+use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_values::elements::{CollectionId, Part, Scattered, owner};
-use aryavarth_values::types;
+use aryavarth_values::types::{self, ValueType, is_root};
 
 /// Maximum size of a collection that always remains one record, in bytes.
 const SMALL: usize = 4 << 10;
@@ -37,7 +37,7 @@ pub fn divide(
     if value.len() < SMALL || tag == ValueTag::PLAIN || is_root(tag) {
         return Ok(None);
     }
-    let Some(value_type) = ValueType::of(tag) else { return Ok(None) };
+    let Some(value_type) = ValueType::of(tag, value) else { return Ok(None) };
     // An application may have a keyspace with this name.
     let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
@@ -55,7 +55,7 @@ pub fn divide(
         return Ok(None);
     };
     elements.write(&batch)?;
-    let bytes = id.root_until(division.end);
+    let bytes = division.root(id);
     let owner = (id.key(Part::Owner, &[]), owner(keyspace.number(), key));
     Ok(Some(Root { tag: value_type.root_tag(), bytes, owner }))
 }

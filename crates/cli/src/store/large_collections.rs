@@ -10,9 +10,10 @@ use std::io::{self, ErrorKind};
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{Error, KvStore};
-use aryavarth_topology::{ELEMENTS, ValueType};
+use aryavarth_topology::ELEMENTS;
 use aryavarth_values::dump::{Reader, elements_of};
 use aryavarth_values::elements::CollectionId;
+use aryavarth_values::types::ValueType;
 
 use super::{Detail, Record};
 use crate::exit::Exit;
@@ -55,13 +56,13 @@ impl LargeCollections {
         let (Some(store), Some(_), Some(value_type)) = (
             &self.store,
             CollectionId::of_record(record.tag, &record.value),
-            ValueType::of(record.tag),
+            ValueType::of(record.tag, &record.value),
         ) else {
             return Ok(Some(record));
         };
         let tag = value_type.tag();
         if !detail.has_values() {
-            return Ok(Some(Record { value: Vec::new(), tag, ..record }));
+            return Ok(Some(Record { value: value_type.prefix(), tag, ..record }));
         }
         let reader = Reader::new(store)?.salvaging();
         let packed = reader.pack(record.tag, &record.value, MAX_VALUE_LENGTH);

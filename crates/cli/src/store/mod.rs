@@ -32,7 +32,7 @@ use crate::remote::RemoteStore;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub key: Vec<u8>,
-    /// Empty if it was not requested.
+    /// If it was not requested, it may be only the byte that names its type, or empty.
     pub value: Vec<u8>,
     /// The number of the value's type.
     pub tag: ValueTag,

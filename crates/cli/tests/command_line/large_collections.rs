@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
-use aryavarth_topology::{ELEMENTS, Slot, ValueType};
+use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_values::elements::{CollectionId, Part, name_suffix, owner, position_suffix};
+use aryavarth_values::types::ValueType;
 use serde_json::{Value, json};
 
 use crate::Place;

@@ -1,8 +1,9 @@
 //! `import` and `export`.
 
 use aryavarth::{Effect, Keyspace, KvStore, WriteBatch};
-use aryavarth_topology::{ELEMENTS, Slot, ValueType};
+use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_values::elements::{CollectionId, Part, position_suffix};
+use aryavarth_values::types::ValueType;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::{Value, json};

@@ -69,7 +69,8 @@ fn copy(
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_topology::{ELEMENTS, Slot, ValueType};
+    use aryavarth_topology::{ELEMENTS, Slot};
+    use aryavarth_values::types::ValueType;
 
     use super::*;
 

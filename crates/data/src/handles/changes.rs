@@ -23,13 +23,12 @@ mod stream;
 
 use aryavarth::Effect;
 use aryavarth_resp::cmd;
-use aryavarth_topology::{Database, is_root};
-use aryavarth_values::types::{self, ValueType};
+use aryavarth_topology::Database;
+use aryavarth_values::types::{self, ValueType, is_module, is_root};
 use aryavarth_write_path::Commands;
 
 pub(super) use self::commands::Description;
 use super::context::Value;
-use super::elements::Root;
 use crate::Context;
 use crate::changes::records;
 use crate::error::CommandError;
@@ -101,6 +100,10 @@ impl Change {
         to: (Database, &[u8]),
         value: &Value,
     ) -> Change {
+        // Redis refuses `COPY` for most module types.
+        if is_module(value.tag) {
+            return Change::UNDESCRIBED;
+        }
         Change::of_keys(cx, from, value, |it| it.copy(to))
     }
 
@@ -228,6 +231,6 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
 
 /// As [`whole`], for the large collection with this root.
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
-    let packed = cx.collections().packed_by_root(Root::of(root)?).ok()?;
+    let packed = cx.collections().packed(root).ok()?;
     Description::of(cx, key, |it| it.replace(packed.effect())).ok()?
 }

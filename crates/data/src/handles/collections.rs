@@ -9,10 +9,10 @@
 //! elements use `selection` or `elements`.
 
 use aryavarth::{Effect, EntryRef, UnixMillis};
-use aryavarth_topology::is_root;
 use aryavarth_values::chunks::Chunks;
 use aryavarth_values::elements::{CollectionId, Part, Put};
-use aryavarth_values::types::{self, Collection, Division, Stored, ValueType};
+use aryavarth_values::module::{self, Header};
+use aryavarth_values::types::{self, Collection, Division, Stored, ValueType, is_root};
 
 use super::changes::Change;
 use super::context::{FoundRoot, Value};
@@ -138,7 +138,7 @@ impl Collections<'_, '_, '_> {
         &mut self,
         key: &[u8],
     ) -> Result<Option<Value>, CommandError> {
-        match self.cx.value(key)? {
+        match self.cx.stored_value(key)? {
             Some(root) if is_root(root.tag) => self.whole_value_of(key, root),
             value => Ok(value),
         }
@@ -168,7 +168,22 @@ impl Collections<'_, '_, '_> {
             Some(root) if is_root(root.tag) => root,
             latest => return Ok(latest),
         };
-        self.packed_by_root(Root::of(&root).ok_or(MALFORMED)?).map(Some)
+        self.packed(&root).map(Some)
+    }
+
+    /// Packs the value with this root, which is locked, for a payload of `DUMP`.
+    pub(in crate::handles) fn packed(&mut self, value: &Value) -> Result<Value, CommandError> {
+        let root = Root::of(value).ok_or(MALFORMED)?;
+        let ValueType::Module(_) = root.value_type else { return self.packed_by_root(root) };
+        let header = Header::of_root(&value.bytes).ok_or(MALFORMED)?;
+        // Most chunks may be missing. The copies are the packed value, the unpacked one and the payload.
+        self.cx.work().expect_bytes(header.body_length)?;
+        if !self.cx.access.copies.take(3 * header.body_length) {
+            return Err(NO_MEMORY);
+        }
+        let chunks = Elements::in_parts(self.cx, root.id, module::CHUNKS).all()?;
+        let bytes = header.gather(chunks.into_iter()).ok_or(MALFORMED)?;
+        Ok(Value { bytes, tag: root.value_type.tag(), expires_at: root.expires_at })
     }
 
     pub(in crate::handles) fn packed_by_root(&mut self, root: Root) -> Result<Value, CommandError> {
@@ -250,8 +265,7 @@ impl Collections<'_, '_, '_> {
     ) -> CommandResult {
         let mut bytes = Vec::new();
         value.encode(&mut bytes);
-        let mut scatter =
-            |put: &mut Put<'_>| Division { scattered: value.scatter(put), end: value.end() };
+        let mut scatter = |put: &mut Put<'_>| Division::new(value.scatter(put), value.end());
         match self.divide(key, C::TYPE, bytes.len(), &mut scatter)? {
             Some(root) => {
                 let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };

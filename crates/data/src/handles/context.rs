@@ -11,6 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::value::ValueAt;
 use crate::Data;
 use crate::handles::access::DataAccess;
 use aryavarth::{
@@ -22,6 +23,7 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, NodeId};
+use aryavarth_values::module::DataType;
 use aryavarth_values::time_to_live::Now;
 use aryavarth_values::types;
 use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, State};
@@ -177,6 +179,14 @@ impl<'c, 's> Context<'c, 's> {
 
     pub fn stream<'h>(&'h mut self, key: &'h [u8]) -> StreamAt<'h, 'c, 's> {
         StreamAt { cx: self, key }
+    }
+
+    /// The state of a value of a module type, if the key exists, and the handle that changes the value.
+    pub fn value<'h, T: DataType>(
+        &'h mut self,
+        key: &'h [u8],
+    ) -> Result<(Option<T>, ValueAt<'h, 'c, 's, T>), CommandError> {
+        ValueAt::open(self, key)
     }
 
     #[inline]
@@ -480,7 +490,7 @@ impl<'c, 's> Context<'c, 's> {
     /// A copy of the value of `key`, which has any type. Of a large collection, this is only the
     /// root, which can be moved to another key but not copied. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
-    pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
+    pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
         self.with_charge(|cx, charge| cx.read(key, |entry| copy(entry, charge)))?.transpose()
     }
 

@@ -15,10 +15,10 @@
 
 use aryavarth::ValueTag;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_topology::{Slot, is_root};
+use aryavarth_topology::Slot;
 use aryavarth_values::chunks::{self, Chunks};
 use aryavarth_values::elements::{CollectionId, Part, Put, Scattered};
-use aryavarth_values::types::{self, Division, ValueType};
+use aryavarth_values::types::{self, Division, ValueType, is_root};
 
 use super::batch_limits::ELEMENT_OVERHEAD;
 use super::changes::Change;
@@ -43,7 +43,7 @@ impl Collections<'_, '_, '_> {
     /// stored by elements.
     pub(super) fn put_whole(&mut self, key: &[u8], value: &Value, event: Event) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
-        let Some(value_type) = ValueType::of(*tag).filter(|_| !is_root(*tag)) else {
+        let Some(value_type) = ValueType::of(*tag, bytes).filter(|_| !is_root(*tag)) else {
             return self.cx.put(key, value, &[event]);
         };
         let scatter = |put: &mut Put<'_>| match *tag {
@@ -51,13 +51,12 @@ impl Collections<'_, '_, '_> {
             ValueTag::PLAIN => {
                 let chunks = Chunks::of(bytes);
                 chunks.changed().for_each(|(suffix, chunk)| put(Part::Chunks, &suffix, chunk));
-                Some(Division { scattered: Scattered::Yes, end: None })
+                Some(Division::new(Scattered::Yes, None))
             }
             tag => types::scatter(tag, bytes, put),
         };
-        let mut scatter = |put: &mut Put<'_>| {
-            scatter(put).unwrap_or(Division { scattered: Scattered::No, end: None })
-        };
+        let mut scatter =
+            |put: &mut Put<'_>| scatter(put).unwrap_or(Division::new(Scattered::No, None));
         match self.divide(key, value_type, bytes.len(), &mut scatter)? {
             Some(root) => Change::whole(self.cx, key, value.effect()).write(self.cx, |cx| {
                 cx.put(key, &Value { expires_at: *expires_at, ..root }, &[event])
@@ -121,8 +120,7 @@ impl Collections<'_, '_, '_> {
         if division.scattered == Scattered::No {
             return Ok(None);
         }
-        let root = id.root_until(division.end);
-        Ok(Some(Value { bytes: root, tag: value_type.root_tag(), expires_at: None }))
+        Ok(Some(Value { bytes: division.root(id), tag: value_type.root_tag(), expires_at: None }))
     }
 
     /// Whether the elements of a new collection may be in earlier batches than its root.

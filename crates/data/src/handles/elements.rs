@@ -60,7 +60,7 @@ impl Root {
 
     /// As [`read`](Root::read), for a value with the tag of a root.
     pub(super) fn of(value: &Value) -> Option<Root> {
-        Root::read(ValueType::of(value.tag)?, &value.bytes, value.expires_at)
+        Root::read(ValueType::of(value.tag, &value.bytes)?, &value.bytes, value.expires_at)
     }
 }
 
@@ -102,7 +102,7 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
 
     /// The elements of all parts.
     pub(in crate::handles) fn in_all_parts(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
-        Elements::in_parts(cx, id, MainParts { main: Part::Names, last: Part::Deadlines })
+        Elements::in_parts(cx, id, MainParts { main: Part::Names, last: Part::Body })
     }
 }
 

@@ -7,11 +7,12 @@ use aryavarth::{EntryRef, UnixMillis, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::{KeyEvents, RdbFormat};
 use aryavarth_topology::{Database, Slot};
+use aryavarth_values::module::Header;
 use aryavarth_values::rdb;
 use aryavarth_values::time_to_live::Now;
-use aryavarth_values::types::{self, ValueType};
+use aryavarth_values::types::{self, ValueType, is_module, is_root};
 
-use super::changes::Change;
+use super::changes::{self, Change};
 use super::collections::MALFORMED;
 use super::{encoding_limits, restore};
 use crate::Context;
@@ -39,13 +40,14 @@ impl KeyAt<'_, '_, '_> {
     /// # Errors
     /// Also if a later release has written the value.
     pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
-        let tag = self.cx.read(self.key, |entry| entry.tag)?;
-        tag.map(|tag| ValueType::of(tag).ok_or(MALFORMED)).transpose()
+        self.cx
+            .read(self.key, |entry| ValueType::of(entry.tag, entry.value).ok_or(MALFORMED))?
+            .transpose()
     }
 
     /// Whether the key has a value of another type. Counts no hit and no miss.
     pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
-        let found = self.cx.look_up(self.key, |entry| ValueType::of(entry.tag))?;
+        let found = self.cx.look_up(self.key, |entry| ValueType::of(entry.tag, entry.value))?;
         Ok(found.is_some_and(|found| found != Some(expected)))
     }
 
@@ -94,7 +96,7 @@ impl KeyAt<'_, '_, '_> {
     /// Writes the value, or the removal of a missing key, to the log again. Publishes no event. Returns
     /// whether the key exists.
     pub fn rewrite(&mut self) -> Result<bool, CommandError> {
-        let value = self.cx.value(self.key)?;
+        let value = self.cx.stored_value(self.key)?;
         if let Some(value) = &value {
             self.cx.put(self.key, value, &[])?;
         } else if (MIN_KEY_LENGTH..=MAX_KEY_LENGTH).contains(&self.key.len()) {
@@ -112,7 +114,7 @@ impl KeyAt<'_, '_, '_> {
         // The elements of a large collection have the slot of its key. A key with another slot may get
         // another shard by a split, so it gets copies of the elements.
         let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
-        let value = match cx.value(from)? {
+        let value = match cx.stored_value(from)? {
             Some(value) if has_other_slot => cx.collections().copy_of(from, value, to)?,
             value => value,
         };
@@ -130,7 +132,7 @@ impl KeyAt<'_, '_, '_> {
     /// Moves the key to another database, unless it exists there. Returns whether it did.
     pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
         let (cx, key) = (&mut *self.cx, self.key);
-        let Some(value) = cx.value(key)? else { return Ok(false) };
+        let Some(value) = cx.stored_value(key)? else { return Ok(false) };
         if cx.in_database(database, |cx| cx.exists(key))? {
             return Ok(false);
         }
@@ -155,9 +157,13 @@ impl KeyAt<'_, '_, '_> {
         if_taken: IfTaken,
     ) -> Result<bool, CommandError> {
         let (cx, from) = (&mut *self.cx, self.key);
-        let Some(value) = cx.value(from)? else { return Ok(false) };
+        let Some(value) = cx.stored_value(from)? else { return Ok(false) };
         if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
             return Ok(false);
+        }
+        if is_module(value.tag) && is_root(value.tag) && changes::are_wanted(cx) {
+            // Replicas get the whole value, however few chunks it has.
+            cx.work().expect_bytes(Header::of_root(&value.bytes).ok_or(MALFORMED)?.body_length)?;
         }
         let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
         let event = (KeyEvents::GENERIC, "copy_to");

@@ -12,6 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles |
+//! | `value` | the one handle of all module types |
 //! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
 //! | `context` | `Context`: one call of a command, with the doors to all handles |
 //! | `write` | writes keys, and notifies clients |
@@ -67,6 +68,7 @@ pub mod stored_size;
 pub mod stream;
 pub mod string;
 pub mod uncommitted;
+pub mod value;
 pub mod waiting;
 pub mod work;
 pub mod write;

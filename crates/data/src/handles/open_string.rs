@@ -231,13 +231,13 @@ impl OpenString {
         }
         match id {
             Some(id) => {
-                stage(cx, id, chunks);
+                stage_chunks(cx, (id, Part::Chunks), chunks.changed());
                 cx.note_change(key, id, (KeyEvents::STRING, event));
                 Ok(())
             }
             None => {
                 let id = CollectionId::new(Slot::of(key), random());
-                stage(cx, id, chunks);
+                stage_chunks(cx, (id, Part::Chunks), chunks.changed());
                 let (bytes, tag) = (id.root().to_vec(), ValueType::String.root_tag());
                 let root = Value { bytes, tag, expires_at: self.expires_at };
                 cx.put(key, &root, &[(KeyEvents::STRING, event)])
@@ -246,12 +246,16 @@ impl OpenString {
     }
 }
 
-/// Adds the changed chunks to the open batch.
-fn stage(cx: &mut Context<'_, '_>, id: CollectionId, chunks: &Chunks) {
+/// Adds chunks, which have these suffixes, to the open batch.
+pub(super) fn stage_chunks<'a>(
+    cx: &mut Context<'_, '_>,
+    (id, part): (CollectionId, Part),
+    chunks: impl Iterator<Item = ([u8; 8], &'a [u8])>,
+) {
     cx.work().stay_on_thread();
     let state = cx.queue();
-    for (suffix, value) in chunks.changed() {
-        state.stage_element(&id.key(Part::Chunks, &suffix), Some(value));
+    for (suffix, value) in chunks {
+        state.stage_element(&id.key(part, &suffix), Some(value));
     }
     // The number of chunks may have changed.
     state.drop_summary(id);

@@ -5,10 +5,11 @@ use aryavarth_settings::{KeyEvents, Switch};
 use aryavarth_topology::sealed;
 use aryavarth_values::rdb::{self, DumpError};
 use aryavarth_values::time_to_live::Now;
-use aryavarth_values::types;
+use aryavarth_values::types::{self, ValueType};
 
 use super::context::Value;
 use super::key::IfTaken;
+use super::value::check_cluster_version;
 use super::write::Event;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -37,6 +38,7 @@ pub(super) fn restore(
     let expires_at = deadline(cx.beginning())?;
     let mut charge = cx.data().charge(cx.caller.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
+    ValueType::of(tag, &bytes).map_or(Ok(()), |it| check_cluster_version(cx, it))?;
     // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());

@@ -23,7 +23,7 @@ pub fn elements(
     key: &[u8],
 ) -> Result<(ValueType, Vec<Vec<u8>>), CommandError> {
     let found = cx.collections().read_whole(key, |entry| {
-        let value_type = ValueType::of(entry.tag).ok_or(MALFORMED)?;
+        let value_type = ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)?;
         let elements: Vec<Vec<u8>> = match value_type {
             ValueType::List => Items::of(entry.value).map(<[u8]>::to_vec).collect(),
             ValueType::Set => {

@@ -1,9 +1,8 @@
 //! The size of a key, as `maxmemory` counts it.
 
-use aryavarth_topology::is_root;
 use aryavarth_values::elements::CollectionId;
 use aryavarth_values::footprint::{self, Measured};
-use aryavarth_values::types::{self, ValueType};
+use aryavarth_values::types::{self, ValueType, is_root};
 
 use super::context::Value;
 use super::elements::Elements;
@@ -19,7 +18,11 @@ pub fn stored_size(
 ) -> Result<Option<u64>, CommandError> {
     let found = cx.read(key, |entry| {
         let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
-        (bytes + footprint::deadline(entry.expires_at), is_root(entry.tag))
+        // The root of a module type counts for its chunks.
+        (
+            bytes + footprint::deadline(entry.expires_at),
+            is_root(entry.tag) && !types::is_module(entry.tag),
+        )
     })?;
     let Some((bytes, is_large)) = found else { return Ok(None) };
     let elements = if is_large { elements_size(cx, key, samples)? } else { 0 };
@@ -32,9 +35,9 @@ fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u
     // The key may have changed before its queue was locked.
     cx.lock_collection(key)?;
     let root = cx.look_up(key, Value::of)?.filter(|value| is_root(value.tag));
-    let Some((value_type, id)) =
-        root.and_then(|root| Some((ValueType::of(root.tag)?, CollectionId::of_root(&root.bytes)?)))
-    else {
+    let Some((value_type, id)) = root.and_then(|root| {
+        Some((ValueType::of(root.tag, &root.bytes)?, CollectionId::of_root(&root.bytes)?))
+    }) else {
         return Ok(0);
     };
     // With a limit, the size of the committed elements is known.

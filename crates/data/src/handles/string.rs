@@ -5,9 +5,8 @@ use std::ops::Range;
 use aryavarth::{Effect, EntryRef, UnixMillis, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::KeyEvents;
-use aryavarth_topology::is_root;
 use aryavarth_values::bits::{self, Bit, Search, Span};
-use aryavarth_values::types::ValueType;
+use aryavarth_values::types::{ValueType, is_root};
 
 use super::collections::Found;
 use super::context::{LARGE, Value};

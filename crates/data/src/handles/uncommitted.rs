@@ -10,7 +10,8 @@
 use std::collections::HashMap;
 
 use crate::Data;
-use aryavarth::{Effect, UnixMillis, ValueTag};
+use aryavarth::{Effect, UnixMillis};
+use aryavarth_values::types::ValueType;
 use aryavarth_write_path::BatchId;
 
 use super::context::Mode;
@@ -22,7 +23,7 @@ use crate::error::CommandResult;
 pub enum Fate {
     /// It has a value, which may expire.
     Set {
-        tag: ValueTag,
+        value_type: Option<ValueType>,
         expires_at: Option<UnixMillis>,
     },
     Removed,
@@ -31,17 +32,15 @@ pub enum Fate {
 impl Fate {
     fn of(effect: Effect<'_>) -> Fate {
         match effect {
-            Effect::Set { tag, expires_at, .. } => Fate::Set { tag, expires_at },
+            Effect::Set { value, tag, expires_at } => {
+                Fate::Set { value_type: ValueType::of(tag, value), expires_at }
+            }
             Effect::Remove => Fate::Removed,
         }
     }
 
-    /// The tag of the value, if there is one.
-    fn tag(self, now: UnixMillis) -> Option<ValueTag> {
-        match self {
-            Fate::Set { tag, expires_at } if expires_at.is_none_or(|at| at > now) => Some(tag),
-            _ => None,
-        }
+    fn exists(self, now: UnixMillis) -> bool {
+        matches!(self, Fate::Set { expires_at, .. } if expires_at.is_none_or(|at| at > now))
     }
 }
 
@@ -94,17 +93,23 @@ impl View {
         if self.uncommitted.is_empty() {
             return None;
         }
-        self.uncommitted.get(key).map(|fate| fate.tag(now).is_some())
+        self.uncommitted.get(key).map(|fate| fate.exists(now))
     }
 
     /// The keys that exist because of uncommitted effects.
     pub fn uncommitted(&self, now: UnixMillis) -> impl Iterator<Item = &[u8]> {
-        self.tagged(now).map(|(key, _)| key)
+        self.typed(now).map(|(key, _)| key)
     }
 
-    /// The same keys with the tags of their values.
-    pub(crate) fn tagged(&self, now: UnixMillis) -> impl Iterator<Item = (&[u8], ValueTag)> {
+    /// The same keys with the types of their values.
+    pub(crate) fn typed(
+        &self,
+        now: UnixMillis,
+    ) -> impl Iterator<Item = (&[u8], Option<ValueType>)> {
         let found = self.uncommitted.iter();
-        found.filter_map(move |(key, fate)| Some((key.as_slice(), fate.tag(now)?)))
+        found.filter_map(move |(key, fate)| match fate {
+            Fate::Set { value_type, .. } if fate.exists(now) => Some((key.as_slice(), *value_type)),
+            _ => None,
+        })
     }
 }

@@ -141,6 +141,7 @@ impl Generator {
                     ["weight:*", "weight:*->f", "#", "STORE", "\0aryavarth\0*"];
                 PATTERNS[self.random.usize(..PATTERNS.len())].to_owned()
             }
+            ArgumentKind::Double if self.one_in(4) => "0.5".to_owned(),
             ArgumentKind::Integer | ArgumentKind::Double | ArgumentKind::UnixTime => {
                 self.random.usize(..3).to_string()
             }

@@ -399,7 +399,12 @@ mod tests {
     fn no_command_is_absent() {
         assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
         // A rule that denies it would have no effect.
-        assert!(all().all(|it| !aryavarth_acl::spec::absent::is_named_by(it.full_name.as_bytes())));
+        assert!(
+            all().all(|it| !aryavarth_acl::spec::absent::is_named_by(
+                it.full_name.as_bytes(),
+                specs()
+            ))
+        );
     }
 
     #[test]

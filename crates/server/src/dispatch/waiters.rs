@@ -17,7 +17,7 @@ use aryavarth_data::handles::awaited_keys::AwaitedKeys;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_node::clock;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_topology::ValueType;
+use aryavarth_values::types::ValueType;
 use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};
 
 use crate::command::{Registered, registry};
@@ -203,18 +203,24 @@ impl Turn<'_> {
     ) -> AwaitedValue {
         let now = self.access.reader.now();
         let uncommitted = self.access.guard.lock(queue_id).find(keyspace, key);
-        let (tag, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
-            Some(Effect::Set { tag, expires_at, .. }) if expires_at.is_none_or(|at| at > now) => {
-                (tag, expires_at)
+        let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
+            Some(Effect::Set { value, tag, expires_at })
+                if expires_at.is_none_or(|at| at > now) =>
+            {
+                (ValueType::of(tag, value), expires_at)
             }
             Some(_) => return AwaitedValue::default(),
-            None => match self.access.reader.read(key, |entry| (entry.tag, entry.expires_at)) {
+            None => match self
+                .access
+                .reader
+                .read(key, |entry| (ValueType::of(entry.tag, entry.value), entry.expires_at))
+            {
                 Ok(Some(found)) => found,
                 // A record that cannot be read serves no client.
                 Ok(None) | Err(_) => return AwaitedValue::default(),
             },
         };
-        AwaitedValue { found: ValueType::of(tag), expires_at }
+        AwaitedValue { found, expires_at }
     }
 
     /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.

@@ -11,9 +11,9 @@ use std::thread::JoinHandle;
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::{Command, cmd};
-use aryavarth_topology::ValueType;
 use aryavarth_values::append_only::{Commands, files_of_manifest};
 use aryavarth_values::rdb::{Entry, Item, Snapshot, Value};
+use aryavarth_values::types::ValueType;
 
 use super::parse::{self, End};
 use crate::psync::replica::fuzzing::{discover, follow};
@@ -59,6 +59,7 @@ fn uses_of(value_type: ValueType) -> &'static str {
              XREADGROUP GROUP g c STREAMS k 0, XREADGROUP GROUP g c STREAMS k >, XDEL k 1-1, \
              XAUTOCLAIM k g d 0 0, XREVRANGE k + -, XTRIM k MAXLEN 1, XINFO GROUPS k"
         }
+        ValueType::Module(_) => "MEMORY USAGE k, COPY k c REPLACE, DUMP c",
     }
 }
 

@@ -11,6 +11,7 @@ use aryavarth_resp::Command;
 use aryavarth_topology::Database;
 use aryavarth_values::dump::{ALL_SLOTS, Key, Reader};
 use aryavarth_values::rdb::{Format, SnapshotWriter};
+use aryavarth_values::types::is_module;
 use aryavarth_write_path::{Locked, QueueIds};
 
 use super::store_copy::{StoreCopy, same_keyspace};
@@ -52,6 +53,14 @@ pub(crate) struct Written {
     pub keys: u64,
     /// Number of fields whose deadline the format cannot represent.
     pub lost_field_deadlines: u64,
+}
+
+/// Counts of what not every Redis can keep.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Survey {
+    /// Hash fields with a deadline.
+    pub field_deadlines: u64,
+    pub module_values: u64,
 }
 
 impl Dump {
@@ -133,16 +142,16 @@ impl Dump {
         self.reader.keys(keyspace, slots)
     }
 
-    /// The number of hash fields with a deadline. Reads all keys, and calls `proceed` before each.
-    pub fn count_field_deadlines(
-        &self,
-        mut proceed: impl FnMut() -> io::Result<()>,
-    ) -> io::Result<u64> {
-        let mut entries = self.databases.iter().flat_map(|(_, it)| self.reader.entries(it));
-        entries.try_fold(0, |count, entry| {
+    /// Reads all keys, and calls `proceed` before each.
+    pub fn survey(&self, mut proceed: impl FnMut() -> io::Result<()>) -> io::Result<Survey> {
+        let mut survey = Survey::default();
+        for entry in self.databases.iter().flat_map(|(_, it)| self.reader.entries(it)) {
             proceed()?;
-            Ok(count + self.reader.field_deadlines(&entry?)?)
-        })
+            let entry = entry?;
+            survey.field_deadlines += self.reader.field_deadlines(&entry)?;
+            survey.module_values += u64::from(is_module(entry.tag));
+        }
+        Ok(survey)
     }
 
     /// Writes the dump in the format of `dump.rdb`. The same arguments always give the same bytes.

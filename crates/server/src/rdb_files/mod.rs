@@ -28,7 +28,7 @@ mod store_copy;
 mod transfer;
 
 pub(crate) use applier::{Applier, Destination, Refused, cause_of, command_for, first_error};
-pub(crate) use dump::{Basis, Dump, has_snapshot_ended};
+pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Found, find};
 pub(crate) use load::{LoadError, load};
 pub(crate) use own_connection::OwnConnection;

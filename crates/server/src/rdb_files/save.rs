@@ -138,7 +138,7 @@ pub(super) fn format(
         RdbFormat::Redis7 => Format::Redis7,
         RdbFormat::Redis7_4 => Format::Redis7_4,
         RdbFormat::Valkey9 => Format::Valkey9,
-        RdbFormat::Auto => match dump.count_field_deadlines(proceed)? {
+        RdbFormat::Auto => match dump.survey(proceed)?.field_deadlines {
             0 => Format::Redis7,
             fields => {
                 let (format, reader) = match own_files::lineage(config) {

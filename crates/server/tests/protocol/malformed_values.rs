@@ -10,7 +10,7 @@ use aryavarth::{Effect, KvStore, WriteBatch};
 use aryavarth_resp::{ReplyDecoder, Value, cmd};
 use aryavarth_server::Running;
 use aryavarth_settings::{Config, Sources};
-use aryavarth_topology::ValueType;
+use aryavarth_values::types::ValueType;
 use tempfile::TempDir;
 
 /// Each collection states more elements than it has, or fewer.

@@ -8,8 +8,7 @@ use super::super::setting::Bounds;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyEvents(u16);
 
-/// The letters in the order of Redis. `d` (modules) is accepted, as clients set it, but there are no
-/// such events.
+/// The letters in the order of Redis.
 const LETTERS: [(char, KeyEvents); 14] = [
     ('g', KeyEvents::GENERIC),
     ('$', KeyEvents::STRING),
@@ -20,7 +19,7 @@ const LETTERS: [(char, KeyEvents); 14] = [
     ('x', KeyEvents::EXPIRED),
     ('e', KeyEvents::EVICTED),
     ('t', KeyEvents::STREAM),
-    ('d', KeyEvents(1 << 9)),
+    ('d', KeyEvents::MODULE),
     ('n', KeyEvents::NEW),
     ('K', KeyEvents::BY_KEY),
     ('E', KeyEvents::BY_EVENT),
@@ -47,6 +46,8 @@ impl KeyEvents {
     pub const EVICTED: KeyEvents = KeyEvents(1 << 7);
     /// Commands on streams.
     pub const STREAM: KeyEvents = KeyEvents(1 << 8);
+    /// Commands on module types.
+    pub const MODULE: KeyEvents = KeyEvents(1 << 9);
     /// Keys that did not exist before.
     pub const NEW: KeyEvents = KeyEvents(1 << 10);
     /// Reads of keys that do not exist.

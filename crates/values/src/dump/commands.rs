@@ -4,9 +4,9 @@ use std::io;
 
 use aryavarth_resp::{Command, cmd};
 
-use super::{Key, Large, Value, malformed};
+use super::{Chunked, Key, Large, PIECE, Value, malformed};
 use crate::hash::LATEST_DEADLINE;
-use crate::rdb::{self, EntryId, Object, Stream};
+use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 
 /// Takes the next command.
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
@@ -28,13 +28,30 @@ impl Key<'_> {
     /// Those of the reader and of `add`.
     pub fn commands(&self, add: &mut Add<'_>) -> io::Result<()> {
         match &self.value {
-            Value::Whole(object) => add(self.restore(object, self.expires_at)),
-            Value::Large(large) => {
-                self.add_pieces(large, add)?;
-                // Not earlier: the next piece would create an expired key again.
-                self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
-            }
+            Value::Whole(object) => return add(self.restore(object, self.expires_at)),
+            Value::Large(large) => self.add_pieces(large, add)?,
+            Value::Chunked(chunked) => self.add_chunks(chunked, add)?,
         }
+        // Not earlier: the next piece would create an expired key again.
+        self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
+    }
+
+    fn add_chunks(&self, chunked: &Chunked<'_>, add: &mut Add<'_>) -> io::Result<()> {
+        let header = chunked.header();
+        let Some(loader) = header.module_type.functions().loader else {
+            return add(self.restore(&chunked.whole()?, None));
+        };
+        add(self.begin("DEL"))?;
+        add((loader.create)(&self.name, header.state))?;
+        let zeros = vec![0; PIECE];
+        for field in rdb::module::fields(header) {
+            let ModuleField::Body(range) = field else { continue };
+            chunked.each_piece(range, |at, piece| match zeros.starts_with(piece) {
+                true => Ok(()),
+                false => add((loader.fill)(&self.name, at, piece)),
+            })?;
+        }
+        Ok(())
     }
 
     fn add_pieces(&self, large: &Large<'_>, add: &mut Add<'_>) -> io::Result<()> {
@@ -89,6 +106,7 @@ impl Key<'_> {
                 let command = self.begin("XADD").arg(text(entry.id));
                 add(entry.fields.iter().fold(command, |it, (name, value)| it.arg(name).arg(value)))
             }),
+            Object::Module(_) => Err(malformed()),
         }
     }
 

@@ -1,21 +1,17 @@
 //! Reads a large collection or a long string in pieces.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::iter::from_fn;
 use std::ops::Range;
 
 use aryavarth::ValueTag;
-use aryavarth_topology::ValueType;
 
-use super::{Reader, Value, malformed};
+use super::{PIECE, Reader, Value, malformed, too_long};
 use crate::chunks;
 use crate::elements::{CollectionId, Element, MainParts, Part};
 use crate::rdb::{self, Object};
 use crate::stream::{ElementKey, Stream, StreamId};
-use crate::types::{self, Collection, Exchange};
-
-/// Length of the records of a piece, in bytes. The last record may exceed it.
-const PIECE: usize = 1 << 20;
+use crate::types::{self, Collection, Exchange, ValueType};
 
 /// A value with a record for each element.
 pub struct Large<'r> {
@@ -28,7 +24,7 @@ pub struct Large<'r> {
 impl<'r> Large<'r> {
     pub(super) fn of(reader: &'r Reader, tag: ValueTag, root: &[u8]) -> io::Result<Large<'r>> {
         let large = || {
-            let (value_type, id) = (ValueType::of(tag)?, CollectionId::of_root(root)?);
+            let (value_type, id) = (ValueType::of(tag, root)?, CollectionId::of_root(root)?);
             Some(Large { reader, value_type, id, parts: types::main_parts(value_type)? })
         };
         large().ok_or_else(malformed)
@@ -93,12 +89,7 @@ impl<'r> Large<'r> {
 
     /// See [`Reader::pack`].
     pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
-        let too_long = || {
-            let (name, limit) = (self.value_type.name(), limit >> 20);
-            let text =
-                format!("this {name} is too long for one value: it has more than {limit} MiB");
-            io::Error::new(ErrorKind::FileTooLarge, text)
-        };
+        let too_long = || too_long(self.value_type, limit);
         let (mut found, mut length) = (Vec::new(), 0);
         for element in self.reader.elements(self.id.range(self.parts)) {
             let element = element?;

@@ -10,6 +10,7 @@
 //! - Deadlines of keys and fields are times of day. Fields that had expired are missing.
 //! - One reader gives the same keys and pieces each time.
 
+mod chunked;
 mod commands;
 mod large;
 #[cfg(test)]
@@ -22,15 +23,19 @@ use std::ops::{Range, RangeInclusive};
 
 use aryavarth::{Entry, Error, Keyspace, KvStore, Snapshot, UnixMillis, ValueTag};
 use aryavarth_topology::reserved::is_reserved;
-use aryavarth_topology::{ELEMENTS, Slot, ValueType, is_root};
+use aryavarth_topology::{ELEMENTS, Slot};
 
+pub use self::chunked::Chunked;
 pub use self::commands::library_commands;
 pub use self::large::Large;
 use crate::elements::{self, CollectionId, Element, MainParts, Part};
 use crate::rdb::Object;
-use crate::types;
+use crate::types::{self, ValueType, is_module, is_root};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
+
+/// Length of the records of a piece, in bytes. The last record may exceed it.
+const PIECE: usize = 1 << 20;
 
 /// A key of a client.
 pub struct Key<'r> {
@@ -44,6 +49,7 @@ pub enum Value<'r> {
     /// One record of the store, or a collection that fits into one piece.
     Whole(Object),
     Large(Large<'r>),
+    Chunked(Chunked<'r>),
 }
 
 /// Errors of the store are the source of the [`io::Error`]s of a reader. A malformed value is
@@ -137,6 +143,7 @@ impl Reader {
         let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
         let value = match tag {
             ValueTag::PLAIN => Some(Value::Whole(Object::String(bytes))),
+            tag if is_root(tag) && is_module(tag) => Some(Chunked::of(self, bytes)?.into_value()?),
             tag if is_root(tag) => Large::of(self, tag, &bytes)?.into_value()?,
             tag => self.alive(types::unpack(tag, &bytes).ok_or_else(malformed)?).map(Value::Whole),
         };
@@ -165,7 +172,14 @@ impl Reader {
     /// # Errors
     /// [`ErrorKind::FileTooLarge`] if the value has more than `limit` bytes.
     pub fn pack(&self, tag: ValueTag, root: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
-        Large::of(self, tag, root)?.pack(limit)
+        if !is_module(tag) {
+            return Large::of(self, tag, root)?.pack(limit);
+        }
+        let chunked = Chunked::of(self, root.to_vec())?;
+        match chunked.header() {
+            it if root.len() + it.body_length <= limit => chunked.pack().map(Some),
+            it => Err(too_long(ValueType::Module(it.module_type), limit)),
+        }
     }
 
     fn elements(&self, range: Range<Vec<u8>>) -> impl Iterator<Item = io::Result<Element>> {
@@ -197,6 +211,12 @@ impl Reader {
     fn time_of_day(&self, deadline: u64) -> u64 {
         deadline.saturating_add_signed(-self.deviation).clamp(1, i64::MAX.unsigned_abs())
     }
+}
+
+fn too_long(value_type: ValueType, limit: usize) -> io::Error {
+    let (name, limit) = (value_type.name(), limit >> 20);
+    let text = format!("this {name} is too long for one value: it has more than {limit} MiB");
+    io::Error::new(ErrorKind::FileTooLarge, text)
 }
 
 fn malformed() -> io::Error {

@@ -13,7 +13,7 @@ fn store_with(object: Object) -> KvStore {
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     let (id, mut batch) = (CollectionId::new(Slot::of(b"key"), 7), WriteBatch::new());
     let tag = object.value_type().root_tag();
-    batch.push(b"key", Effect::Set { value: &id.root(), tag, expires_at: Some(UnixMillis(LATER)) });
+    let mut root = id.root().to_vec();
     batch.in_keyspace(ELEMENTS.number);
     match types::pack(object).unwrap() {
         (ValueTag::PLAIN, bytes) => {
@@ -25,9 +25,11 @@ fn store_with(object: Object) -> KvStore {
         (tag, bytes) => {
             let mut put =
                 |part, suffix: &[u8], value: &[u8]| _ = batch.set(id.key(part, suffix), value);
-            types::scatter(tag, &bytes, &mut put).unwrap();
+            root = types::scatter(tag, &bytes, &mut put).unwrap().root(id);
         }
     }
+    batch.in_keyspace(store.number());
+    batch.push(b"key", Effect::Set { value: &root, tag, expires_at: Some(UnixMillis(LATER)) });
     store.write(&batch).unwrap();
     store
 }
@@ -133,4 +135,28 @@ fn a_packed_collection_has_a_maximum_length() {
     assert_eq!(pack(packed.len()).unwrap(), Some(packed));
     let other = CollectionId::new(Slot::of(b"key"), 8);
     assert_eq!(reader.pack(root.tag, &other.root(), 400).unwrap(), None);
+}
+
+#[test]
+fn the_chunks_of_a_module_type_make_the_same_value() {
+    for zeros in [0, 3 << 20] {
+        let object =
+            crate::module::tests::canvas([vec![1; 5000], vec![0; zeros], vec![2]].concat());
+        let store = store_with(object.clone());
+        let (reader, root) =
+            (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+        let packed = reader.pack(root.tag, &root.value, usize::MAX).unwrap();
+        assert!(packed == types::pack(object.clone()).map(|(_, bytes)| bytes));
+        assert_eq!(
+            reader.pack(root.tag, &root.value, 5000).unwrap_err().kind(),
+            ErrorKind::FileTooLarge
+        );
+        let mut writer = SnapshotWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
+        writer.key(&reader.key(root).unwrap().unwrap()).unwrap();
+        let file = writer.finish().unwrap();
+        let mut file = rdb::Snapshot::open(&file[..], 1 << 30).unwrap();
+        let Some(Item::Entry(entry)) = file.read().unwrap() else { panic!("no key") };
+        assert!(entry.value == rdb::Value::Object(object) && entry.expires_at == Some(LATER));
+        assert_eq!(file.read().unwrap(), None);
+    }
 }

@@ -4,11 +4,12 @@
 //! once, and keeps only sums: two parts that must list the same elements must have the same sum of hashes.
 
 use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
-use aryavarth_topology::ValueType;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionId, ElementRef, Part, name, owner, root, split_deadline};
+use crate::module::{Header, chunk_start};
 use crate::stream::StreamTally;
+use crate::types::ValueType;
 
 /// The first thing that is wrong with a collection, as a clause for a message.
 pub type Contradiction = &'static str;
@@ -47,7 +48,8 @@ pub fn contradiction(
     record: &Entry,
     now: UnixMillis,
 ) -> aryavarth::Result<Option<Contradiction>> {
-    let (id, value_type) = (CollectionId::of_root(&record.value), ValueType::of(record.tag));
+    let (id, value_type) =
+        (CollectionId::of_root(&record.value), ValueType::of(record.tag, &record.value));
     let Some((id, value_type)) = id.zip(value_type) else {
         return Ok(Some("its root is malformed"));
     };
@@ -56,6 +58,13 @@ pub fn contradiction(
         return Ok(Some("its elements do not name this key as their owner"));
     }
     let mut tally = Tally::new(value_type, now);
+    if let ValueType::Module(_) = value_type {
+        let Some(header) = Header::of_root(&record.value).filter(|it| it.is_valid()) else {
+            return Ok(Some("its root is malformed"));
+        };
+        // The state is content, even without any chunk.
+        (tally.lasting, tally.body_length) = (1, header.body_length);
+    }
     let mut range = elements.range(id.end(Part::Owner)..id.end_of_all());
     while let Some(entry) = range.next_ref()? {
         let element = ElementRef { key: entry.key, value: entry.value };
@@ -83,12 +92,14 @@ struct Tally {
     /// Members by name against members by score, or fields by name against fields by deadline.
     index: Balance,
     stream: StreamTally,
+    /// Of a value of a module type.
+    body_length: usize,
 }
 
 impl Tally {
     fn new(value_type: ValueType, now: UnixMillis) -> Tally {
         let (index, stream) = Default::default();
-        Tally { value_type, now, lasting: 0, last_deadline: None, index, stream }
+        Tally { value_type, now, lasting: 0, last_deadline: None, index, stream, body_length: 0 }
     }
 
     /// The deadline with which `bytes` begin, unless it has passed. The records of expired fields are
@@ -123,6 +134,12 @@ impl Tally {
             }
             ValueType::SortedSet if element.is_in(Part::Scores) => self.index.subtract(&[suffix]),
             ValueType::Stream if element.is_in(Part::Stream) => self.stream.add(suffix, value)?,
+            ValueType::Module(_) if element.is_in(Part::Body) => {
+                require(
+                    chunk_start(element) < Some(self.body_length),
+                    "it has a chunk behind its end",
+                )?;
+            }
             _ => return Err("it has an element of another type"),
         }
         self.lasting += 1;

@@ -4,7 +4,7 @@ use super::{
     ElementRef, HASH_LENGTH, Part, name, name_suffix, position, read_owner, score_and_member,
     split_deadline,
 };
-use crate::{chunks, stream};
+use crate::{chunks, module, stream};
 
 impl ElementRef<'_> {
     /// Whether commands could have stored this element. Other elements of the collection may
@@ -27,6 +27,8 @@ impl ElementRef<'_> {
             position(suffix).is_some()
         } else if is_in(Part::Chunks) {
             chunks::first(self).is_some()
+        } else if is_in(Part::Body) {
+            module::chunk_start(self).is_some()
         } else if is_in(Part::Stream) {
             stream::is_valid_element(suffix, value)
         } else {

@@ -3,6 +3,7 @@
 //! ```text
 //!  form = 1 │ slot tag │ number u64
 //!  form = 2 │ slot tag │ number u64 │ end u64 │ deadline u64     a hash whose fields all expire
+//!  form ≥ 8 │ slot tag │ number u64 │ …                          the module type with this number
 //! ```
 //!
 //! A hash whose fields have all expired does not exist. So a record of the second form expires with
@@ -10,14 +11,14 @@
 //! hashes do the same, see [`hash`](crate::hash).
 
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_topology::is_root;
 
 use super::CollectionId;
+use crate::types::{ModuleType, is_root};
 
 const FORM: u8 = 1;
 const EXPIRING_FORM: u8 = 2;
 /// Length of the first form.
-const LENGTH: usize = 1 + 2 + 8;
+pub(crate) const LENGTH: usize = 1 + 2 + 8;
 /// Length of the second form.
 const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
@@ -43,7 +44,12 @@ impl CollectionId {
         end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end))
     }
 
-    /// A root with the same deadlines as another one.
+    /// The root of a value of a [module type](crate::module) with this encoded header.
+    pub(crate) fn module_root(self, header: &[u8]) -> Vec<u8> {
+        [&header[..1], &self.root()[1..], &header[1..]].concat()
+    }
+
+    /// A root with the same deadlines or state as another one.
     pub fn root_like(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
@@ -59,6 +65,7 @@ impl CollectionId {
         let length = match form {
             FORM => LENGTH,
             EXPIRING_FORM => EXPIRING_LENGTH,
+            ModuleType::FIRST_NUMBER.. => root.len(),
             _ => return None,
         };
         let id = CollectionId { slot_tag: [first, second], number: u64::from_be_bytes(number) };
@@ -74,6 +81,7 @@ impl CollectionId {
 
 /// When the last field of a hash expires, if all fields do, and the deadline of its key.
 fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
+    root.first().filter(|form| **form == EXPIRING_FORM)?;
     let root: &[u8; EXPIRING_LENGTH] = root.try_into().ok()?;
     let (end, deadline) = root[LENGTH..].split_first_chunk()?;
     let deadline = u64::from_be_bytes(deadline.try_into().ok()?);

@@ -18,13 +18,14 @@
 //!  string   lengths and strings          listpack, ziplist   packed elements; also intset and zipmap
 //!  read     a value of any type          stream              the streams among them
 //!  write    the same, written            object              the result: plain data
-//!  snapshot a whole file, such as dump.rdb
+//!  snapshot a whole file, such as dump.rdb   module             the values of module types
 //! ```
 
 mod crc64;
 mod functions;
 mod listpack;
 mod lzf;
+pub(crate) mod module;
 mod object;
 mod read;
 mod snapshot;
@@ -34,6 +35,7 @@ mod write;
 mod ziplist;
 
 pub use functions::{add_function_library, decode_functions, encode_functions};
+pub use module::{ModuleField, ModuleReader};
 pub use object::{
     Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,
 };
@@ -92,6 +94,11 @@ pub fn decode_charged<'a>(
 /// [`DumpError`].
 pub fn decode_any_version(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
     value(open(payload)?, |value| Reader::new(value, longest))
+}
+
+/// Whether a payload has a value of a module type.
+pub fn is_of_module(payload: &[u8]) -> bool {
+    payload.first() == Some(&read::kind::MODULE)
 }
 
 fn value<'a>(

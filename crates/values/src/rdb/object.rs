@@ -1,8 +1,8 @@
 //! Values of all types as plain data, independent of how this server packs them.
 
-use aryavarth_topology::ValueType;
-
+use crate::module::ModuleValue;
 pub use crate::stream::StreamEntries;
+use crate::types::ValueType;
 
 /// A value, as `DUMP`, `RESTORE` and exports exchange it.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,6 +14,7 @@ pub enum Object {
     SortedSet(Vec<(Vec<u8>, f64)>),
     Hash(Vec<Field>),
     Stream(Stream),
+    Module(ModuleValue),
 }
 
 impl Object {
@@ -25,6 +26,7 @@ impl Object {
             Object::SortedSet(_) => ValueType::SortedSet,
             Object::Hash(_) => ValueType::Hash,
             Object::Stream(_) => ValueType::Stream,
+            Object::Module(value) => ValueType::Module(value.header().module_type),
         }
     }
 

@@ -2,15 +2,15 @@
 
 use std::collections::HashSet;
 
-use super::listpack;
 use super::object::{Field, Object};
 use super::stream::{self, Layout};
 use super::string::Reader;
 use super::ziplist;
+use super::{listpack, module};
 use crate::integer;
 use crate::listpack::Item;
 
-/// The types of values in the RDB format, without those of modules.
+/// The types of values in the RDB format.
 pub(super) mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
@@ -19,6 +19,7 @@ pub(super) mod kind {
     pub const SORTED_SET_OF_TEXT: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
@@ -121,6 +122,7 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
         kind::STREAM_3 => Object::Stream(stream::read(reader, Layout::Third)?),
         kind::STREAM_4 => Object::Stream(stream::read(reader, Layout::Fourth)?),
         kind::STREAM_5 => Object::Stream(stream::read(reader, Layout::Fifth)?),
+        kind::MODULE => Object::Module(module::read(reader.length()?, reader)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
         _ => return None,
     };
@@ -130,7 +132,7 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
 /// Whether the value is one that a client can create.
 fn is_valid(object: &Object) -> bool {
     match object {
-        Object::String(_) | Object::Stream(_) => true,
+        Object::String(_) | Object::Stream(_) | Object::Module(_) => true,
         Object::List(items) => !items.is_empty(),
         Object::Set(members) => !members.is_empty() && all_differ(members.iter()),
         Object::SortedSet(members) => {

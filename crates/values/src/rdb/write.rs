@@ -1,13 +1,14 @@
 //! Writes a value of any type, at once or in pieces.
 
-use aryavarth_topology::ValueType;
+use std::convert::Infallible;
 
 use super::object::{EntryId, Field, Object, Stream};
 use super::read::{Dialect, kind};
 use super::stream::Layout;
 use super::string::{write_length, write_string};
-use super::{decode, seal, stream};
+use super::{decode, module, seal, stream};
 use crate::hash::LATEST_DEADLINE;
+use crate::types::ValueType;
 
 /// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0 and 7.4.
 const VERSION_2_6: u16 = 6;
@@ -132,6 +133,7 @@ impl Outline {
                 self.first_id = self.first_id.or_else(|| stream.entries.first_id());
                 stream.entries.nodes().len()
             }
+            Object::Module(_) => 0,
         } as u64;
     }
 
@@ -150,15 +152,17 @@ impl Outline {
             (ValueType::Hash, ..) => (kind::HASH, VERSION_2_6),
             (ValueType::Stream, Format::Redis6, _) => (kind::STREAM_1, VERSION_5_0),
             (ValueType::Stream, ..) => (kind::STREAM_2, VERSION_7_0),
+            (ValueType::Module(_), ..) => (kind::MODULE, VERSION_4_0),
         }
     }
 
     /// Writes a value that has one piece.
     pub fn write_whole(&self, object: &Object, out: &mut Vec<u8>) {
-        if let Object::String(bytes) = object {
-            return write_string(out, bytes);
+        match object {
+            Object::String(bytes) => return write_string(out, bytes),
+            Object::Module(_) => {}
+            _ => self.write_start(out),
         }
-        self.write_start(out);
         self.write_piece(object, out);
         if let Object::Stream(stream) = object {
             self.write_stream_state(stream, out);
@@ -186,6 +190,14 @@ impl Outline {
             }
             Object::Hash(fields) => fields.iter().for_each(|field| self.write_field(field, out)),
             Object::Stream(stream) => stream::write_nodes(&stream.entries, out),
+            Object::Module(value) => {
+                let Ok(()) = module::write(value.header(), out, |range, out| {
+                    // With room for what follows, so that the buffer does not double.
+                    out.reserve_exact(range.len() + 128);
+                    out.extend_from_slice(&value.body()[range]);
+                    Ok::<(), Infallible>(())
+                });
+            }
         }
     }
 

@@ -3,9 +3,9 @@
 use std::io;
 
 use aryavarth::{Keyspace, KvStore};
-use aryavarth_topology::ValueType;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_values::dump::{Reader, library_commands};
+use aryavarth_values::types::ValueType;
 
 use crate::commands::export::losses::Losses;
 use crate::commands::export::source::databases;
@@ -61,7 +61,7 @@ impl StoreCommands {
         for (database, keyspace) in &self.databases {
             for entry in keyspace.export()? {
                 let entry = entry?;
-                if ValueType::of(entry.tag).is_none() {
+                if ValueType::of(entry.tag, &entry.value).is_none() {
                     let text = format!("{} has a type that no server knows", named(&entry.key));
                     return Err(Failure::new(Exit::Input, text));
                 }

@@ -3,10 +3,9 @@
 use std::io::{self, Write};
 
 use aryavarth::UnixMillis;
-use aryavarth_topology::ValueType;
 use aryavarth_values::dump::{Key, Reader, Value};
 use aryavarth_values::rdb::{Format, SnapshotWriter};
-use aryavarth_values::types;
+use aryavarth_values::types::{self, ValueType};
 
 use super::losses::Losses;
 use super::source::{Counter, Source, databases};
@@ -87,7 +86,9 @@ fn write_directory(
         counter.total += keyspace.len();
         for entry in keyspace.export()? {
             match entry {
-                Ok(entry) if ValueType::of(entry.tag).is_none() => lost.unknown_types += 1,
+                Ok(entry) if ValueType::of(entry.tag, &entry.value).is_none() => {
+                    lost.unknown_types += 1
+                }
                 Ok(entry) => {
                     let name = named(&entry.key);
                     let key = reader.key(entry).map_err(|it| failure(it).prefixed(&name))?;

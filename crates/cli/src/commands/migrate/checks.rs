@@ -2,6 +2,7 @@
 
 use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::Mode;
+use aryavarth_values::types::ValueType;
 use indicatif::HumanBytes;
 
 use super::losses::{self, EXAMPLES};
@@ -15,8 +16,8 @@ use crate::remote::{Effect, Info, Link, Pages, Selection, unexpected};
 
 /// Number of bytes of a key that an error shows.
 const SHOWN: usize = 60;
-/// The replies to `TYPE` that the new server has.
-const TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
+/// The reply to `TYPE` for a missing key.
+const NO_TYPE: &str = "none";
 
 /// Returns the number of keys that can be taken over.
 pub(super) fn run(
@@ -137,9 +138,9 @@ impl KeySearch {
         let mut pages = Pages::of(Selection::default());
         while let Some(keys) = pages.next(link)? {
             let mut types = if needs_types { types(link, &keys)? } else { Vec::new() };
-            types.resize(keys.len(), TYPES[0].to_owned());
+            types.resize(keys.len(), NO_TYPE.to_owned());
             for (key, type_name) in keys.iter().zip(types) {
-                if !TYPES.contains(&type_name.as_str()) {
+                if type_name != NO_TYPE && ValueType::named(type_name.as_bytes()).is_none() {
                     self.refuse(
                         database,
                         key,

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use aryavarth::{Keyspace, KvStore, StoreAccess};
-use aryavarth_topology::{ELEMENTS, ValueType, is_root};
+use aryavarth_topology::ELEMENTS;
 use aryavarth_values::elements::{Contradiction, contradiction};
+use aryavarth_values::types::{ValueType, is_root};
 use serde_json::{Value, json};
 
 use crate::commands::Context;
@@ -54,7 +55,7 @@ pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsist
         for record in keyspace.iter() {
             let record = record?;
             if is_root(record.tag)
-                && let Some(value_type) = ValueType::of(record.tag)
+                && let Some(value_type) = ValueType::of(record.tag, &record.value)
                 && let Some(contradiction) =
                     contradiction(elements, keyspace.number(), &record, store.reader().now())?
             {

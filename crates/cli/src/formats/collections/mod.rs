@@ -1,4 +1,4 @@
-//! Lists, sets, sorted sets, hashes and streams as JSON.
+//! Values of all types as JSON.
 //!
 //! ```text
 //!  list, set    ["a","b"]
@@ -6,17 +6,19 @@
 //!  hash         {"city":"pune","name":"john"}
 //!               [["name","john"],["token","81fe",1800000000000]]     if fields expire: when they do
 //!  stream       {"entries":[["1-1",["temperature","21"]]],"last_id":"1-1",…}      see `stream.rs`
+//!  module type  {"state":"…","body":{"base64":"AAEA"}}               the body only if it has one
 //!  any string   {"base64":"/w=="} if it is not UTF-8
 //! ```
 //!
 //! A hash with a name that is not UTF-8 is an array, too. Reading the JSON returns the same value, except
 //! for the order of fields and of members of sets, which has no meaning.
 
+mod module;
 mod parts;
 mod stream;
 
-use aryavarth_topology::ValueType;
 use aryavarth_values::rdb::{Field, Object};
+use aryavarth_values::types::ValueType;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -27,6 +29,7 @@ pub fn to_json(object: Object) -> Value {
     let written = match object {
         Object::String(bytes) => return Text(bytes).into(),
         Object::Hash(fields) => return hash(fields),
+        Object::Module(value) => return module::to_json(&value),
         Object::List(items) | Object::Set(items) => {
             serde_json::to_value(items.into_iter().map(Text).collect::<Vec<_>>())
         }
@@ -51,12 +54,13 @@ pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
         }
         ValueType::Hash => Object::Hash(fields(json)?),
         ValueType::Stream => Object::Stream(read::<JsonStream>(json)?.into_stream()),
+        ValueType::Module(module_type) => Object::Module(module::from_json(module_type, json)?),
     };
     let is_empty = match &object {
         Object::List(items) | Object::Set(items) => items.is_empty(),
         Object::SortedSet(members) => members.is_empty(),
         Object::Hash(fields) => fields.is_empty(),
-        Object::String(_) | Object::Stream(_) => false,
+        Object::String(_) | Object::Stream(_) | Object::Module(_) => false,
     };
     if is_empty { Err("it is empty".to_owned()) } else { Ok(object) }
 }

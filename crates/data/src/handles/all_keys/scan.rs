@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use crate::Data;
-use aryavarth::{ScanPosition, ValueTag};
+use aryavarth::ScanPosition;
 use aryavarth_resp::{CountedItems, Reply};
 use aryavarth_values::glob::{self, Pattern, Prefix};
 use aryavarth_values::integer;
@@ -97,10 +97,10 @@ pub enum Types {
 }
 
 impl Types {
-    fn accept(self, tag: ValueTag) -> bool {
+    fn accept(self, found: Option<ValueType>) -> bool {
         match self {
             Types::All => true,
-            Types::One(value_type) => ValueType::of(tag) == Some(value_type),
+            Types::One(value_type) => found == Some(value_type),
             Types::None => false,
         }
     }
@@ -133,11 +133,12 @@ fn go_over(
     reply: &mut Reply<'_>,
 ) -> aryavarth::Result<()> {
     let matches = Matches::new(asked.pattern.as_deref());
-    let accept = |key: &[u8], tag| asked.types.accept(tag) && scope.has(key) && matches.accept(key);
+    let accept =
+        |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
     let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
     let mut found = CountedItems::new(reply);
     if is_first {
-        let shown = view.tagged(now).filter(|(key, tag)| accept(key, *tag));
+        let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
         shown.for_each(|(key, _)| found.add().bulk(key));
     }
     let scanned = asker.keyspace.scan(asked.from, asked.count, |entry| {
@@ -146,7 +147,10 @@ fn go_over(
             // Shown above, in the first call.
             Some(is_there) => is_there && !is_first,
         };
-        if is_there && asker.sees(&entry) && accept(entry.key, entry.tag) {
+        if is_there
+            && asker.sees(&entry)
+            && accept(entry.key, ValueType::of(entry.tag, entry.value))
+        {
             found.add().bulk(entry.key);
         }
     })?;

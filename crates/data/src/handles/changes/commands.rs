@@ -65,7 +65,7 @@ impl Description<'_> {
         cmd(name).arg(if self.has_given_up() { &[] } else { self.key })
     }
 
-    pub(super) fn add(&mut self, command: Command) {
+    pub fn add(&mut self, command: Command) {
         let Some(commands) = &mut self.commands else { return };
         let before = commands.packed.len();
         commands.add(&command);

@@ -2,6 +2,7 @@
 //! can ask for more than a page.
 
 use aryavarth_values::integer::parse_i64;
+use aryavarth_values::types::ValueType;
 
 /// Maximum number of keys or elements of a page.
 const MAX_COUNT: i64 = 1000;
@@ -16,18 +17,12 @@ const READS: &[&str] = &[
     "TYPE _",
     "PTTL _",
     "MEMORY USAGE _",
-    "STRLEN _",
     "GETRANGE _ _ end",
-    "HLEN _",
     "HSCAN _ _ COUNT count",
-    "LLEN _",
     "LINDEX _ _",
     "LRANGE _ _ last",
-    "SCARD _",
     "SSCAN _ _ COUNT count",
-    "ZCARD _",
     "ZRANGE _ _ last WITHSCORES",
-    "XLEN _",
     "XRANGE _ _ + COUNT count",
 ];
 
@@ -61,7 +56,19 @@ pub enum Effect {
 /// `None` if the console does not run the command.
 pub fn effect<W: AsRef<[u8]>>(words: &[W]) -> Option<Effect> {
     let is_in = |forms: &[&str]| forms.iter().any(|form| has_form(words, form));
-    if is_in(READS) { Some(Effect::Reads) } else { is_in(WRITES).then_some(Effect::Writes) }
+    if is_in(READS) || is_in_table_of_types(words) {
+        Some(Effect::Reads)
+    } else {
+        is_in(WRITES).then_some(Effect::Writes)
+    }
+}
+
+/// Whether it asks for the length or the summary of a value.
+fn is_in_table_of_types<W: AsRef<[u8]>>(words: &[W]) -> bool {
+    let types = ValueType::all().map(ValueType::info);
+    let mut names =
+        types.flat_map(|it| [it.length.map(|it| it.command), it.summary_command]).flatten();
+    matches!(words, [name, _] if names.any(|known| known.as_bytes() == name.as_ref()))
 }
 
 fn has_form<W: AsRef<[u8]>>(words: &[W], form: &str) -> bool {

@@ -1,9 +1,11 @@
 //! The files of the page, which are part of the program.
 
+use aryavarth_values::types::ModuleType;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse, Response};
+use serde_json::{Value, json};
 
 macro_rules! files {
     ($($name:literal)*) => { &[$(($name, include_str!(concat!("web/", $name)))),*] };
@@ -27,6 +29,18 @@ pub async fn file(Path(name): Path<String>) -> Response {
     };
     match FILES.iter().find(|(known, _)| *known == name) {
         Some((_, text)) => ([(CONTENT_TYPE, content_type)], *text).into_response(),
+        None if name == "modules.js" => {
+            ([(CONTENT_TYPE, content_type)], module_types()).into_response()
+        }
         None => StatusCode::NOT_FOUND.into_response(),
     }
+}
+
+/// A script with what the table of types says of module types.
+fn module_types() -> String {
+    let rows = ModuleType::all().map(ModuleType::info).map(|it| {
+        let (length, unit) = it.length.map(|it| (it.command, it.unit)).unzip();
+        json!({ "name": it.name, "length": length, "unit": unit, "summary": it.summary_command })
+    });
+    format!("export const MODULE_TYPES = {};\n", rows.collect::<Value>())
 }

@@ -8,7 +8,6 @@
 //! On a replicated server, they change the cluster-wide users.
 
 use aryavarth_acl::spec::arg;
-use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::{
     Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
@@ -249,7 +248,7 @@ fn categories(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let names: Vec<&str> = match (args.get(2), args.len()) {
-        (None, _) => Categories::NAMES.iter().map(|(name, _)| *name).collect(),
+        (None, _) => registry::specs().categories().collect(),
         (Some(category), 3) => commands_in(registry::specs(), category).ok_or_else(|| {
             let category = String::from_utf8_lossy(category);
             CommandError::because(format!("Unknown category '{category}'"))

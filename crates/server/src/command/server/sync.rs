@@ -66,6 +66,7 @@ fn replconf(
             b"rdb-only" => announced.only_snapshot = value == b"1",
             // Redis announces no version, but only Redis 8 has this capability.
             b"capa" if value == b"rdb-channel-repl" => announced.format = Some(Format::Redis7_4),
+            b"capa" if value == b"module-types" => announced.has_module_types = true,
             b"capa" => announced.finds_end |= value.eq_ignore_ascii_case(b"eof"),
             b"rdb-filter-only" => {
                 announced.only_functions = match value {

@@ -14,6 +14,7 @@
 //! - Only the leader of a replicated server has replicas, and each of them gets the changes of one term.
 
 pub(crate) mod feed;
+mod modules;
 mod snapshot;
 pub(crate) mod state;
 mod upkeep;
@@ -103,11 +104,20 @@ fn send(
         }
     }
     to.flush()?;
+    let mut scanner = modules::Scanner::default();
     loop {
         let is_last = server.data.shutdown.is_closing();
         let piece = server.primary.feed.read(client.id, TICK).map_err(io::Error::other)?;
         // After the read: in a later term, the replica would lack the writes of another leader before this piece.
         check_term()?;
+        if scanner.finds_module(&piece)
+            && !modules::are_accepted(&server.data.config.current(), announced)
+        {
+            // The replica must not resume. It learns the reason when it asks for a snapshot.
+            let why = "a replica may lack a module: see `replicas-have-modules`";
+            server.primary.feed.restart(why);
+            return Err(io::Error::other(why));
+        }
         if !piece.is_empty() {
             to.send(piece)?;
         } else if is_last {

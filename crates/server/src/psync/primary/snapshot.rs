@@ -7,9 +7,10 @@ use aryavarth_node::clock;
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_values::rdb::Format;
 
+use super::modules;
 use crate::clients::Client;
 use crate::psync::primary::feed::Phase;
-use crate::rdb_files::{Dump, Pieces};
+use crate::rdb_files::{Dump, Pieces, Survey};
 use crate::server::Server;
 use crate::server::build::random_id;
 use crate::session::Announced;
@@ -29,14 +30,21 @@ pub(super) fn format(
     dump: &Dump,
     to: &mut Pieces<'_>,
 ) -> io::Result<Format> {
-    let newest = match server.config.current().replica_format {
+    let (config, mut heartbeat) = (server.data.config.current(), Counter::new(to));
+    let Survey { field_deadlines: count, module_values } = dump.survey(|| heartbeat.beat())?;
+    if module_values > 0 && !modules::are_accepted(&config, announced) {
+        let text = format!(
+            "the replica may lose values of module types such as Bloom filters (count: {module_values}). If it \
+             has the modules, set `replicas-have-modules yes` on the primary; otherwise remove these keys"
+        );
+        return refuse(server, text, to);
+    }
+    let newest = match config.replica_format {
         ReplicaFormat::Redis6 => return Ok(Format::Redis6),
         ReplicaFormat::Redis7 => return Ok(Format::Redis7),
         ReplicaFormat::Redis7_4 => announced.format.or(Some(Format::Redis7_4)),
         ReplicaFormat::Auto => announced.format,
     };
-    let mut heartbeat = Counter::new(to);
-    let count = dump.count_field_deadlines(|| heartbeat.beat())?;
     if let Some(format) = if count == 0 { Some(Format::Redis7) } else { newest } {
         return Ok(format);
     }
@@ -45,6 +53,10 @@ pub(super) fn format(
          that they keep them. On the primary, set `replica-format redis-7.4` if the replica is Redis 7.4, or \
          `replica-format redis-7` to accept the loss"
     );
+    refuse(server, text, to)
+}
+
+fn refuse(server: &Server, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
     write!(to, "-ERR {text}\r\n")?;
     to.flush()?;
     server.data.shutdown.is_requested_within(REFUSAL_DELAY);

@@ -203,7 +203,7 @@ impl Conversation for Input {
         }
         // Old releases may not know these.
         ask(self, &cmd("REPLCONF").arg("listening-port").number(port.into()))?;
-        ask(self, &cmd("REPLCONF").arg("capa").arg("eof").arg("capa").arg("psync2"))?;
+        ask(self, &"REPLCONF capa eof capa psync2 capa module-types".split(' ').collect())?;
         // Valkey sends deadlines of hash fields only to a replica that reads its format.
         ask(self, &cmd("REPLCONF").arg("version").arg("9.0.0"))?;
         Ok(())

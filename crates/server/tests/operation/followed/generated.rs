@@ -130,7 +130,10 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
                     format!("{:?}", run::<BTreeMap<String, String>>(client, &read("HGETALL ?")))
                 }
                 "zset" => format!("{:?}", run::<Value>(client, &read("ZRANGE ? 0 -1 WITHSCORES"))),
-                _ => format!("{:?}", comparable(run(client, &read("XINFO STREAM ? FULL COUNT 0")))),
+                "stream" => {
+                    format!("{:?}", comparable(run(client, &read("XINFO STREAM ? FULL COUNT 0"))))
+                }
+                _ => run::<Vec<u8>>(client, &read("DUMP ?")).escape_ascii().to_string(),
             };
             let deadline: i64 = run(client, &read("PEXPIRETIME ?"));
             all.insert(format!("{database} {key}"), format!("{kind} {deadline} {value}"));

@@ -9,7 +9,7 @@
 //!
 //! Only one value at a time is in memory. The format does not contain the length of a value, so
 //! [`extent`] finds its end. Then the parser of `RESTORE` reads these bytes. Values that are too
-//! long, arrays, and the data of modules are named and passed over: the caller decides on the loss.
+//! long, arrays, and the data of unknown modules are named and passed over: the caller decides on the loss.
 
 mod extent;
 mod input;
@@ -49,8 +49,6 @@ mod opcode {
     pub const END: u8 = 255;
 }
 
-/// The type of values of modules.
-const OF_MODULE: u8 = 7;
 /// The type of arrays, since Redis 8.8.
 const ARRAY: u8 = 28;
 /// Length of the header in bytes.
@@ -240,7 +238,7 @@ impl<R: BufRead> Snapshot<R> {
                 opcode::IDLE => pass(&[N], &mut self.input)?,
                 opcode::FREQUENCY => self.input.pass(1)?,
                 opcode::MODULE => {
-                    let name = module::name(self.input.length()?);
+                    let name = super::module::name(self.input.length()?);
                     pass(&[N, N], &mut self.input)?;
                     let outline = module::pass(&mut self.input)?;
                     if outline.has_content {
@@ -280,11 +278,8 @@ impl<R: BufRead> Snapshot<R> {
     }
 
     fn entry(&mut self, number: u8, offset: u64) -> Result<(Vec<u8>, Value), SnapshotError> {
-        if number == OF_MODULE {
-            let key = self.string()?;
-            let id = self.input.length()?;
-            module::pass(&mut self.input)?;
-            return Ok((key, Value::Unsupported(module::name(id))));
+        if number == read::kind::MODULE {
+            return Ok((self.string()?, self.module_value()?));
         }
         if number == ARRAY && self.dialect == Dialect::Redis {
             let key = self.string()?;
@@ -294,25 +289,42 @@ impl<R: BufRead> Snapshot<R> {
         let kind = self.dialect.kind(number);
         let parts = kind.and_then(|kind| Some((kind, extent::parts(kind)?)));
         let (kind, parts) = parts.ok_or(SnapshotError::Unknown { number, offset })?;
-        Ok((self.string()?, self.value(kind, parts)?))
-    }
-
-    fn value(&mut self, kind: u8, parts: &[Part]) -> Result<Value, SnapshotError> {
+        let key = self.string()?;
         self.input.keep(self.longest);
         pass(parts, &mut self.input)?;
-        let Some(bytes) = self.input.kept() else { return Ok(Value::TooLong) };
+        Ok((key, self.kept_value(|reader| read::object(kind, reader))))
+    }
+
+    fn module_value(&mut self) -> Result<Value, SnapshotError> {
+        let id = self.input.length()?;
+        let name = super::module::name(id);
+        if super::module::known(id).is_none() {
+            return module::pass(&mut self.input).map(|_| Value::Unsupported(name));
+        }
+        self.input.keep(self.longest);
+        module::pass(&mut self.input)?;
+        Ok(match self.kept_value(|reader| super::module::read(id, reader).map(Object::Module)) {
+            // Its fields are intact, so another release of the module has probably written it.
+            Value::Malformed => Value::Unsupported(format!("{name} in another encoding")),
+            value => value,
+        })
+    }
+
+    /// Parses the bytes that the input has kept.
+    fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
+        let Some(bytes) = self.input.kept() else { return Value::TooLong };
         let mut room = self.memory;
         let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
         // Compressed strings become longer.
         let mut reader = Reader::charged(bytes, self.longest.saturating_mul(2), &mut take);
-        let object = read::object(kind, &mut reader);
+        let object = parse(&mut reader);
         if reader.lacks_memory() {
-            return Ok(Value::TooLong);
+            return Value::TooLong;
         }
         if let Some(ids) = object.as_ref().and_then(Object::producer_ids) {
             self.producers = (self.producers.0 + 1, self.producers.1 + ids);
         }
-        Ok(object.map_or(Value::Malformed, Value::Object))
+        object.map_or(Value::Malformed, Value::Object)
     }
 
     fn string(&mut self) -> Result<Vec<u8>, SnapshotError> {

@@ -6,7 +6,8 @@ use super::opcode;
 use crate::dump::{Key, Value};
 use crate::rdb::string::{write_length, write_string};
 use crate::rdb::write::{Format, Outline};
-use crate::rdb::{DumpError, crc64, open};
+use crate::rdb::{DumpError, crc64, module, open};
+use crate::types::ValueType;
 
 /// Writes a snapshot from front to back.
 pub struct SnapshotWriter<W> {
@@ -77,6 +78,22 @@ impl<W: Write> SnapshotWriter<W> {
                 let outline = Outline::of(object, self.format);
                 self.begin_key(key, &outline);
                 outline.write_whole(object, &mut self.part);
+            }
+            Value::Chunked(chunked) => {
+                let header = chunked.header();
+                self.begin_key(
+                    key,
+                    &Outline::new(ValueType::Module(header.module_type), self.format),
+                );
+                let mut fields = Vec::new();
+                module::write(header, &mut fields, |range, fields| {
+                    self.part.append(fields);
+                    chunked.each_piece(range, |_, piece| {
+                        self.part.extend_from_slice(piece);
+                        self.write()
+                    })
+                })?;
+                self.part.append(&mut fields);
             }
             Value::Large(large) => {
                 let mut outline = Outline::new(large.value_type, self.format);

@@ -28,7 +28,7 @@ async function change(database, commands) {
 }
 
 export async function createKey(page, database) {
-  const [name, type] = [editor(["Name"]), select(Object.keys(TYPES))];
+  const [name, type] = [editor(["Name"]), select(Object.keys(TYPES).filter((it) => TYPES[it].add))];
   const mustBeNew = async () => {
     const [found] = await run(database, [["TYPE", name.values()[0]]]);
     if (found !== "none") throw new Error("A key of this name exists.");
@@ -112,8 +112,8 @@ export function key(page) {
         action("Delete", () => open.remove(row), "Deleted.", { "aria-label": `Delete ${name}` }));
     };
     const columns = kind.columns.map((title) => ({ Index: title, Id: title, Score: ">Score" })[title] ?? `*${title}`);
-    return table("Elements", [...columns, ...(mayChange ? [">Actions"] : [])],
-      rows.map((row) => [...row.map(cell), ...(mayChange ? [actions(row)] : [])]), "This page is empty.");
+    return table("Elements", [...columns, ...(mayChange && kind.remove ? [">Actions"] : [])],
+      rows.map((row) => [...row.map(cell), ...(mayChange && kind.remove ? [actions(row)] : [])]), "This page is empty.");
   }
 
   async function load() {
@@ -125,9 +125,9 @@ export function key(page) {
     const [kind, value] = [TYPES[type], h("div")];
     const open = dialogs(database, key, kind);
     const cursor = cursors.at(-1) ?? kind.first;
-    const [length] = await run(database, [[kind.length, key]]);
+    const [length] = kind.length ? await run(database, [[kind.length, key]]) : [];
     // The key can be deleted even if its value is too long for the console.
-    const { rows, next } = await run(database, [kind.page(key, cursor)]).then(
+    const { rows, next } = !kind.page ? { next: null } : await run(database, [kind.page(key, cursor)]).then(
       ([reply]) => kind.parse(reply, cursor, length), (error) => {
         value.append(h("p", { class: "error" }, error.message));
         return { next: null };
@@ -135,10 +135,10 @@ export function key(page) {
     if (rows) value.append(kind.columns ? elements(kind, open, rows) : showLines(rows[0][0]));
     const isWhole = rows && length <= STRING_PAGE;
     replace(content,
-      facts([["Type", type], ["Length", format.counted(length, kind.noun)], ["Size", format.size(size)],
+      facts([["Type", type], ...(kind.length ? [["Length", format.counted(length, kind.noun)]] : []), ["Size", format.size(size)],
         ["Expires", format.expiry(millis)], ["Database", database]]),
       h("div", { class: "toolbar" },
-        kind.columns ? action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
+        kind.columns ? Boolean(kind.add) && action(`Add ${kind.noun}`, open.add, "Added.", { class: "primary" })
           : isWhole && action("Edit", () => open.edit(rows[0]), "Saved.", { class: "primary" }),
         action("Set expiry", () => open.expire(millis), "Saved."), button("Reload", reload),
         action("Delete key", open.removeKey, "Key deleted.", { class: "danger" })),

@@ -3,6 +3,8 @@
 // `page` is the command for a cursor, and `parse` turns its reply into rows and the next cursor.
 // A row has a value for each of `columns`. `add`, `edit` and `remove` return commands.
 
+import { MODULE_TYPES } from "./modules.js";
+
 const PAGE = 100;
 export const STRING_PAGE = 64 << 10;
 
@@ -66,3 +68,12 @@ export const TYPES = {
     remove: (key, [id]) => [["XDEL", key, id]],
   },
 };
+
+// The server generates modules.js from its table of types. The console shows these values, and does not edit them.
+for (const { name, length, unit, summary } of MODULE_TYPES) {
+  TYPES[name] = {
+    length, noun: unit?.replace(/s$/, ""), columns: ["Name", "Value"],
+    page: summary && ((key) => [summary, key]),
+    parse: (reply) => ({ rows: pairs((Array.isArray(reply) ? reply : [summary, reply]).map((it) => `${it ?? "none"}`)), next: null }),
+  };
+}

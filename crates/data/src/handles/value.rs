@@ -1,0 +1,240 @@
+//! The handle of all [module types](aryavarth_values::module).
+//!
+//! ```text
+//!  let (state, mut value) = cx.value::<T>(key)?;     `None` if the key does not exist
+//!  value.read(…)?;  value.write(…)?;                 the body, if the type has one
+//!  value.save(&state, "event")?;                     until then, nothing is written
+//! ```
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use aryavarth::UnixMillis;
+use aryavarth_resp::Command;
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::Slot;
+use aryavarth_values::elements::{CollectionId, Part, position_suffix};
+use aryavarth_values::module::{
+    Body, CHUNK, CHUNKS, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody,
+};
+use aryavarth_values::types::{ModuleType, ValueType, is_root};
+
+use super::batch_limits::TOO_MUCH;
+use super::changes::Change;
+use super::collections::MALFORMED;
+use super::context::Value;
+use super::copies::copy;
+use super::elements::Elements;
+use super::open_string::stage_chunks;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::random::random;
+
+/// Number of reads and writes of a body after which a command runs on another thread.
+const ACCESSES_ON_WORKER: u32 = 100_000;
+/// Their maximum for one command. The state decides how many each argument needs, and a client chooses both.
+const MAX_ACCESSES: u32 = 100_000_000;
+
+const TOO_MANY_ACCESSES: CommandError = CommandError::text(
+    "ERR the command reads too many places of the value: send fewer arguments at once",
+);
+const BAD_LENGTH: CommandError =
+    CommandError::text("ERR a value of this type can neither shrink nor exceed 511 MiB");
+
+/// A key that has a value of the type `T`, or none.
+pub struct ValueAt<'h, 'c, 's, T> {
+    cx: &'h mut Context<'c, 's>,
+    key: &'h [u8],
+    expires_at: Option<UnixMillis>,
+    body: OpenBody,
+    /// `None` unless the store has the body in chunks.
+    id: Option<CollectionId>,
+    /// The length of the body in the store.
+    stored_length: usize,
+    accesses: u32,
+    state: PhantomData<T>,
+}
+
+impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
+    const TYPE: ValueType = ValueType::Module(ModuleType::of::<T>());
+
+    pub(super) fn open(
+        cx: &'h mut Context<'c, 's>,
+        key: &'h [u8],
+    ) -> Result<(Option<T>, Self), CommandError> {
+        let found = find(cx, key, Self::TYPE)?;
+        let (expires_at, body, id, stored_length, accesses, state) = Default::default();
+        let mut value = ValueAt { cx, key, expires_at, body, id, stored_length, accesses, state };
+        let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
+        value.cx.work().expect_bytes(bytes.len())?;
+        // For the decoded copy.
+        value.cx.charge(bytes.len())?;
+        let header = if is_root(tag) {
+            value.id = CollectionId::of_root(&bytes);
+            Header::of_root(&bytes).ok_or(MALFORMED)?
+        } else {
+            let (header, body) = Header::of_packed(&bytes).ok_or(MALFORMED)?;
+            value.body = OpenBody::of(body);
+            header
+        };
+        let state = T::decode(header.state).filter(|it| it.body_length() == header.body_length);
+        let value = ValueAt { expires_at, stored_length: header.body_length, ..value };
+        Ok((Some(state.ok_or(MALFORMED)?), value))
+    }
+
+    /// A copy of `length` bytes of the body, which counts as memory of clients.
+    pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
+        self.cx.work().expect_bytes(length)?;
+        self.cx.charge(length)?;
+        let mut bytes = vec![0; length];
+        self.read(at, &mut bytes).map(|()| bytes)
+    }
+
+    /// Whether the command comes from a primary or a file. Modules of Redis also pass on some commands
+    /// that have failed, and an error in the reply would end the load.
+    pub fn is_replayed(&self) -> bool {
+        self.cx.caller.sender.is_trusted()
+    }
+
+    /// Writes the state and the changes of the body, and publishes `event`. The key keeps its deadline.
+    /// Replicas and the change stream get the whole value. If this fails, nothing was written.
+    pub fn save(self, state: &T, event: &'static str) -> CommandResult {
+        self.store(state, event, Change::UNDESCRIBED)
+    }
+
+    /// As [`save`](ValueAt::save), but replicas and the change stream get these commands of the type.
+    /// They must have the same effect everywhere, and no error.
+    pub fn save_as(
+        self,
+        state: &T,
+        event: &'static str,
+        describe: impl FnOnce() -> Vec<Command>,
+    ) -> CommandResult {
+        // By the dot, the server keeps commands from a replica that may lack the type and ignore them.
+        if !self.cx.spec.name.contains('.') {
+            return self.save(state, event);
+        }
+        let change = Change::partial(self.cx, self.key, |it| {
+            describe().into_iter().for_each(|command| it.add(command));
+        });
+        self.store(state, event, change)
+    }
+
+    fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
+        let ValueAt { cx, key, expires_at, mut body, id, stored_length, .. } = self;
+        check_cluster_version(cx, Self::TYPE)?;
+        let (body_length, state) = (state.body_length(), &state.encode());
+        if !(stored_length..=MAX_BODY).contains(&body_length) {
+            return Err(BAD_LENGTH);
+        }
+        let header = Header { module_type: ModuleType::of::<T>(), body_length, state };
+        let events = [(KeyEvents::MODULE, event)];
+        if id.is_some() || body_length > LONGEST_INLINE {
+            // `RESTORE` in a transaction may have left a long value in one record.
+            let may_stay_packed = id.is_none() && stored_length > LONGEST_INLINE;
+            let id = id.unwrap_or_else(|| CollectionId::new(Slot::of(key), random()));
+            let root = Value { bytes: header.root(id), tag: Self::TYPE.root_tag(), expires_at };
+            if has_room(cx, key, &root, body.changed(body_length).count())? {
+                cx.limits().check(key, root.bytes.len())?;
+                let chunks =
+                    body.changed(body_length).map(|(at, it)| (position_suffix(at as u64), it));
+                return change.write(cx, |cx| {
+                    stage_chunks(cx, (id, Part::Body), chunks);
+                    cx.put(key, &root, &events)
+                });
+            }
+            if !may_stay_packed {
+                return Err(TOO_MUCH);
+            }
+        }
+        cx.limits().check(key, state.len() + body_length)?;
+        let Ok(bytes) = header.pack(|all| body.read(0, all, |_| Ok::<_, Infallible>([0; CHUNK])));
+        let packed = Value { bytes, tag: Self::TYPE.tag(), expires_at };
+        change.write(cx, |cx| cx.put(key, &packed, &events))
+    }
+
+    fn count_access(&mut self, at: usize, length: usize) -> CommandResult {
+        self.accesses += 1;
+        match self.accesses {
+            _ if at.saturating_add(length) > MAX_BODY => Err(BAD_LENGTH),
+            ACCESSES_ON_WORKER => self.cx.work().expect_much(),
+            MAX_ACCESSES.. => Err(TOO_MANY_ACCESSES),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<T: DataType> Body for ValueAt<'_, '_, '_, T> {
+    type Error = CommandError;
+
+    fn read(&mut self, at: usize, into: &mut [u8]) -> CommandResult {
+        self.count_access(at, into.len())?;
+        self.body.read(at, into, |start| load_chunk(self.cx, self.id, start))
+    }
+
+    fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
+        self.count_access(at, bytes.len())?;
+        self.body.write(at, bytes, |start| load_chunk(self.cx, self.id, start))
+    }
+}
+
+/// A copy of the record of `key`. If that is a root, its chunks are locked.
+fn find(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    value_type: ValueType,
+) -> Result<Option<Value>, CommandError> {
+    let check = |tag, bytes: &[u8]| match ValueType::of(tag, bytes) == Some(value_type) {
+        true => Ok(()),
+        false => Err(CommandError::WRONG_TYPE),
+    };
+    let found = cx.with_charge(|cx, charge| {
+        cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, charge)))
+    })?;
+    match found.transpose()? {
+        Some(root) if is_root(root.tag) => {
+            cx.access.has_found_collection = true;
+            let latest = cx.collections().lock_root(key, root)?;
+            latest.map(|value| check(value.tag, &value.bytes).map(|()| value)).transpose()
+        }
+        found => Ok(found),
+    }
+}
+
+fn load_chunk(
+    cx: &mut Context<'_, '_>,
+    id: Option<CollectionId>,
+    start: usize,
+) -> Result<[u8; CHUNK], CommandError> {
+    cx.work().count_element()?;
+    cx.charge_element(CHUNK)?;
+    let Some(id) = id else { return Ok([0; CHUNK]) };
+    let key = id.key(Part::Body, &position_suffix(start as u64));
+    let found = Elements::in_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
+    found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)
+}
+
+/// Whether one batch can contain a root, its owner, and so many chunks.
+fn has_room(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    root: &Value,
+    chunks: usize,
+) -> Result<bool, CommandError> {
+    let bytes = chunks * CHUNK + root.bytes.len() + 2 * key.len();
+    cx.work().expect_bytes(bytes)?;
+    cx.limits().has_room_for_elements(chunks + 2, bytes)
+}
+
+/// Fails while a node of the cluster may run a release that lacks the type.
+pub(super) fn check_cluster_version(cx: &Context<'_, '_>, value_type: ValueType) -> CommandResult {
+    let Some(cluster) = &cx.data().cluster else { return Ok(()) };
+    let (name, since) = (value_type.name(), value_type.info().since);
+    let version = cluster.views.newest().topology.as_ref().map(|topology| topology.version());
+    if version.unwrap_or_default() >= since {
+        return Ok(());
+    }
+    Err(CommandError::because(format!(
+        "the type {name} needs cluster version {since}: upgrade all nodes, and run CLUSTER FINALIZE"
+    )))
+}

@@ -1,0 +1,147 @@
+//! The records of a value of a module type.
+//!
+//! ```text
+//!  packed   type u8 │                        length of the body, varint │ state │ body
+//!  root     type u8 │ slot tag │ number u64 │ length of the body, varint │ state
+//!  chunk    512 bytes of the body, by the position of the first; zeros fill the last one
+//! ```
+//!
+//! A missing chunk consists of zeros. So a new body of any length takes no room.
+
+use crate::elements::{
+    CollectionId, Element, ElementRef, MainParts, Part, Put, Scattered, position, position_suffix,
+    root,
+};
+use crate::packing::{read_length, write_number};
+use crate::types::ModuleType;
+
+/// Length of a chunk, in bytes. Less than that of strings, as one command changes many distant bits.
+pub const CHUNK: usize = 512;
+pub const CHUNKS: MainParts = MainParts::only(Part::Body);
+/// Maximum length of a body that always stays in the record of its key, in bytes.
+pub const LONGEST_INLINE: usize = 4 << 10;
+/// Maximum length of a body, in bytes. A packed value, and the payload of `DUMP`, stay below 512 MiB.
+pub const MAX_BODY: usize = 511 << 20;
+
+/// A value without the bytes of its body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header<'a> {
+    pub module_type: ModuleType,
+    pub body_length: usize,
+    pub state: &'a [u8],
+}
+
+impl<'a> Header<'a> {
+    /// Also returns the body. `None` if the bytes are malformed, or the type is unknown.
+    pub fn of_packed(packed: &'a [u8]) -> Option<(Header<'a>, &'a [u8])> {
+        let all = Header::read(*packed.first()?, &packed[1..])?;
+        let (state, body) = all.state.split_at(all.state.len().checked_sub(all.body_length)?);
+        Some((Header { state, ..all }, body))
+    }
+
+    pub fn of_root(root: &'a [u8]) -> Option<Header<'a>> {
+        Header::read(*root.first()?, root.get(root::LENGTH..)?)
+    }
+
+    fn read(number: u8, mut rest: &'a [u8]) -> Option<Header<'a>> {
+        let body_length = read_length(&mut rest).filter(|length| *length <= MAX_BODY)?;
+        Some(Header { module_type: ModuleType::numbered(number)?, body_length, state: rest })
+    }
+
+    /// Whether the type accepts the state, and expects a body of this length.
+    pub fn is_valid(self) -> bool {
+        self.body_length <= MAX_BODY
+            && (self.module_type.functions().body_length)(self.state) == Some(self.body_length)
+    }
+
+    /// The packed value up to its body.
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut bytes = vec![self.module_type.info().number];
+        write_number(&mut bytes, self.body_length as u64);
+        bytes.extend_from_slice(self.state);
+        bytes
+    }
+
+    pub fn root(self, id: CollectionId) -> Vec<u8> {
+        id.module_root(&self.encode())
+    }
+
+    /// The packed value. `fill` gets its body, which consists of zeros.
+    pub fn pack<E>(self, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Vec<u8>, E> {
+        let mut packed = self.encode();
+        let start = packed.len();
+        packed.resize(start + self.body_length, 0);
+        fill(&mut packed[start..]).map(|()| packed)
+    }
+
+    /// The packed value with these chunks. `None` if one is malformed.
+    pub fn gather(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
+        self.pack(|body| chunks.try_for_each(|it| copy_chunk(it.borrowed(), 0, body)).ok_or(()))
+            .ok()
+    }
+}
+
+/// A whole value in memory. It is [valid](Header::is_valid).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModuleValue {
+    module_type: ModuleType,
+    state: Vec<u8>,
+    body: Vec<u8>,
+}
+
+impl ModuleValue {
+    pub fn new(module_type: ModuleType, state: Vec<u8>, body: Vec<u8>) -> Option<ModuleValue> {
+        Some(ModuleValue { module_type, state, body }).filter(|value| value.header().is_valid())
+    }
+
+    pub fn header(&self) -> Header<'_> {
+        Header { module_type: self.module_type, body_length: self.body.len(), state: &self.state }
+    }
+
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    pub(crate) fn unpack(packed: &[u8]) -> Option<ModuleValue> {
+        let (header, body) = Header::of_packed(packed)?;
+        ModuleValue::new(header.module_type, header.state.to_vec(), body.to_vec())
+    }
+
+    pub(crate) fn pack(&self) -> Vec<u8> {
+        [&self.header().encode(), self.body()].concat()
+    }
+}
+
+/// Calls `put` with the chunks of a long body that are not only zeros.
+pub(crate) fn scatter(body: &[u8], put: &mut Put<'_>) -> Scattered {
+    if body.len() <= LONGEST_INLINE {
+        return Scattered::No;
+    }
+    used_chunks(body).for_each(|(at, chunk)| put(Part::Body, &position_suffix(at as u64), &chunk));
+    Scattered::Yes
+}
+
+/// The chunks that are not only zeros, with their positions.
+pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUNK])> {
+    let chunks = body.chunks(CHUNK).map(|bytes| {
+        let mut chunk = [0; CHUNK];
+        chunk[..bytes.len()].copy_from_slice(bytes);
+        chunk
+    });
+    (0..).step_by(CHUNK).zip(chunks).filter(|(_, chunk)| *chunk != [0; CHUNK])
+}
+
+/// The position of the first byte of a chunk. `None` if the chunk is malformed.
+pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
+    let start = usize::try_from(position(chunk.suffix())?).ok()?;
+    (start.is_multiple_of(CHUNK) && start < MAX_BODY && chunk.value.len() == CHUNK).then_some(start)
+}
+
+/// Copies what a chunk has of `part`, which begins at byte `at` of the body. `None` if the chunk is
+/// malformed, or outside of the part.
+pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
+    let start = chunk_start(chunk)?;
+    let (from, to) = (start.max(at), (start + CHUNK).min(at + part.len()));
+    (from < to)
+        .then(|| part[from - at..to - at].copy_from_slice(&chunk.value[from - start..to - start]))
+}

@@ -1,0 +1,114 @@
+//! A type that only tests have: its row in the table is all that the other modules know of it.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use aryavarth_topology::Slot;
+use proptest::prelude::*;
+
+use super::*;
+use crate::elements::{CollectionId, Element, Scattered, root};
+use crate::footprint::{self, Measured};
+use crate::rdb::{self, Object};
+use crate::types::{self, ModuleType, ValueType};
+
+/// So many bytes.
+pub(crate) struct Canvas(u32);
+
+impl DataType for Canvas {
+    const INFO: TypeInfo = TypeInfo::new(255, "canvas---");
+
+    fn decode(state: &[u8]) -> Option<Canvas> {
+        state.try_into().ok().map(u32::from_le_bytes).map(Canvas)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_le_bytes().to_vec()
+    }
+
+    fn body_length(&self) -> usize {
+        self.0 as usize
+    }
+}
+
+pub(crate) fn canvas(body: Vec<u8>) -> Object {
+    let state = Canvas(body.len() as u32).encode();
+    Object::Module(ModuleValue::new(ModuleType::of::<Canvas>(), state, body).unwrap())
+}
+
+impl Body for Vec<u8> {
+    type Error = Infallible;
+
+    fn read(&mut self, at: usize, into: &mut [u8]) -> Result<(), Infallible> {
+        self.resize(self.len().max(at + into.len()), 0);
+        into.copy_from_slice(&self[at..at + into.len()]);
+        Ok(())
+    }
+
+    fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), Infallible> {
+        self.resize(self.len().max(at + bytes.len()), 0);
+        self[at..at + bytes.len()].copy_from_slice(bytes);
+        Ok(())
+    }
+}
+
+#[test]
+fn a_row_is_enough_to_store_and_to_dump_a_value() {
+    let object = canvas(b"12".to_vec());
+    let (tag, packed) = types::pack(object.clone()).unwrap();
+    assert_eq!((tag.number(), &packed[..]), (7, &b"\xff\x02\x02\0\0\x0012"[..]));
+    assert_eq!(ValueType::of(tag, &packed).map(ValueType::name), Some("canvas---"));
+    assert_eq!(types::encoding(tag, &packed), Some("raw"));
+    assert_eq!(types::unpack(tag, &packed).as_ref(), Some(&object));
+    assert!(types::is_valid(tag, &packed));
+    assert!((0..packed.len()).all(|length| !types::is_valid(tag, &packed[..length])));
+    assert!(!types::is_valid(tag, b"\xff\x02\x03\0\0\x0012"), "the lengths differ");
+    assert_eq!(types::scatter(tag, &packed, &mut |_, _, _| ()).unwrap().scattered, Scattered::No);
+    assert_eq!(rdb::decode(&rdb::encode(&object), usize::MAX), Ok(object));
+}
+
+#[test]
+fn zeros_take_no_chunks_but_count_for_maxmemory() {
+    let (tag, packed) = types::pack(canvas([vec![1], vec![0; 9000], vec![2]].concat())).unwrap();
+    let (id, mut chunks) = (CollectionId::new(Slot::of(b"k"), 7), Vec::new());
+    let division = types::scatter(tag, &packed, &mut |part, suffix, value| {
+        chunks.push(Element { key: id.key(part, suffix), value: value.to_vec() });
+    });
+    let root = division.unwrap().root(id);
+    let root_tag = ValueType::of(tag, &root).unwrap().root_tag();
+    assert_eq!((chunks.len(), CollectionId::of_record(root_tag, &root)), (2, Some(id)));
+    assert!(chunks.iter().all(|chunk| chunk.borrowed().is_valid()));
+    assert_eq!(footprint::key(b"k", root_tag, Measured::of(&root)), 17 + 4 + 9002);
+    let copy = id.renumbered(1).root_like(&root);
+    assert_eq!(Header::of_root(&copy).unwrap().gather(chunks.into_iter()), Some(packed));
+}
+
+/// Otherwise the server would remove their chunks as garbage.
+#[test]
+fn the_roots_of_later_types_keep_their_chunks() {
+    let id = CollectionId::new(Slot::of(b"k"), 7);
+    for length in 1..40 {
+        let root = id.module_root(&vec![254; length]);
+        assert_eq!((CollectionId::of_root(&root), root::end(&root)), (Some(id), None));
+    }
+}
+
+proptest! {
+    #[test]
+    fn an_open_body_is_like_a_vector(
+        mut expected in prop::collection::vec(0..2_u8, 0..3 * CHUNK),
+        writes in prop::collection::vec((0..6 * CHUNK, prop::collection::vec(0..2_u8, 0..2 * CHUNK)), 1..8),
+    ) {
+        let (mut body, mut stored) = (OpenBody::of(&expected), BTreeMap::new());
+        expected.resize(8 * CHUNK, 0);
+        for (at, bytes) in writes {
+            let load = |start| Ok::<_, Infallible>(*stored.get(&start).unwrap_or(&[0; CHUNK]));
+            let (Ok(()), Ok(())) = (body.write(at, &bytes, load), expected.write(at, &bytes));
+            let mut found = vec![9; expected.len() - at / 2];
+            let Ok(()) = body.read(at / 2, &mut found, load);
+            prop_assert_eq!(&found, &expected[at / 2..]);
+            stored.extend(body.changed(usize::MAX).map(|(at, it)| (at, it.try_into().unwrap())));
+            body = OpenBody::default();
+        }
+    }
+}

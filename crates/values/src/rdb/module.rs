@@ -1,0 +1,149 @@
+//! Values of module types.
+//!
+//! ```text
+//!  id │ kind, field │ kind, field │ … │ 0        id: a name of 9 × 6 bits, and a version of 10 bits
+//! ```
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::string::{Reader, write_length, write_string};
+use crate::module::{Header, ModuleValue};
+use crate::types::ModuleType;
+
+/// The kinds of fields.
+pub(super) const END: u64 = 0;
+pub(super) const SIGNED: u64 = 1;
+pub(super) const UNSIGNED: u64 = 2;
+pub(super) const FLOAT: u64 = 3;
+pub(super) const DOUBLE: u64 = 4;
+pub(super) const STRING: u64 = 5;
+
+/// The letters of names, each of which has 6 bits.
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const NAME_LENGTH: usize = 9;
+const VERSION_BITS: usize = 10;
+
+/// A part of a value in the RDB format.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ModuleField {
+    /// Redis also writes signed integers so.
+    Unsigned(u64),
+    Double(f64),
+    String(Vec<u8>),
+    /// A string with these bytes of the body.
+    Body(Range<usize>),
+}
+
+/// Reads the [fields](ModuleField) of a value. Each function returns `None` if the next field has another
+/// kind, or exceeds a limit.
+pub struct ModuleReader<'r, 'a> {
+    reader: &'r mut Reader<'a>,
+    version: u16,
+    body: Vec<u8>,
+}
+
+impl<'a> ModuleReader<'_, 'a> {
+    /// The version of the type that the writer had.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
+    pub fn unsigned(&mut self) -> Option<u64> {
+        self.field(UNSIGNED)?.length()
+    }
+
+    pub fn double(&mut self) -> Option<f64> {
+        self.field(DOUBLE)?.array().map(f64::from_le_bytes)
+    }
+
+    pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
+        self.field(STRING)?.string()
+    }
+
+    /// Appends a string to the body, and returns its length.
+    pub fn body(&mut self) -> Option<usize> {
+        let bytes = self.string()?;
+        // The reader has charged only for the first copy.
+        self.reader.charge(bytes.len())?;
+        self.body.reserve_exact(bytes.len());
+        self.body.extend_from_slice(&bytes);
+        Some(bytes.len())
+    }
+
+    fn field(&mut self, kind: u64) -> Option<&mut Reader<'a>> {
+        (self.reader.length()? == kind).then_some(self.reader)
+    }
+}
+
+pub(crate) const fn id(name: &str, version: u16) -> u64 {
+    assert!(name.len() == NAME_LENGTH, "the name of a module type has 9 characters: add `-`");
+    assert!(version >> VERSION_BITS == 0, "the version is too high");
+    let (mut id, mut place) = (0, 0);
+    while place < NAME_LENGTH {
+        let mut letter = 0;
+        while LETTERS[letter] != name.as_bytes()[place] {
+            letter += 1;
+            assert!(letter < LETTERS.len(), "a name has only letters, digits, `-` and `_`");
+        }
+        (id, place) = (id << 6 | letter as u64, place + 1);
+    }
+    id << VERSION_BITS | version as u64
+}
+
+/// The name of a type, such as `ReJSON-RL`.
+pub(super) fn name(id: u64) -> String {
+    let letter = |place| LETTERS[(id >> (VERSION_BITS + 6 * place)) as usize & 63];
+    (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
+}
+
+/// The type with the name in this id, if the table has it.
+pub(super) fn known(id: u64) -> Option<ModuleType> {
+    ModuleType::all().find(|it| (it.functions().rdb_id ^ id) >> VERSION_BITS == 0)
+}
+
+/// Reads what follows the id. `None` if it is malformed, or the type or its version is unknown.
+pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
+    let (module_type, version) = (known(id)?, (id % (1 << VERSION_BITS)) as u16);
+    let mut fields = ModuleReader { reader, version, body: Vec::new() };
+    let state = (module_type.functions().read_rdb)(&mut fields)?;
+    fields.field(END)?;
+    ModuleValue::new(module_type, state, fields.body)
+}
+
+/// The fields of a value with a [valid](Header::is_valid) header.
+pub(crate) fn fields(header: Header<'_>) -> Vec<ModuleField> {
+    (header.module_type.functions().write_rdb)(header.state).expect("the state is valid")
+}
+
+/// Writes a value with a valid header. `append` adds bytes of the body to `out`, which it may also drain.
+pub(super) fn write<E>(
+    header: Header<'_>,
+    out: &mut Vec<u8>,
+    mut append: impl FnMut(Range<usize>, &mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), E> {
+    write_length(out, header.module_type.functions().rdb_id);
+    for field in fields(header) {
+        match field {
+            ModuleField::Unsigned(number) => {
+                write_length(out, UNSIGNED);
+                write_length(out, number);
+            }
+            ModuleField::Double(number) => {
+                write_length(out, DOUBLE);
+                out.extend_from_slice(&number.to_le_bytes());
+            }
+            ModuleField::String(bytes) => {
+                write_length(out, STRING);
+                write_string(out, &bytes);
+            }
+            ModuleField::Body(range) => {
+                write_length(out, STRING);
+                write_length(out, range.len() as u64);
+                append(range, out)?;
+            }
+        }
+    }
+    write_length(out, END);
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! A row of the table of types: the names of a type, and its functions on stored bytes.
+
+use aryavarth_topology::ClusterVersion;
+
+use super::value_type::{ModuleType, ValueType};
+use super::{Collection, Division, Exchange, expiring_hash};
+use crate::elements::{Element, MainParts, Put};
+use crate::module::{DataType, Loader};
+use crate::rdb::{self, ModuleField, ModuleReader, Object};
+
+/// What tools know of a type.
+#[derive(Clone, Copy, Debug)]
+pub struct TypeInfo {
+    pub number: u8,
+    /// The reply of `TYPE`. That of a module type also names it in RDB files, so it has 9 characters:
+    /// letters, digits, `-` and `_`.
+    pub name: &'static str,
+    pub length: Option<Length>,
+    /// A command that takes only the key, and whose reply the console shows for a module type.
+    pub summary_command: Option<&'static str>,
+    /// The reply of `OBJECT ENCODING`, unless the value is a small collection or string.
+    pub encoding: &'static str,
+    /// A cluster refuses such values before it has this version.
+    pub since: ClusterVersion,
+}
+
+/// How clients measure a value.
+#[derive(Clone, Copy, Debug)]
+pub struct Length {
+    /// It takes only the key, and replies a number.
+    pub command: &'static str,
+    /// What it counts, in the plural.
+    pub unit: &'static str,
+}
+
+impl TypeInfo {
+    pub const fn new(number: u8, name: &'static str) -> TypeInfo {
+        let is_module = number >= ModuleType::FIRST_NUMBER;
+        let since = if is_module { ClusterVersion::MODULE_TYPES } else { ClusterVersion::FIRST };
+        TypeInfo { number, name, length: None, summary_command: None, encoding: "raw", since }
+    }
+
+    pub const fn length(self, command: &'static str, unit: &'static str) -> TypeInfo {
+        TypeInfo { length: Some(Length { command, unit }), ..self }
+    }
+
+    pub const fn summary(self, command: &'static str) -> TypeInfo {
+        TypeInfo { summary_command: Some(command), ..self }
+    }
+
+    pub const fn encoding(self, encoding: &'static str) -> TypeInfo {
+        TypeInfo { encoding, ..self }
+    }
+
+    pub const fn since(self, since: ClusterVersion) -> TypeInfo {
+        TypeInfo { since, ..self }
+    }
+}
+
+pub struct Row {
+    pub value_type: ValueType,
+    pub info: TypeInfo,
+    pub(super) functions: Functions,
+}
+
+pub(super) enum Functions {
+    String,
+    Collection(CollectionFunctions),
+    Module(ModuleFunctions),
+}
+
+/// Those of [`Exchange`], on packed bytes.
+pub(super) struct CollectionFunctions {
+    pub encoding: fn(&[u8]) -> Option<&'static str>,
+    pub is_valid: fn(&[u8]) -> bool,
+    pub scatter: fn(&[u8], &mut Put<'_>) -> Option<Division>,
+    pub unpack: fn(&[u8]) -> Option<Object>,
+    pub pack: fn(Object) -> Option<Vec<u8>>,
+    pub parts: MainParts,
+    pub gather: fn(&mut dyn Iterator<Item = Element>) -> Option<Vec<u8>>,
+}
+
+/// Those of [`DataType`], on an encoded state.
+pub(crate) struct ModuleFunctions {
+    /// The name and the version in RDB files.
+    pub rdb_id: u64,
+    pub body_length: fn(&[u8]) -> Option<usize>,
+    pub read_rdb: fn(&mut ModuleReader<'_, '_>) -> Option<Vec<u8>>,
+    pub write_rdb: fn(&[u8]) -> Option<Vec<ModuleField>>,
+    pub loader: Option<Loader>,
+}
+
+impl Row {
+    pub const fn string(info: TypeInfo) -> Row {
+        Row { value_type: ValueType::String, info, functions: Functions::String }
+    }
+
+    pub const fn collection<C: Exchange>(info: TypeInfo) -> Row {
+        assert!(C::TYPE.number() == info.number);
+        let functions = Functions::Collection(CollectionFunctions {
+            encoding: |bytes| C::decode(bytes).map(|value| value.encoding()),
+            is_valid: |bytes| {
+                C::decode(bytes)
+                    .is_some_and(|value| value.is_valid() && is_canonical(&value, bytes))
+            },
+            scatter: |bytes, put| {
+                let value = C::decode(bytes)?;
+                Some(Division::new(value.scatter(put), value.end()))
+            },
+            unpack: |bytes| C::decode(bytes).map(C::into_object),
+            pack: |object| {
+                let mut bytes = Vec::new();
+                C::from_object(object)?.encode(&mut bytes);
+                Some(bytes)
+            },
+            parts: MainParts { main: C::MAIN, last: C::LAST },
+            gather: |elements| {
+                let mut bytes = Vec::new();
+                C::gather(elements)?.encode(&mut bytes);
+                Some(bytes)
+            },
+        });
+        Row { value_type: C::TYPE, info, functions }
+    }
+
+    pub const fn module<T: DataType>() -> Row {
+        assert!(T::INFO.number >= ModuleType::FIRST_NUMBER, "numbers of module types begin at 8");
+        let functions = Functions::Module(ModuleFunctions {
+            rdb_id: rdb::module::id(T::INFO.name, T::RDB_VERSION),
+            body_length: |state| T::decode(state).map(|value| value.body_length()),
+            read_rdb: |reader| T::read_rdb(reader).map(|value| value.encode()),
+            write_rdb: |state| T::decode(state).map(|value| value.write_rdb()),
+            loader: T::LOADER,
+        });
+        Row { value_type: ValueType::Module(ModuleType(T::INFO.number)), info: T::INFO, functions }
+    }
+}
+
+/// Whether a collection is stored with these bytes, whatever the deadline of its key.
+fn is_canonical<C: Collection>(value: &C, bytes: &[u8]) -> bool {
+    let mut again = Vec::with_capacity(bytes.len());
+    value.encode(&mut again);
+    match expiring_hash(C::TYPE.tag(), bytes, None) {
+        Some((bytes, _)) => bytes == again,
+        None => bytes == again,
+    }
+}

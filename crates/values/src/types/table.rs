@@ -1,0 +1,29 @@
+//! The table of types. `docs/adding-a-type.md` says how to add a row.
+
+use super::row::{Row, TypeInfo};
+use crate::hash::Hash;
+use crate::list::List;
+use crate::set::Set;
+use crate::sorted_set::SortedSet;
+use crate::stream::Stream;
+
+/// All types, in the order in which `redis-cli --bigkeys` prints them. The numbers are in the log, and
+/// never change. Those of module types begin at 8.
+pub(super) const TYPES: &[Row] = &[
+    Row::collection::<List>(TypeInfo::new(1, "list").length("LLEN", "items").encoding("quicklist")),
+    Row::collection::<Hash>(
+        TypeInfo::new(4, "hash").length("HLEN", "fields").encoding("hashtable"),
+    ),
+    Row::string(TypeInfo::new(0, "string").length("STRLEN", "bytes")),
+    Row::collection::<Stream<'static>>(
+        TypeInfo::new(5, "stream").length("XLEN", "entries").encoding("stream"),
+    ),
+    Row::collection::<Set>(
+        TypeInfo::new(2, "set").length("SCARD", "members").encoding("hashtable"),
+    ),
+    Row::collection::<SortedSet>(
+        TypeInfo::new(3, "zset").length("ZCARD", "members").encoding("skiplist"),
+    ),
+    #[cfg(test)]
+    Row::module::<crate::module::tests::Canvas>(),
+];
