@@ -10,6 +10,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
 mod bitmap;
+mod bloom;
 pub mod counts;
 pub mod database;
 pub mod definition;
@@ -73,6 +74,7 @@ pub const FAMILIES: &[Family<Handler>] = &[
     family("geo", "geo", geo::radius::COMMANDS),
     family("geo", "geo", geo::search::COMMANDS),
     family("hyperloglog", "hyperloglog", hyperloglog::COMMANDS),
+    family("bf", "bloom", bloom::COMMANDS),
     family("generic", "keyspace", keyspace::COMMANDS),
     family("generic", "keyspace", expiry::COMMANDS),
     family("generic", "keyspace", rename::COMMANDS),

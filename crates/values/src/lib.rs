@@ -26,6 +26,7 @@
 pub mod append_only;
 pub mod bitfield;
 pub mod bits;
+pub mod bloom;
 pub mod chunks;
 pub mod digest;
 pub mod dump;

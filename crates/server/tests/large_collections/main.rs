@@ -11,6 +11,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod bloom;
 mod field_expiry;
 mod import;
 mod keys;

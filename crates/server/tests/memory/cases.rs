@@ -20,7 +20,8 @@ const UNMEASURED: [&str; 8] = [
 ];
 
 /// Keys with the requests that fill the key `new`. A name with a digit is always short.
-const FIXTURES: [(&str, &str); 16] = [
+const FIXTURES: [(&str, &str); 17] = [
+    ("b", "BF.INSERT new CAPACITY 20000000 ITEMS 1"),
     ("s", "SET new text"),
     ("l", "RPUSH new { value }"),
     ("r", "RPUSH new { 1 }"),

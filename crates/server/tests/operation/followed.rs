@@ -268,3 +268,25 @@ fn a_replica_that_reads_nothing_is_disconnected() {
     assert!(info(&mut user, "repl_backlog_histlen").parse::<u64>().unwrap() < 2 << 20);
     assert!(is_closed(&mut replica.input));
 }
+
+#[test]
+fn a_replica_that_may_lack_a_module_is_refused() {
+    let service = Service::start(&[]);
+    let mut user = client(&service);
+    let mut unknown = Replica::begin(&service);
+    let () = run(&mut user, "BF.ADD filter a");
+    let mut rest = Vec::new();
+    unknown.input.read_to_end(&mut rest).unwrap();
+    assert!(!String::from_utf8_lossy(&rest).contains("BF."));
+    let (_, answer) = Replica::connect(&service, &format!("{} {}", unknown.id, unknown.offset + 1));
+    assert!(
+        answer.contains("count: 1") && answer.contains("`replicas-have-modules yes`"),
+        "{answer}"
+    );
+    service.set("replicas-have-modules", "yes").unwrap();
+    let mut replica = Replica::begin(&service);
+    let () = run(&mut user, "BF.MADD filter a b");
+    let () = run(&mut user, "BF.ADD new a");
+    replica.expect("SELECT 0, BF.MADD filter b, MULTI, DEL new");
+    replica.expect("BF.INSERT new CAPACITY 100 ERROR 0.01 EXPANSION 2 ITEMS a, EXEC");
+}

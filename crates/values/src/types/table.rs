@@ -24,6 +24,7 @@ pub(super) const TYPES: &[Row] = &[
     Row::collection::<SortedSet>(
         TypeInfo::new(3, "zset").length("ZCARD", "members").encoding("skiplist"),
     ),
+    Row::module::<crate::bloom::Bloom>(),
     #[cfg(test)]
     Row::module::<crate::module::tests::Canvas>(),
 ];

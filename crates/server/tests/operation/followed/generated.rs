@@ -18,7 +18,7 @@ const RARE: [&str; 6] = [
     "FLUSHALL",
 ];
 /// The first letters of keys. Keys with the same letter mostly have the same type.
-const KINDS: [&str; 9] = ["s", "p", "l", "e", "h", "z", "g", "x", "y"];
+const KINDS: [&str; 10] = ["b", "s", "p", "l", "e", "h", "z", "g", "x", "y"];
 
 type Words = Vec<Vec<u8>>;
 

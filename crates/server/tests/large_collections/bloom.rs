@@ -1,0 +1,48 @@
+//! A large Bloom filter is stored in chunks.
+
+use super::Test;
+use super::step::Step;
+
+/// The number of records that the store has ever written, and their bytes on disk. Restarts the server.
+fn written(test: &mut Test) -> (u64, u64) {
+    test.stop();
+    let store = aryavarth::KvStore::open(test.directory.path()).unwrap();
+    let written = (store.last_version().0, store.stats().log_bytes);
+    store.close().unwrap();
+    test.start();
+    written
+}
+
+#[test]
+fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
+    let mut test = Test::new("os");
+    test.run(&[Step::ok("BF.RESERVE filter 0.01 73000000".to_owned())], "an empty filter");
+    assert!(written(&mut test).1 < 10_000);
+    // Each byte gets one bit, so that all chunks are stored.
+    let piece = "@".repeat(4_000_000);
+    for end in (1..=25).map(|number| number * piece.len()) {
+        test.run(&[Step::ok(format!("BF.LOADCHUNK filter {} {piece}", end + 1))], "its bits");
+    }
+    let before = written(&mut test);
+    assert!(before.1 > 100_000_000);
+    test.run(&[1, 0].map(|is_new| Step::integer("BF.ADD filter item".to_owned(), is_new)), "added");
+    let after = written(&mut test);
+    // A chunk for each of 8 bits, the root and the owner.
+    let (records, bytes) = (after.0 - before.0, after.1 - before.1);
+    assert!((3..=10).contains(&records) && bytes < 6000, "{records} records, {bytes} bytes");
+    let exists = |item, count| Step::integer(format!("BF.EXISTS filter {item}"), count);
+    test.run(&[exists("item", 1), exists("other", 0)], "after a restart");
+    test.stop();
+}
+
+#[test]
+fn the_chunks_of_a_deleted_filter_are_removed_and_those_of_its_copy_remain() {
+    let mut test = Test::new("os");
+    let one = |line: &str| Step::integer(line.to_owned(), 1);
+    test.run(&[Step::ok("BF.RESERVE filter 0.01 73000000".to_owned())], "an empty filter");
+    test.run(&["BF.ADD filter item", "COPY filter copy", "DEL filter"].map(one), "copied");
+    test.await_elements(8 + 1);
+    test.start();
+    test.run(&[one("BF.EXISTS copy item")], "after the sweep");
+    test.stop();
+}

@@ -1,0 +1,130 @@
+//! The forms of a filter. The stored state is also the first piece of `BF.SCANDUMP`; it is little-endian.
+//!
+//! ```text
+//!  state   items u64 │ layers u32 │ flags u32 │ expansion u32 │ layer …
+//!  layer   bytes u64 │ bits u64 │ items u64 │ error rate f64 │ bits per item f64 │ hashes u32 │ capacity u64 │ 0 u8
+//! ```
+//!
+//! Early releases of the module hashed with 32 bits, or rounded sizes to powers of two. Their filters have
+//! other flags, and are refused.
+
+use aryavarth_resp::{Command, cmd};
+
+use super::Bloom;
+use super::layer::Layer;
+use crate::module::{DataType, Loader};
+use crate::rdb::ModuleField::{Body, Double, Unsigned};
+use crate::rdb::{ModuleField, ModuleReader};
+use crate::types::TypeInfo;
+
+/// The flags for exact sizes, and hashes of 64 bits.
+const GROWING: u32 = 0b0101;
+const FIXED: u32 = GROWING | 0b1000;
+
+impl Bloom {
+    /// The command that creates a filter with this state and no bits.
+    pub fn create_command(key: &[u8], state: &[u8]) -> Command {
+        cmd("BF.LOADCHUNK").arg(key).number(1).arg(state)
+    }
+
+    /// The command that writes bytes of one layer. Its cursor is one more than their end.
+    pub fn fill_command(key: &[u8], at: usize, bytes: &[u8]) -> Command {
+        cmd("BF.LOADCHUNK").arg(key).number((at + bytes.len() + 1) as u64).arg(bytes)
+    }
+
+    fn flags(&self) -> u32 {
+        if self.may_grow { GROWING } else { FIXED }
+    }
+
+    fn without_layers(flags: u32, expansion: u32) -> Option<Bloom> {
+        let may_grow = flags == GROWING && expansion > 0;
+        (may_grow || flags == FIXED).then(|| Bloom { layers: Vec::new(), expansion, may_grow })
+    }
+}
+
+impl DataType for Bloom {
+    const INFO: TypeInfo =
+        TypeInfo::new(8, "MBbloom--").length("BF.CARD", "items").summary("BF.INFO");
+    const RDB_VERSION: u16 = 4;
+    const LOADER: Option<Loader> =
+        Some(Loader { create: Bloom::create_command, fill: Bloom::fill_command });
+
+    fn decode(state: &[u8]) -> Option<Bloom> {
+        let (header, layers) = state.split_at_checked(20)?;
+        let word = |at| field(header, at).map(u32::from_le_bytes);
+        let mut filter = Bloom::without_layers(word(12)?, word(16)?)?;
+        for layer in layers.chunks(53) {
+            let number = |at| field(layer, at).map(u64::from_le_bytes);
+            filter.push(Layer {
+                start: 0,
+                length: number(0)?.try_into().ok()?,
+                items: number(16)?,
+                error_rate: f64::from_bits(number(24)?),
+                bits_per_item: f64::from_bits(number(32)?),
+                capacity: number(44)?,
+            })?;
+        }
+        // The other fields follow from these.
+        (!layers.is_empty() && filter.encode() == state).then_some(filter)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut state = self.items().to_le_bytes().to_vec();
+        let words = [self.layers.len() as u32, self.flags(), self.expansion];
+        state.extend(words.map(u32::to_le_bytes).as_flattened());
+        for it in &self.layers {
+            state.extend(
+                [it.length as u64, it.bits(), it.items].map(u64::to_le_bytes).as_flattened(),
+            );
+            state.extend([it.error_rate, it.bits_per_item].map(f64::to_le_bytes).as_flattened());
+            state.extend(it.hashes().to_le_bytes());
+            state.extend(it.capacity.to_le_bytes());
+            state.push(0);
+        }
+        state
+    }
+
+    fn body_length(&self) -> usize {
+        self.end()
+    }
+
+    fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Bloom> {
+        let (items, layers) = (from.unsigned()?, from.unsigned()?);
+        let mut word = || u32::try_from(from.unsigned()?).ok();
+        let mut filter = Bloom::without_layers(word()?, word()?)?;
+        for _ in 0..layers {
+            let (capacity, error_rate) = (from.unsigned()?, from.double()?);
+            let (hashes, bits_per_item) = (from.unsigned()?, from.double()?);
+            let (bits, power_of_two) = (from.unsigned()?, from.unsigned()?);
+            let (length, items) = (from.body()?, from.unsigned()?);
+            let layer = Layer { start: 0, length, items, capacity, error_rate, bits_per_item };
+            if (hashes, bits, power_of_two) != (layer.hashes().into(), layer.bits(), 0) {
+                return None;
+            }
+            filter.push(layer)?;
+        }
+        (from.version() == Bloom::RDB_VERSION && filter.items() == items).then_some(filter)
+    }
+
+    fn write_rdb(&self) -> Vec<ModuleField> {
+        let header =
+            [self.items(), self.layers.len() as u64, self.flags().into(), self.expansion.into()];
+        let layers = self.layers.iter().flat_map(|it| {
+            [
+                Unsigned(it.capacity),
+                Double(it.error_rate),
+                Unsigned(it.hashes().into()),
+                Double(it.bits_per_item),
+                Unsigned(it.bits()),
+                Unsigned(0),
+                Body(it.range()),
+                Unsigned(it.items),
+            ]
+        });
+        header.map(Unsigned).into_iter().chain(layers).collect()
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}

@@ -1,0 +1,98 @@
+//! A Bloom filter of fixed size. The bits of an item are `first + n · step`, modulo the number of bits.
+
+use std::ops::Range;
+
+use super::MAX_HALVINGS;
+use crate::module::Body;
+use crate::murmur;
+
+const SEED: u64 = 0xc6a4_a793_5bd1_e995;
+#[expect(clippy::approx_constant, reason = "sizes are those of Redis only with its 15 digits")]
+const LN_2: f64 = 0.693_147_180_559_945;
+const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
+/// More than a layer within the limits can have. The sum of all layers cannot overflow.
+const MAX_CAPACITY: u64 = 1 << 50;
+
+/// The two hashes of an item.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fingerprint {
+    first: u64,
+    step: u64,
+}
+
+impl Fingerprint {
+    pub fn of(item: &[u8]) -> Fingerprint {
+        let first = murmur::hash(item, SEED);
+        Fingerprint { first, step: murmur::hash(item, first) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Layer {
+    /// Where its bits are in the body, in bytes.
+    pub start: usize,
+    pub length: usize,
+    pub items: u64,
+    pub capacity: u64,
+    pub error_rate: f64,
+    /// The room for each item of the capacity.
+    pub bits_per_item: f64,
+}
+
+impl Layer {
+    /// The smallest layer with this error rate, in words of 64 bits. It may not be valid.
+    pub fn new(capacity: u64, error_rate: f64) -> Layer {
+        let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
+        let length = ((capacity as f64 * bits_per_item) as usize).max(1).div_ceil(64) * 8;
+        Layer { start: 0, length, items: 0, capacity, error_rate, bits_per_item }
+    }
+
+    pub fn is_valid(&self) -> bool {
+        self.length > 0
+            && (self.items.max(1)..=MAX_CAPACITY).contains(&self.capacity)
+            && (self.error_rate > 0.0 && self.error_rate < 1.0)
+            && (1..=MAX_HALVINGS).contains(&(self.hashes() as usize))
+    }
+
+    pub fn range(&self) -> Range<usize> {
+        self.start..self.start + self.length
+    }
+
+    pub fn bits(&self) -> u64 {
+        self.length as u64 * 8
+    }
+
+    /// Number of bits that an item sets.
+    pub fn hashes(&self) -> u32 {
+        (self.bits_per_item * LN_2).ceil() as u32
+    }
+
+    pub fn contains<B: Body>(&self, body: &mut B, item: Fingerprint) -> Result<bool, B::Error> {
+        let mut byte = [0];
+        for (at, mask) in self.places(item) {
+            body.read(at, &mut byte)?;
+            if byte[0] & mask == 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn insert<B: Body>(&mut self, body: &mut B, item: Fingerprint) -> Result<(), B::Error> {
+        let mut byte = [0];
+        for (at, mask) in self.places(item) {
+            body.read(at, &mut byte)?;
+            body.write(at, &[byte[0] | mask])?;
+        }
+        self.items += 1;
+        Ok(())
+    }
+
+    /// For each bit of an item: its byte in the body, and its mask.
+    fn places(&self, item: Fingerprint) -> impl Iterator<Item = (usize, u8)> {
+        (0..u64::from(self.hashes())).map(move |number| {
+            let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bits();
+            (self.start + (bit / 8) as usize, 1 << (bit % 8))
+        })
+    }
+}
