@@ -15,7 +15,8 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::{Server, start_on};
 use aryavarth_settings::Config;
 use aryavarth_testkit::{TestServer, eventually};
-use aryavarth_topology::{ValueType, sealed};
+use aryavarth_topology::sealed;
+use aryavarth_values::types::ValueType;
 
 #[path = "support/embedded.rs"]
 mod embedded;

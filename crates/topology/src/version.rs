@@ -32,6 +32,8 @@ impl ClusterVersion {
     pub const COMPRESSED_SNAPSHOTS: ClusterVersion = ClusterVersion(2);
     /// The change stream has the offsets of Redis replicas.
     pub const STORED_OFFSETS: ClusterVersion = ClusterVersion(2);
+    /// Values may have the tag of module types, whose first byte names the type.
+    pub const MODULE_TYPES: ClusterVersion = ClusterVersion(2);
     /// The version of this release.
     pub const NEWEST: ClusterVersion = ClusterVersion(2);
 

@@ -13,6 +13,7 @@
 
 #[path = "../support/embedded.rs"]
 mod embedded;
+mod bloom;
 mod field_expiry;
 mod import;
 mod keys;

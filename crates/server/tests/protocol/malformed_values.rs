@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 
 use aryavarth::{Effect, KvStore, WriteBatch};
 use aryavarth_testkit::{Reply, TestServer, request, take};
-use aryavarth_topology::ValueType;
+use aryavarth_values::types::ValueType;
 
 use crate::embedded::Embedded;
 

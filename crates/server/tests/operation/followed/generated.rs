@@ -19,7 +19,7 @@ const RARE: [&str; 6] = [
     "FLUSHALL",
 ];
 /// The first letters of keys. Keys with the same letter mostly have the same type.
-const KINDS: [&str; 9] = ["s", "p", "l", "e", "h", "z", "g", "x", "y"];
+const KINDS: [&str; 10] = ["b", "s", "p", "l", "e", "h", "z", "g", "x", "y"];
 
 type Words = Vec<Vec<u8>>;
 
@@ -131,7 +131,10 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
                     format!("{:?}", run::<BTreeMap<String, String>>(client, &read("HGETALL ?")))
                 }
                 "zset" => format!("{:?}", run::<Value>(client, &read("ZRANGE ? 0 -1 WITHSCORES"))),
-                _ => format!("{:?}", comparable(run(client, &read("XINFO STREAM ? FULL COUNT 0")))),
+                "stream" => {
+                    format!("{:?}", comparable(run(client, &read("XINFO STREAM ? FULL COUNT 0"))))
+                }
+                _ => run::<Vec<u8>>(client, &read("DUMP ?")).escape_ascii().to_string(),
             };
             let deadline: i64 = run(client, &read("PEXPIRETIME ?"));
             all.insert(format!("{database} {key}"), format!("{kind} {deadline} {value}"));
