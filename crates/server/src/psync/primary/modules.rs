@@ -3,6 +3,8 @@
 //! A Redis without the module would only log that a command is unknown, and go on without the key. It does
 //! not announce its modules, so the operator must: `replicas-have-modules`.
 
+use std::io::{self, Write};
+
 use aryavarth_settings::{Config, Switch};
 use aryavarth_values::{integer, rdb};
 
@@ -75,6 +77,26 @@ impl Scanner {
         self.place += 1;
         self.start.clear();
         is_found
+    }
+}
+
+/// Passes commands on to `to`, and fails at the first one that `scanner` finds.
+pub(super) struct Checked<W> {
+    /// `None` if the replica may get values of module types.
+    pub scanner: Option<Scanner>,
+    pub to: W,
+}
+
+impl<W: Write> Write for Checked<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.scanner.as_mut().is_some_and(|scanner| scanner.finds_module(bytes)) {
+            return Err(io::Error::other("it may lack a module: see `replicas-have-modules`"));
+        }
+        self.to.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
     }
 }
 

@@ -11,6 +11,7 @@ use aryavarth_write_path::{Note, Signal};
 
 use super::Request;
 use super::feed::Phase;
+use super::modules::{self, Checked, Scanner};
 use super::snapshot::Counter;
 use crate::clients::Client;
 use crate::consumers::commit_bookkeeping;
@@ -41,7 +42,9 @@ pub(super) fn resume(
     };
     let keeps_deadlines =
         announced.format.is_some() || server.config.current().replica_format != ReplicaFormat::Auto;
-    match stream.replay(id, offset..end, &mut Counter::new(to)) {
+    let has_modules = modules::are_accepted(&server.config.current(), announced);
+    let scanner = (!has_modules).then(Scanner::default);
+    match stream.replay(id, offset..end, &mut Checked { scanner, to: Counter::new(to) }) {
         Ok(replayed) if replayed.has_field_deadlines && !keeps_deadlines => return Ok(None),
         Ok(_) => {}
         Err(why) => {

@@ -110,8 +110,11 @@ fn a_replica_with_a_write_that_the_store_lacks_gets_a_snapshot() {
 
 #[test]
 fn a_replica_does_not_resume_across_a_write_that_it_cannot_get() {
-    for (keep, lines) in [("0s", "SET b 2"), ("1h", "HSET h f 1, HEXPIRE h 1000 FIELDS 1 f, DEL h")]
-    {
+    for (keep, lines) in [
+        ("0s", "SET b 2"),
+        ("1h", "BF.ADD f a"),
+        ("1h", "HSET h f 1, HEXPIRE h 1000 FIELDS 1 f, DEL h"),
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let replica = followed_until_the_end(directory.path());
         let service = start(directory.path(), keep);
