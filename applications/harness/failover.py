@@ -27,7 +27,7 @@ PAUSE_BETWEEN_WRITES = 0.02
 ABSENCE = 4
 CALM = 3
 # How long a writer may take to start, or to come back.
-PATIENCE = 40
+RECOVERY_TIMEOUT = 40
 
 
 @dataclass
@@ -116,9 +116,9 @@ def start(application, command, servers, stack, target):
 
 
 def await_writes(writers):
-    """Waits until each writer has had a further write acknowledged, or has ended, or the patience has."""
+    """Waits until each writer has had a further write acknowledged, or has ended, but not longer than the timeout."""
     begin = time.monotonic()
-    while time.monotonic() < begin + PATIENCE and any(w.last < begin and w.child.poll() is None for w in writers):
+    while time.monotonic() < begin + RECOVERY_TIMEOUT and any(w.last < begin and w.child.poll() is None for w in writers):
         time.sleep(0.05)
 
 

@@ -1,4 +1,4 @@
-//! Bytes as a dump file of Redis.
+//! Bytes as an RDB file of Redis.
 
 #![no_main]
 

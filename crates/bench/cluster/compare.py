@@ -102,7 +102,7 @@ def free_ports(count):
     return ports
 
 
-def await_true(what, condition, patience, nodes=()):
+def await_true(what, condition, timeout, nodes=()):
     """Waits until it holds; says how long that took."""
     begun = time.monotonic()
     while True:
@@ -112,8 +112,8 @@ def await_true(what, condition, patience, nodes=()):
         with contextlib.suppress(OSError, Failed, ValueError, KeyError):
             if condition():
                 return time.monotonic() - begun
-        if time.monotonic() - begun > patience:
-            fail(f"waited {patience} s in vain until {what}" + "".join(f"\n{node.name}: {node.tail()}" for node in nodes))
+        if time.monotonic() - begun > timeout:
+            fail(f"waited {timeout} s in vain until {what}" + "".join(f"\n{node.name}: {node.tail()}" for node in nodes))
         time.sleep(0.05)
 
 
@@ -144,7 +144,7 @@ class Node:
         PROCESSES.stop(self.process)
 
     def stop(self):
-        PROCESSES.stop(self.process, patience=30)
+        PROCESSES.stop(self.process, timeout=30)
 
     def cpu_seconds(self):
         stat = Path(f"/proc/{self.process.pid}/stat").read_text()
@@ -164,7 +164,7 @@ class Cluster:
 
     def __exit__(self, *_):
         for node in self.nodes:
-            PROCESSES.stop(node.process, patience=5)
+            PROCESSES.stop(node.process, timeout=5)
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def new_node(self):

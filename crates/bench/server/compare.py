@@ -64,11 +64,11 @@ class Processes:
         self.running.append(process)
         return process
 
-    def stop(self, process, patience=20):
+    def stop(self, process, timeout=20):
         if process.poll() is None:
             process.terminate()
             try:
-                process.wait(patience)
+                process.wait(timeout)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
@@ -77,7 +77,7 @@ class Processes:
 
     def stop_all(self):
         for process in list(self.running):
-            self.stop(process, patience=2)
+            self.stop(process, timeout=2)
 
 
 PROCESSES = Processes()
@@ -137,11 +137,11 @@ class Server:
                 return int(line.split()[1]) * 1024
         fail(f"no {field} in /proc")
 
-    def fill(self, data, count, size, patience=60):
+    def fill(self, data, count, size, timeout=60):
         """Sends the commands of `data`, and waits until the server has no more work with them."""
         with self.connect() as client:
             client.send_all(data.commands(count, size))
-            self.await_rest(client, patience)
+            self.await_rest(client, timeout)
             if client.call(*data.length.split()) != str(count):
                 fail(f"{self.kind} has not all data")
 
@@ -157,9 +157,9 @@ class Server:
                     return
         fail(f"{self.kind} evicts nothing")
 
-    def await_rest(self, client, patience=60):
+    def await_rest(self, client, timeout=60):
         """Waits until nothing is rewritten in the background."""
-        for _ in range(patience * 5):
+        for _ in range(timeout * 5):
             time.sleep(0.2)
             info = client.info()
             busy = info.get("aof_rewrite_in_progress", "0"), info.get("aof_rewrite_scheduled", "0")
@@ -249,7 +249,7 @@ class Pressure:
             thread.join(10)
 
     def overwrite(self):
-        """Writes at a steady pace and with little work: a client that took what processor it can
+        """Writes at a steady pace and with little work: a client that took what CPU it can
         get would be measured instead of the store."""
         value = b"x" * TAIL_SIZE
         keys = [b"key:%012d" % (n * 7919 % self.run.keyspace) for n in range(self.run.keyspace)]
@@ -276,8 +276,8 @@ class Pressure:
                 self.compactions += size < last
                 last, self.checkpoints = size, int(info["rdb_saves"]) - saves
 
-    def await_compaction(self, patience=20):
-        deadline = time.monotonic() + patience
+    def await_compaction(self, timeout=20):
+        deadline = time.monotonic() + timeout
         while self.compactions == 0 and time.monotonic() < deadline:
             time.sleep(0.1)
         if self.written == 0:
@@ -292,7 +292,7 @@ def measure_tail(run):
         server.fill(STRINGS, run.keyspace, TAIL_SIZE)
         rest = benchmark(run, server.port, *load)
         with Pressure(run, server) as pressure:
-            pressure.await_compaction(patience=2 if run.quick else 20)
+            pressure.await_compaction(timeout=2 if run.quick else 20)
             during = benchmark(run, server.port, *load)
             compactions, checkpoints = pressure.compactions, pressure.checkpoints
     return {
@@ -355,7 +355,7 @@ def measure_memory(run, row, kind):
     field = "RssAnon" if kind == OURS else "VmRSS"
     with Server(run, kind, "everysec") as server:
         empty = server.status_bytes(field)
-        server.fill(row.data, run.memory_keys or row.count, row.size, patience=300)
+        server.fill(row.data, run.memory_keys or row.count, row.size, timeout=300)
         last, unchanged = server.status_bytes(field), 0
         for _ in range(30):
             time.sleep(1)

@@ -33,7 +33,7 @@ def processor_time(process):
 
 
 def measured(arguments, command, changes):
-    """Changes per second, and the processor time that the source spends on sending one, in microseconds."""
+    """Changes per second, and the CPU time that the source spends on sending one, in microseconds."""
     with running(SOURCE) as source, running(arguments) as replica:
         replica.client.call("REPLICAOF", "127.0.0.1", source.port)
         while source.client.call("WAIT", 1, 100) != "1" or replica.client.info()["master_link_status"] != "up":

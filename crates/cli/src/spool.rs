@@ -111,7 +111,7 @@ fn is_writable(within: Option<Duration>) -> io::Result<bool> {
     Ok(rustix::io::retry_on_intr(|| poll(&mut descriptors, within.as_ref()))? > 0)
 }
 
-#[expect(clippy::disallowed_methods, reason = "patience with a reader is no part of the store")]
+#[expect(clippy::disallowed_methods, reason = "a timeout for a reader is no part of the store")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -3,7 +3,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::distinct_keys::DistinctKeys;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_values::bitfield::{self, Access, Change, Step};
@@ -252,7 +252,7 @@ fn bitcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let span = match (args.get(2), args.get(3), args.get(5)) {
         (None, ..) => Span::ALL,
         (Some(start), Some(end), None) => {
-            let (start, end) = (whole(start)?, Some(whole(end)?));
+            let (start, end) = (parse_integer(start)?, Some(parse_integer(end)?));
             Span { start, end, unit: unit(args.get(4))? }
         }
         _ => return Err(CommandError::Syntax),
@@ -270,9 +270,9 @@ fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     }
     let mut span = Span::ALL;
     if let Some(start) = args.get(3) {
-        span.start = whole(start)?;
+        span.start = parse_integer(start)?;
         span.unit = unit(args.get(5))?;
-        span.end = args.get(4).map(whole).transpose()?;
+        span.end = args.get(4).map(parse_integer).transpose()?;
     }
     let position = cx.string(&args[1]).find_bit(sought, span)?;
     reply.integer(position.map_or(-1, u64::cast_signed));

@@ -1,14 +1,14 @@
 //! The numbers of databases in arguments.
 
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_topology::Database;
 
 pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR DB index is out of range");
 
 /// Parses the number of a database.
 pub fn parse(cx: &Context<'_, '_>, word: &[u8]) -> Result<Database, CommandError> {
-    let number = whole(word)?;
+    let number = parse_integer(word)?;
     if i32::try_from(number).is_err() {
         let (least, most) = (i32::MIN, i32::MAX);
         let text = format!("ERR value is out of range, value must between {least} and {most}");

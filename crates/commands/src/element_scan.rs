@@ -11,7 +11,7 @@
 
 use std::ops::RangeInclusive;
 
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_data::handles::all_keys::Matches;
 use aryavarth_resp::{Args, CountedItems, Reply};
 use aryavarth_values::integer::Text;
@@ -88,7 +88,7 @@ impl<'a> ScanOptions<'a> {
             }
             let value = args.get(number + 1).ok_or(CommandError::Syntax)?;
             if args.is(number, "COUNT") {
-                let count = u64::try_from(whole(value)?).unwrap_or(0);
+                let count = u64::try_from(parse_integer(value)?).unwrap_or(0);
                 options.count =
                     Some(count).filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
             } else if args.is(number, "MATCH") {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::KvStore;
-use aryavarth_node::{Clustered, clock};
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_replication::{Timeout, Timing};
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};

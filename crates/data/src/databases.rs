@@ -19,7 +19,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use aryavarth::{Keyspace, KeyspaceNumber, KvStore};
-use aryavarth_node::NodeError;
+use aryavarth_cluster::NodeError;
 use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
 
 const MISPLACED: &str = "SWAPDB or an application has changed the keyspaces of this store: export \

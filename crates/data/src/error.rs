@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use aryavarth_node::NodeError;
+use aryavarth_cluster::NodeError;
 use aryavarth_settings::SetError;
 use aryavarth_values::hyperloglog::HyperLogLogError;
 use aryavarth_values::integer;
@@ -180,7 +180,7 @@ pub fn clipped(word: &[u8]) -> Cow<'_, str> {
 ///
 /// # Errors
 /// [`CommandError::NotAnInteger`].
-pub fn whole(word: &[u8]) -> Result<i64, CommandError> {
+pub fn parse_integer(word: &[u8]) -> Result<i64, CommandError> {
     integer::parse_i64(word).ok_or(CommandError::NotAnInteger)
 }
 

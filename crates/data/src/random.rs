@@ -11,7 +11,7 @@ pub fn random() -> u64 {
     // No secret depends on these numbers, so the clock will do if the operating system has none.
     match getrandom::fill(&mut bytes) {
         Ok(()) => u64::from_ne_bytes(bytes),
-        Err(_) => aryavarth_node::clock::monotonic().as_nanos() as u64,
+        Err(_) => aryavarth_cluster::clock::monotonic().as_nanos() as u64,
     }
 }
 

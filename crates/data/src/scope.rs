@@ -13,7 +13,7 @@
 
 use crate::Data;
 use aryavarth::{Keyspace, KeyspaceNumber};
-use aryavarth_node::{LocalShards, reserved};
+use aryavarth_cluster::{LocalShards, reserved};
 use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot};
 use xxhash_rust::xxh3::Xxh3Default;
 

@@ -20,7 +20,7 @@ pub fn prefetch(bytes: &[u8]) {
 #[inline]
 pub fn prefetch_line<T>(start: &T, _load: impl FnOnce()) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-    // SAFETY: it needs SSE, which every x86-64 processor has.
+    // SAFETY: it needs SSE, which every x86-64 CPU has.
     unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(start).cast()) }
 }
 

@@ -13,7 +13,7 @@ pub enum Exit {
     /// The command line is invalid.
     Usage = 2,
     /// Data on disk is corrupt.
-    Damage = 3,
+    Corrupt = 3,
     /// Another process has the store open.
     Locked = 4,
     /// The disk is full.
@@ -52,7 +52,7 @@ impl Exit {
         Exit::Done,
         Exit::NotFound,
         Exit::Usage,
-        Exit::Damage,
+        Exit::Corrupt,
         Exit::Locked,
         Exit::DiskFull,
         Exit::Io,
@@ -81,7 +81,7 @@ impl Exit {
             Exit::Done => "done",
             Exit::NotFound => "not_found",
             Exit::Usage => "usage",
-            Exit::Damage => "damage",
+            Exit::Corrupt => "damage",
             Exit::Locked => "locked",
             Exit::DiskFull => "disk_full",
             Exit::Io => "io",
@@ -108,7 +108,7 @@ impl Exit {
                 "key not found, or the condition of `set` not met; `cli`: an error reply"
             }
             Exit::Usage => "invalid command line",
-            Exit::Damage => "corrupt data on disk",
+            Exit::Corrupt => "corrupt data on disk",
             Exit::Locked => "another process has the store open",
             Exit::DiskFull => "disk full; the write did not happen",
             Exit::Io => "the operating system reported an error for a file",

@@ -37,7 +37,7 @@ pub type Result<T> = std::result::Result<T, Failure>;
 #[derive(Debug)]
 pub enum Failure {
     /// An error to print.
-    Told {
+    Reported {
         exit: Exit,
         /// The error in one line.
         message: String,
@@ -65,7 +65,7 @@ struct Body<'a> {
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure::Told { exit, message: message.into(), hint: None }
+        Failure::Reported { exit, message: message.into(), hint: None }
     }
 
     pub fn key_not_found() -> Failure {
@@ -82,12 +82,12 @@ impl Failure {
     }
 
     pub fn is(&self, kind: Exit) -> bool {
-        matches!(self, Failure::Told { exit, .. } | Failure::Shown { exit } if *exit == kind)
+        matches!(self, Failure::Reported { exit, .. } | Failure::Shown { exit } if *exit == kind)
     }
 
     /// Adds a prefix to the message.
     pub fn prefixed(mut self, prefix: &str) -> Failure {
-        if let Failure::Told { message, .. } = &mut self {
+        if let Failure::Reported { message, .. } = &mut self {
             *message = format!("{prefix}: {message}");
         }
         self
@@ -96,7 +96,7 @@ impl Failure {
     /// The failure of a command of which a part was done. Since something was changed,
     /// `Unreachable` becomes `OutcomeUnknown`.
     pub fn after_part(mut self, done: &str) -> Failure {
-        if let Failure::Told { exit: exit @ Exit::Unreachable, .. } = &mut self {
+        if let Failure::Reported { exit: exit @ Exit::Unreachable, .. } = &mut self {
             *exit = Exit::OutcomeUnknown;
         }
         self.prefixed(&format!("after {done}"))
@@ -104,7 +104,7 @@ impl Failure {
 
     /// Adds a hint if the failure is of this kind.
     pub fn hinted(mut self, kind: Exit, advice: impl Into<String>) -> Failure {
-        if let Failure::Told { exit, hint, .. } = &mut self
+        if let Failure::Reported { exit, hint, .. } = &mut self
             && *exit == kind
         {
             *hint = Some(advice.into());
@@ -115,7 +115,7 @@ impl Failure {
     /// Adds a hint if the failure is of this kind and has none.
     pub fn hinted_if_bare(self, kind: Exit, advice: impl Into<String>) -> Failure {
         match self {
-            Failure::Told { hint: Some(_), .. } => self,
+            Failure::Reported { hint: Some(_), .. } => self,
             bare => bare.hinted(kind, advice),
         }
     }
@@ -123,7 +123,7 @@ impl Failure {
     /// Prints the error to standard error and returns the exit code.
     pub fn report(&self, style: Style) -> ExitCode {
         let (exit, message, hint) = match self {
-            Failure::Told { exit, message, hint } => (exit, message, hint),
+            Failure::Reported { exit, message, hint } => (exit, message, hint),
             Failure::Shown { exit } => return ExitCode::from(exit.code()),
             Failure::ReaderGone => return ExitCode::SUCCESS,
         };
@@ -146,7 +146,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let exit = match &error {
             Error::Corrupt { .. } | Error::Kvs1 { .. } | Error::UnfinishedCopy { .. } => {
-                Exit::Damage
+                Exit::Corrupt
             }
             Error::Locked { .. } => Exit::Locked,
             Error::DiskFull { .. } | Error::CopyTooLarge { .. } => Exit::DiskFull,

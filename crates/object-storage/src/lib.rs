@@ -8,7 +8,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use aryavarth_archive::{Directory, Error, Result, Storage};
+use aryavarth_backup::{Directory, Error, Result, Storage};
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;

@@ -28,7 +28,7 @@ impl<D: Clone> Raft<D> {
             if let Some((first, ready)) = self.library.take_new_entries() {
                 offered.retain(|entry| entry.id.index >= first.index);
                 if offered.is_empty() {
-                    offered.push(Entry { id: first, payload: Payload::Blank });
+                    offered.push(Entry { id: first, payload: Payload::NoOp });
                 }
                 assert_eq!(offered[0].id, first, "raft-rs appends an entry that it was not given");
                 self.append(mem::take(&mut offered));

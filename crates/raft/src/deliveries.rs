@@ -15,7 +15,7 @@ use aryavarth_topology::NodeId;
 use crate::followers::Follower;
 use crate::library::Flow;
 use crate::log::after;
-use crate::protocol::{Answer, Body, Entry, Outgoing, Output, Subject, Ticket};
+use crate::protocol::{Body, Entry, Outgoing, Output, Response, Subject, Ticket};
 use crate::raft::Raft;
 
 /// Maximum number of requests with entries in flight to one follower.
@@ -24,7 +24,7 @@ const WINDOW: usize = 16;
 /// What a follower needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Read some entries from the start of this range, which may be empty, and call
+    /// ReadIndex some entries from the start of this range, which may be empty, and call
     /// [`Raft::send_entries`].
     Entries { to: NodeId, term: Term, indexes: Range<EntryIndex> },
     /// Call [`Raft::send_snapshot`].
@@ -107,7 +107,7 @@ impl<D: Clone> Raft<D> {
         Some(Outgoing { ticket, request: self.request(term, body) })
     }
 
-    /// Begins to send the applied state to a follower, which answers with [`Answer::Installed`].
+    /// Begins to send the applied state to a follower, which answers with [`Response::Installed`].
     /// `None` if it needs no snapshot any more.
     pub fn send_snapshot(&mut self, to: NodeId) -> Option<Ticket> {
         self.delivery(to).filter(|due| *due == Delivery::Snapshot { to })?;
@@ -131,41 +131,41 @@ impl<D: Clone> Raft<D> {
     }
 
     /// On the leader: processes the answer of a follower.
-    pub(crate) fn note_answer(&mut self, ticket: Ticket, answer: Answer) {
+    pub(crate) fn note_answer(&mut self, ticket: Ticket, answer: Response) {
         let (to, now, last_committed) = (ticket.to, self.now, self.last_committed());
         let follower = self.leading.as_mut().and_then(|leader| leader.followers.get_mut(&to));
         let Some(follower) = follower.filter(|it| ticket.number >= it.since) else { return };
         let ends_snapshot = follower.snapshot.take_if(|it| *it == ticket.number).is_some();
         match (ticket.subject, answer) {
-            (Subject::Heartbeat { committed }, Answer::Accepted | Answer::Syncing) => {
+            (Subject::Heartbeat { committed }, Response::Accepted | Response::Syncing) => {
                 if !follower.was_seen_within(self.timeouts.lease, now) {
                     follower.forget_failures();
                 }
                 follower.round_trip = now.0.saturating_sub(ticket.sent.0).min(self.timeouts.lease);
                 follower.note_contact(ticket, now);
                 follower.commit_known =
-                    follower.commit_known.max(committed.filter(|_| answer == Answer::Accepted));
+                    follower.commit_known.max(committed.filter(|_| answer == Response::Accepted));
             }
-            (Subject::Append { last, committed, .. }, Answer::Accepted) => {
+            (Subject::Append { last, committed, .. }, Response::Accepted) => {
                 follower.note_contact(ticket, now);
                 follower.note_arrival(ticket);
                 follower.matched = follower.matched.max(last);
                 follower.commit_known = follower.commit_known.max(committed);
             }
-            (Subject::Append { previous, matched, .. }, Answer::Mismatch { .. })
+            (Subject::Append { previous, matched, .. }, Response::Mismatch { .. })
                 if previous > matched =>
             {
                 follower.note_contact(ticket, now);
                 follower.note_arrival(ticket);
             }
             // The follower lacks an entry that it had acknowledged. It is sent what it needs.
-            (_, Answer::Mismatch { .. }) => {
+            (_, Response::Mismatch { .. }) => {
                 if let Some(entry) = follower.matched {
                     self.outputs.push(Output::Lost { follower: to, entry });
                 }
                 return self.forget_follower(to);
             }
-            (_, Answer::Installed(base))
+            (_, Response::Installed(base))
                 if ends_snapshot
                     && base.index < after(last_committed)
                     && Some(base) <= last_committed =>

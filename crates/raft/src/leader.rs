@@ -35,7 +35,7 @@ pub(crate) struct Leader {
     pub hindered: Option<Hindered>,
     transfer: Option<Transfer>,
     /// The newest read.
-    read: Option<Read>,
+    read: Option<ReadIndex>,
     /// The first request of the last round of heartbeats. All reads before it share that round.
     round: Option<RequestNumber>,
 }
@@ -71,7 +71,7 @@ pub enum OnTimeout {
 /// A linearizable read without a lease. Once it is [confirmed](Raft::is_confirmed), any member that
 /// has applied the entry `index` may answer it.
 #[derive(Clone, Copy, Debug)]
-pub struct Read {
+pub struct ReadIndex {
     pub index: EntryIndex,
     term: Term,
     /// A majority must answer this request or a later one.
@@ -241,9 +241,9 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Begins a read. `None` unless this node [is ready](Raft::is_ready).
-    pub fn begin_read(&mut self) -> Option<Read> {
+    pub fn begin_read(&mut self) -> Option<ReadIndex> {
         let index = self.last_committed().filter(|_| self.is_ready())?.index;
-        let read = Read { index, term: self.vote.term, request: self.outputs.next_request };
+        let read = ReadIndex { index, term: self.vote.term, request: self.outputs.next_request };
         self.leading.as_mut()?.read = Some(read);
         self.continue_reads();
         Some(read)
@@ -253,7 +253,7 @@ impl<D: Clone> Raft<D> {
     ///
     /// # Errors
     /// [`Error::NotLeader`] if it never will.
-    pub fn is_confirmed(&self, read: Read) -> Result<bool, Error> {
+    pub fn is_confirmed(&self, read: ReadIndex) -> Result<bool, Error> {
         self.leading.as_ref().filter(|_| read.term == self.vote.term).ok_or(Error::NotLeader)?;
         Ok(self.is_answered(read.request) || planted!(ReadNotConfirmed))
     }

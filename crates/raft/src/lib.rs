@@ -33,7 +33,7 @@
 //! - Its clock never goes back, and the rates of two clocks differ by at most a tenth.
 //! - It passes an answer only together with the [`Ticket`] of its request.
 //! - It ends each request for a [`Delivery`] with an answer; after a timeout, with
-//!   [`Answer::Refused`].
+//!   [`Response::Refused`].
 //!
 //! The network may lose, delay, reorder and duplicate requests and answers.
 
@@ -70,11 +70,11 @@ mod tests;
 
 pub use deliveries::Delivery;
 pub use election_timer::Timeouts;
-pub use leader::{OnTimeout, Read};
+pub use leader::{OnTimeout, ReadIndex};
 pub use log::Log;
 pub use membership::{Change, Membership};
 pub use protocol::{
-    Answer, Ballot, Body, Choice, Entry, Obstacle, Outgoing, Output, Payload, Reply, Request,
+    Ballot, Body, Choice, Entry, Obstacle, Outgoing, Output, Payload, Reply, Request, Response,
     Ticket, Time, Vote, Write, WriteCount,
 };
 pub use raft::{Raft, Role, Stored};

@@ -68,7 +68,7 @@ pub struct Entry<D> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload<D> {
     /// The first entry of a leader.
-    Blank,
+    NoOp,
     Data(D),
     /// A configuration. It counts once it is committed; the first one of a group counts at once.
     Members(Arc<Membership>),
@@ -107,7 +107,7 @@ pub enum Ballot {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     Accepted,
     /// To a heartbeat: the promise is renewed, but the commit of a configuration is not durable yet.
     Syncing,
@@ -134,7 +134,7 @@ pub enum Answer {
 /// An answer that must not be sent before these writes are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
-    pub answer: Answer,
+    pub answer: Response,
     pub after: WriteCount,
 }
 

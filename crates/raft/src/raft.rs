@@ -20,7 +20,8 @@ use crate::log::Log;
 use crate::membership::Membership;
 use crate::outputs::Outputs;
 use crate::protocol::{
-    Answer, Ballot, Choice, Entry, Output, Payload, Subject, Ticket, Time, Vote, Write, WriteCount,
+    Ballot, Choice, Entry, Output, Payload, Response, Subject, Ticket, Time, Vote, Write,
+    WriteCount,
 };
 use crate::requests::is_plausible;
 
@@ -172,20 +173,20 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Processes the answer to a request of this node.
-    pub fn answered(&mut self, ticket: Ticket, answer: Answer) {
+    pub fn answered(&mut self, ticket: Ticket, answer: Response) {
         let answer = match answer {
-            Answer::Outdated(term) if term.0 > MAX_NUMBER => Answer::Refused,
-            Answer::VoteDenied { committed: Some(id) }
-            | Answer::Mismatch { retry_after: Some(id) }
+            Response::Outdated(term) if term.0 > MAX_NUMBER => Response::Refused,
+            Response::VoteDenied { committed: Some(id) }
+            | Response::Mismatch { retry_after: Some(id) }
                 if !is_plausible(id) =>
             {
-                Answer::Refused
+                Response::Refused
             }
             _ => answer,
         };
         match (ticket.subject, answer) {
             _ if !self.members().addresses().contains_key(&ticket.to) => {}
-            (_, Answer::Outdated(term)) if term > self.vote.term => self.library.step_down(term),
+            (_, Response::Outdated(term)) if term > self.vote.term => self.library.step_down(term),
             // raft-rs would count it for the next pre-vote.
             (Subject::Vote(Ballot::PreVote), _) if ticket.term <= self.vote.term => {}
             (Subject::Vote(_), _) => self.library.answered(ticket, answer),

@@ -12,7 +12,7 @@ use aryavarth_topology::NodeId;
 use crate::library::{Library, MAX_NUMBER};
 use crate::log::{Log, after};
 use crate::membership::Membership;
-use crate::protocol::{Answer, Ballot, Body, Choice, Entry, Reply, Request, Vote};
+use crate::protocol::{Ballot, Body, Choice, Entry, Reply, Request, Response, Vote};
 use crate::raft::Raft;
 
 /// Whether any group can have an entry with this id.
@@ -32,18 +32,18 @@ impl<D: Clone> Raft<D> {
             Err(refusal) => refusal,
         };
         let after = match answer {
-            Answer::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
+            Response::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
             _ if planted!(VoteBeforeSync) => self.outputs.synced,
             // A slow disk must not end the lease, so only one heartbeat waits for a commit to be saved.
-            Answer::Accepted if is_heartbeat && was_syncing => {
-                return Reply { answer: Answer::Syncing, after: self.outputs.vote };
+            Response::Accepted if is_heartbeat && was_syncing => {
+                return Reply { answer: Response::Syncing, after: self.outputs.vote };
             }
             _ => self.outputs.vote.max(self.outputs.config_commit),
         };
         Reply { answer, after }
     }
 
-    fn answer(&mut self, from: NodeId, term: Term, body: Body<D>) -> Answer {
+    fn answer(&mut self, from: NodeId, term: Term, body: Body<D>) -> Response {
         let answer = self.library.receive(from, term, &body);
         match body {
             Body::Append { entries, .. } => self.advance_with(entries),
@@ -56,13 +56,13 @@ impl<D: Clone> Raft<D> {
     fn check(
         &mut self,
         Request { from, term, lease, body }: Request<D>,
-    ) -> Result<Body<D>, Answer> {
+    ) -> Result<Body<D>, Response> {
         self.check_sender(from, term)?;
         match body {
             Body::Vote { ballot, last, committed } => {
                 let is_bound = ballot != Ballot::Transfer && self.is_bound_against(from);
                 if is_bound || !last.is_none_or(is_plausible) {
-                    return Err(Answer::Refused);
+                    return Err(Response::Refused);
                 }
                 Ok(Body::Vote { ballot, last, committed: self.committable(committed) })
             }
@@ -76,20 +76,20 @@ impl<D: Clone> Raft<D> {
                 self.adopt_lease(from, lease);
                 self.check_agreement(matched.into_iter())?;
                 if matched.is_some_and(|matched| !self.log().has(matched)) {
-                    return Err(Answer::Mismatch { retry_after: None });
+                    return Err(Response::Mismatch { retry_after: None });
                 }
                 Ok(Body::Heartbeat { matched, committed: self.committable(committed) })
             }
             Body::TakeOver => {
                 let is_leader = self.vote == Vote { term, choice: Choice::Leader(from) };
-                (is_leader && self.may_campaign()).then_some(body).ok_or(Answer::Refused)
+                (is_leader && self.may_campaign()).then_some(body).ok_or(Response::Refused)
             }
         }
     }
 
-    fn check_sender(&self, from: NodeId, term: Term) -> Result<(), Answer> {
+    fn check_sender(&self, from: NodeId, term: Term) -> Result<(), Response> {
         let is_valid = from != NodeId(0) && from != self.node() && term.0 <= MAX_NUMBER;
-        is_valid.then_some(()).ok_or(Answer::Refused)
+        is_valid.then_some(()).ok_or(Response::Refused)
     }
 
     /// Whether a lease may rely on this node not voting for `candidate`. The promise does not exclude
@@ -105,9 +105,9 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Checks that these entries of a leader contradict no committed entry.
-    fn check_agreement(&self, mut theirs: impl Iterator<Item = EntryId>) -> Result<(), Answer> {
+    fn check_agreement(&self, mut theirs: impl Iterator<Item = EntryId>) -> Result<(), Response> {
         let own = theirs.find_map(|id| self.log().contradicted_by(id));
-        own.map_or(Ok(()), |own| Err(Answer::Contradiction(own)))
+        own.map_or(Ok(()), |own| Err(Response::Contradiction(own)))
     }
 
     fn check_append(
@@ -115,9 +115,9 @@ impl<D: Clone> Raft<D> {
         mut previous: Option<EntryId>,
         mut entries: Vec<Entry<D>>,
         committed: Option<EntryId>,
-    ) -> Result<Body<D>, Answer> {
+    ) -> Result<Body<D>, Response> {
         if self.is_installing || !previous.into_iter().chain(committed).all(is_plausible) {
-            return Err(Answer::Refused);
+            return Err(Response::Refused);
         }
         self.check_agreement(previous.into_iter().chain(entries.iter().map(|entry| entry.id)))?;
         // raft-rs stores nothing of a request that begins with a committed entry.
@@ -129,18 +129,18 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Accepts `leader` as the leader of `term`, and renews the promise to it.
-    fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Answer> {
+    fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Response> {
         self.check_sender(leader, term)?;
         if term == self.vote.term
             && matches!(self.vote.choice, Choice::Leader(known) if known != leader)
         {
             // A voter has forgotten its vote, so entries with the same id may differ.
-            return Err(self.last_committed().map_or(Answer::Refused, Answer::Contradiction));
+            return Err(self.last_committed().map_or(Response::Refused, Response::Contradiction));
         }
         if self.library.vote() != (Vote { term, choice: Choice::Leader(leader) }) {
             let body = Body::Heartbeat { matched: None, committed: None };
             match self.answer(leader, term, body) {
-                Answer::Accepted => {}
+                Response::Accepted => {}
                 refusal => return Err(refusal),
             }
         }
@@ -170,13 +170,13 @@ impl<D: Clone> Raft<D> {
         leader: NodeId,
         term: Term,
         base: EntryId,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), Response> {
         self.follow(leader, term)?;
         self.check_agreement([base].into_iter())?;
         let is_possible = is_plausible(base)
             && base.term <= term
             && (self.log().has(base) || Some(base) > self.last_committed());
-        is_possible.then_some(()).ok_or(Answer::Refused)
+        is_possible.then_some(()).ok_or(Response::Refused)
     }
 
     /// Call this when all records of a snapshot up to `base` have arrived. Returns false if the log
@@ -192,7 +192,7 @@ impl<D: Clone> Raft<D> {
         leader: NodeId,
         term: Term,
         base: EntryId,
-    ) -> Result<bool, Answer> {
+    ) -> Result<bool, Response> {
         self.accept_snapshot(leader, term, base)?;
         self.is_installing = !self.log().has(base) || planted!(SnapshotDropsEntries);
         self.library.learn_commit(self.committable(Some(base)));

@@ -7,8 +7,8 @@ use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
 use crate::{
-    Answer, Ballot, Body, Change, Choice, Entry, Error, Log, Membership, Obstacle, Output, Payload,
-    Raft, Request, Role, Stored, Ticket, Time, Timeouts, Vote,
+    Ballot, Body, Change, Choice, Entry, Error, Log, Membership, Obstacle, Output, Payload, Raft,
+    Request, Response, Role, Stored, Ticket, Time, Timeouts, Vote,
 };
 
 const LEASE: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ fn requests(raft: &mut Raft<()>) -> Vec<Ticket> {
 }
 
 fn accept_all(raft: &mut Raft<()>) {
-    requests(raft).into_iter().for_each(|ticket| raft.answered(ticket, Answer::Accepted));
+    requests(raft).into_iter().for_each(|ticket| raft.answered(ticket, Response::Accepted));
 }
 
 /// The leader of term 2, before any follower has answered it.
@@ -68,8 +68,8 @@ fn wait(raft: &mut Raft<()>, leases: u32) {
 fn commit(raft: &mut Raft<()>, id: EntryId) {
     raft.synced(raft.written());
     let delivery = raft.deliveries().next().unwrap();
-    let sent = raft.send_entries(&delivery, vec![Entry { id, payload: Payload::Blank }]).unwrap();
-    raft.answered(sent.ticket, Answer::Accepted);
+    let sent = raft.send_entries(&delivery, vec![Entry { id, payload: Payload::NoOp }]).unwrap();
+    raft.answered(sent.ticket, Response::Accepted);
     raft.applied(id.index);
 }
 
@@ -86,9 +86,9 @@ fn a_restarted_follower_keeps_its_promise() {
             Body::Vote { ballot: Ballot::PreVote, last: Some(EntryId::new(1, 5)), committed: None };
         raft.receive(Request { from: NodeId(candidate), term: Term(2), lease: LEASE, body }).answer
     };
-    assert_eq!(ask(3, LEASE / 2), Answer::Refused);
-    assert_eq!(ask(2, LEASE / 2), Answer::Accepted, "the leader itself may campaign again");
-    assert_eq!(ask(3, LEASE), Answer::Accepted);
+    assert_eq!(ask(3, LEASE / 2), Response::Refused);
+    assert_eq!(ask(2, LEASE / 2), Response::Accepted, "the leader itself may campaign again");
+    assert_eq!(ask(3, LEASE), Response::Accepted);
 }
 
 /// Its new replica may be empty.
@@ -101,11 +101,11 @@ fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {
     let added = raft.change_members(&add).unwrap();
     commit(&mut raft, added);
     let probe = raft.deliveries().last().unwrap();
-    let entries = vec![Entry { id: added, payload: Payload::Blank }];
+    let entries = vec![Entry { id: added, payload: Payload::NoOp }];
     let early = raft.send_entries(&probe, entries).unwrap().ticket;
     assert_eq!(early.to, learner);
     raft.change_members(&add).unwrap();
-    raft.answered(early, Answer::Accepted);
+    raft.answered(early, Response::Accepted);
     assert_eq!(raft.matched(learner), None);
 }
 
@@ -147,10 +147,10 @@ fn a_leader_that_was_stalled_keeps_its_term_and_has_no_lease() {
 #[test]
 fn a_committed_entry_is_never_replaced() {
     let mut raft = member();
-    let entries = vec![Entry { id: EntryId::new(3, 4), payload: Payload::Blank }];
+    let entries = vec![Entry { id: EntryId::new(3, 4), payload: Payload::NoOp }];
     let body = Body::Append { previous: Some(EntryId::new(1, 3)), entries, committed: None };
     let reply = raft.receive(Request { from: NodeId(2), term: Term(3), lease: LEASE, body });
-    assert_eq!(reply.answer, Answer::Contradiction(EntryId::new(1, 4)));
+    assert_eq!(reply.answer, Response::Contradiction(EntryId::new(1, 4)));
     assert_eq!(raft.log().last(), Some(EntryId::new(1, 5)));
 }
 
@@ -162,7 +162,7 @@ fn a_heartbeat_does_not_wait_for_the_sync_of_entries() {
     let first = raft.receive(heartbeat());
     assert!(!raft.is_synced(first.after), "the promise to a new leader must be durable");
     raft.synced(raft.written());
-    let entries = vec![Entry { id: EntryId::new(1, 6), payload: Payload::Blank }];
+    let entries = vec![Entry { id: EntryId::new(1, 6), payload: Payload::NoOp }];
     let previous = Some(EntryId::new(1, 5));
     let stored = raft.receive(request(Body::Append { previous, entries, committed: None }));
     let second = raft.receive(heartbeat());
@@ -174,14 +174,14 @@ fn a_follower_that_has_lost_entries_says_so() {
     let lost = Some(EntryId::new(1, 9));
     let body = Body::Heartbeat { matched: lost, committed: lost };
     let reply = member().receive(Request { from: NodeId(2), term: Term(1), lease: LEASE, body });
-    assert_eq!(reply.answer, Answer::Mismatch { retry_after: None });
+    assert_eq!(reply.answer, Response::Mismatch { retry_after: None });
 }
 
 #[test]
 fn entries_are_sent_again_only_after_their_request_has_failed() {
     let mut raft = leader();
     let delivery = raft.deliveries().next().unwrap();
-    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::Blank };
+    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::NoOp };
     let sent = raft.send_entries(&delivery, vec![blank]).unwrap();
     let is_due_after_heartbeat = |raft: &mut Raft<()>| {
         raft.heartbeat();
@@ -189,7 +189,7 @@ fn entries_are_sent_again_only_after_their_request_has_failed() {
         raft.is_due(&delivery)
     };
     assert!(!is_due_after_heartbeat(&mut raft));
-    raft.answered(sent.ticket, Answer::Refused);
+    raft.answered(sent.ticket, Response::Refused);
     assert!(is_due_after_heartbeat(&mut raft));
 }
 
@@ -211,16 +211,16 @@ fn no_request_or_answer_causes_a_panic() {
             tickets
                 .extend(delivery.and_then(|it| Some(raft.send_entries(&it, Vec::new())?.ticket)));
             let answers = [
-                Answer::Accepted,
-                Answer::Outdated(term),
-                Answer::VoteDenied { committed },
-                Answer::Mismatch { retry_after: id },
-                id.map_or(Answer::Refused, Answer::Installed),
+                Response::Accepted,
+                Response::Outdated(term),
+                Response::VoteDenied { committed },
+                Response::Mismatch { retry_after: id },
+                id.map_or(Response::Refused, Response::Installed),
             ];
             tickets.into_iter().for_each(|it| raft.answered(it, answers[random.usize(..5)]));
             // The caller checks that the entries of a request are in order.
             let next = id.filter(|id| id.term <= term).and_then(|id| id.index.0.checked_add(1));
-            let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::Blank };
+            let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::NoOp };
             let ballot = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer][random.usize(..3)];
             let bodies = [
                 Body::Vote { ballot, last: id, committed },
@@ -255,7 +255,7 @@ fn obstacle_with(mut raft: Raft<()>, follower: NodeId) -> Option<Obstacle> {
             match output {
                 Output::SteppedDown(obstacle) => return Some(obstacle),
                 Output::Send(it) if it.ticket.to == follower => {
-                    raft.answered(it.ticket, Answer::Accepted)
+                    raft.answered(it.ticket, Response::Accepted)
                 }
                 _ => {}
             }
@@ -279,7 +279,7 @@ fn a_write_waits_for_a_slow_follower_but_not_for_a_snapshot_or_a_stalled_disk() 
     let delivery = raft.deliveries().next().unwrap();
     let entry = Entry { id: EntryId::new(2, 7), payload: Payload::Data(()) };
     let sent = raft.send_entries(&delivery, vec![entry]).unwrap();
-    raft.answered(sent.ticket, Answer::Accepted);
+    raft.answered(sent.ticket, Response::Accepted);
     assert_eq!(obstacle_with(raft, NodeId(2)), Some(Obstacle::DiskStalled));
 }
 
@@ -295,5 +295,5 @@ fn only_one_heartbeat_waits_for_the_commit_of_a_configuration() {
             raft.receive(request(Body::Heartbeat { matched: Some(id), committed: Some(id) }));
         (reply.answer, raft.is_synced(reply.after))
     });
-    assert_eq!(replies, [(Answer::Accepted, false), (Answer::Syncing, true)]);
+    assert_eq!(replies, [(Response::Accepted, false), (Response::Syncing, true)]);
 }

@@ -296,8 +296,8 @@ impl Node {
     ) -> BoxFuture<'a, Result<Identity>> {
         Box::pin(async move {
             let asked = self.context.peers.hello(address, padding);
-            let patience = self.context.timing.handshake();
-            let reply = tokio::time::timeout(patience, asked).await;
+            let timeout = self.context.timing.handshake();
+            let reply = tokio::time::timeout(timeout, asked).await;
             reply.map_err(|_| timed_out(address))?
         })
     }
@@ -309,8 +309,8 @@ impl Node {
     pub fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(connector) = self.context.peers.connector() else { return Ok(()) };
-            let patience = self.context.timing.handshake();
-            let probed = tokio::time::timeout(patience, probe(connector, address)).await;
+            let timeout = self.context.timing.handshake();
+            let probed = tokio::time::timeout(timeout, probe(connector, address)).await;
             probed.map_err(|_| timed_out(address))?
         })
     }

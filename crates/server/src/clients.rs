@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::ClientFlags;
-use aryavarth_node::clock;
 use aryavarth_settings::EnabledFor;
 use aryavarth_topology::{Database, NodeId};
 pub use aryavarth_write_path::ClientId;

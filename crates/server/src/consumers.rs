@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::{BatchId, QueueId, State};
@@ -151,7 +151,7 @@ pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, Comm
     Ok(true)
 }
 
-/// Commits the batch of `propose`, which has no data of clients, and so needs no new dump file.
+/// Commits the batch of `propose`, which has no data of clients, and so needs no new RDB file.
 pub(crate) fn commit_bookkeeping(
     server: &Server,
     mut state: impl DerefMut<Target = State>,

@@ -5,8 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 use aryavarth_acl::FileError;
+use aryavarth_cluster::NodeError;
 use aryavarth_data::databases::OpenError;
-use aryavarth_node::NodeError;
 use aryavarth_settings::{ConfigError, Place};
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -25,7 +25,7 @@ pub enum Error {
     OldData(String),
     /// Correct the setting `backup-to`.
     #[error("backup-to: {0}")]
-    Backups(#[from] aryavarth_archive::Error),
+    Backups(#[from] aryavarth_backup::Error),
     /// Choose another address, or stop the program that uses it.
     #[error("cannot listen on {address}: {source}")]
     Listen { address: String, source: io::Error },

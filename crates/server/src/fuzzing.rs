@@ -22,7 +22,7 @@ use std::thread::JoinHandle;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
 use aryavarth_settings::{Bytes, Config, Sources};
 

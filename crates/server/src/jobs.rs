@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_cluster::tasks;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandResult, LONG_REPLY};
-use aryavarth_node::tasks;
 use aryavarth_resp::{Protocol, Reply};
 use parking_lot::Mutex;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use parking_lot::Mutex;
 
 use crate::session::staging::Staging;

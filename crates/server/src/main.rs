@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use aryavarth_cluster::{NodeError, Start};
 use aryavarth_exit::arguments::{SecretValues, given, hide_secrets};
 use aryavarth_exit::command_line::quoted;
 use aryavarth_exit::exit::Exit;
@@ -19,7 +20,6 @@ use aryavarth_exit::failure::{
     Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
 };
 use aryavarth_exit::logical_backup;
-use aryavarth_node::{NodeError, Start};
 use aryavarth_server::signals::Signal;
 use aryavarth_server::{Error, Running, Server, end_process_on_panic, logging, start_node};
 use aryavarth_settings::{

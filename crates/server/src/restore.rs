@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth_archive::{Archive, Error, Plan, Result};
+use aryavarth_backup::{Archive, Error, Plan, Result};
 use aryavarth_resp::{Decoded, Decoder, Limits, cmd};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::reserved::is_reserved;
@@ -33,7 +33,7 @@ pub fn restore(archive: &Archive, plan: &Plan, directory: &Path, prefix: &[u8]) 
     config.dir = directory.to_owned();
     let running = start_private(config, &sources).map_err(failed)?;
     let keys = fill(running.server(), archive, plan, prefix);
-    running.server().end();
+    running.server().shutdown();
     let closed = running.wait().map_err(failed);
     keys.and_then(|keys| closed.map(|()| keys))
 }

@@ -22,9 +22,9 @@ use std::sync::{Arc, OnceLock};
 
 use aryavarth::Durability;
 use aryavarth_acl::AclStore;
+use aryavarth_cluster::{Clustered, NodeError};
 use aryavarth_data::error::{CommandError, READ_ONLY_REPLICA};
 use aryavarth_data::{Data, Sender};
-use aryavarth_node::{Clustered, NodeError};
 use aryavarth_resp::{Caller, Limits};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -108,7 +108,7 @@ pub struct Server {
     pub checkpoints: Checkpoints,
     pub workers: Arc<Workers>,
     /// Why the server stops, unless a client or a signal asked for it.
-    ended_because: OnceLock<NodeError>,
+    shutdown_reason: OnceLock<NodeError>,
 }
 
 impl std::fmt::Debug for Server {
@@ -119,29 +119,29 @@ impl std::fmt::Debug for Server {
 
 impl Server {
     /// Starts a graceful shutdown.
-    pub fn end(&self) {
+    pub fn shutdown(&self) {
         self.data.request_shutdown();
     }
 
     /// Starts a shutdown because the node cannot go on.
-    pub fn end_because(&self, why: NodeError) {
+    pub fn shutdown_because(&self, why: NodeError) {
         // Several groups of a node may report the same reason.
-        if let Err(_known) = self.ended_because.set(why) {
+        if let Err(_known) = self.shutdown_reason.set(why) {
             return;
         }
-        if let Some(why) = self.ended_because() {
+        if let Some(why) = self.shutdown_reason() {
             tracing::error!(%why, "node must stop");
         }
-        self.end();
+        self.shutdown();
     }
 
-    pub fn ended_because(&self) -> Option<&NodeError> {
-        self.ended_because.get()
+    pub fn shutdown_reason(&self) -> Option<&NodeError> {
+        self.shutdown_reason.get()
     }
 
     pub fn handle_signal(&self, signal: Signal) {
         match signal {
-            Signal::End => self.end(),
+            Signal::End => self.shutdown(),
             Signal::Reload => self.reload(),
         }
     }

@@ -11,12 +11,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::{KvStore, Options};
-use aryavarth_data::{eviction, sweep};
-pub use aryavarth_node::simulation::{Simulated, Watcher};
-use aryavarth_node::{
-    AdminRequest, ClusterNode, ClusterOptions, Clustered, Home, LocalShards, NodeContext,
+pub use aryavarth_cluster::simulation::{Simulated, Watcher};
+use aryavarth_cluster::{
+    AdminRequest, ClusterNode, ClusterOptions, Clustered, DataDir, LocalShards, NodeContext,
     NodeError, Start, Summary, Views, open_or_replace,
 };
+use aryavarth_data::{eviction, sweep};
 use aryavarth_replication::simulation::Host;
 use aryavarth_replication::{Group, Secret, Timing};
 use aryavarth_settings::{Config, Sources};
@@ -41,7 +41,7 @@ use crate::worker::serve_simulated;
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Its directory.
-    pub home: Home,
+    pub data_dir: DataDir,
     /// Its settings.
     pub config: Config,
     /// The options of its store.
@@ -78,10 +78,19 @@ impl SimServer {
     /// If there is no current machine.
     pub async fn start(setup: Setup) -> Result<SimServer> {
         let machine = Host::current().expect("a simulated server is started on its machine");
-        let Setup { home, config, store, peer, client, timing, newest_version, start, simulated } =
-            setup;
+        let Setup {
+            data_dir,
+            config,
+            store,
+            peer,
+            client,
+            timing,
+            newest_version,
+            start,
+            simulated,
+        } = setup;
         let options = ClusterOptions {
-            home,
+            data_dir,
             peer,
             client,
             sentinel: None,
@@ -157,7 +166,7 @@ impl SimServer {
 
     /// The shard of a key, as far as the node knows.
     pub fn shard_of(&self, key: &[u8]) -> Option<ShardId> {
-        Some(aryavarth_node::reserved::group_of(
+        Some(aryavarth_cluster::reserved::group_of(
             self.server.cluster.as_deref()?.shards.slots(),
             key,
         ))
@@ -201,8 +210,8 @@ impl SimServer {
     }
 
     /// Why it wants its process to end, if so.
-    pub fn ended_because(&self) -> Option<&NodeError> {
-        self.server.ended_because()
+    pub fn shutdown_reason(&self) -> Option<&NodeError> {
+        self.server.shutdown_reason()
     }
 
     /// Sends a request of an operator.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  start: settings ─▶ store ─▶ users ─▶ listeners ─▶ workers, committer, jobs, admin ─▶ ready
-//!  end:   no new connections ─▶ replies sent ─▶ writes committed ─▶ checkpoint ─▶ dump file ─▶ store closed
+//!  end:   no new connections ─▶ replies sent ─▶ writes committed ─▶ checkpoint ─▶ RDB file ─▶ store closed
 //! ```
 
 pub(crate) mod clustered;
@@ -16,10 +16,10 @@ use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
-use aryavarth_data::{eviction, sweep};
-use aryavarth_node::{
-    ClusterOptions, Home, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
+use aryavarth_cluster::{
+    ClusterOptions, DataDir, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
 };
+use aryavarth_data::{eviction, sweep};
 use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
 use aryavarth_topology::{Mode, Sharding};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -117,7 +117,7 @@ impl Running {
             tracing::warn!(%error, "checkpoint failed: the next start will take longer");
         }
         // After the checkpoint: a service manager may not wait for the end of a long save.
-        let saved = match self.server.ended_because() {
+        let saved = match self.server.shutdown_reason() {
             None => schedule::at_shutdown(&self.server),
             Some(_) => Ok(()),
         };
@@ -135,7 +135,7 @@ impl Running {
             }
             return Err(old_data(error));
         }
-        match self.server.ended_because() {
+        match self.server.shutdown_reason() {
             // This reason explains more than the errors that followed from it.
             Some(why) => Err(why.clone().into()),
             None => {
@@ -204,7 +204,7 @@ pub fn start_node(mut config: Config, sources: &Sources, start: Start) -> Result
             // The next start begins again.
             Err(_) if server.data.shutdown.is_requested() => Ok(()),
             Err(error) => {
-                server.end();
+                server.shutdown();
                 Err((error, found))
             }
             Ok(()) => Ok(()),
@@ -393,7 +393,7 @@ pub(crate) fn assemble(
     // Messages name the absolute path.
     config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
     // The committer syncs the log, so the store need not.
-    let home = Home::on(Arc::clone(&disk), &config.dir);
+    let data_dir = DataDir::on(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
     // A save needs its snapshot until the end, however many keys clients change meanwhile.
     let memory = Some(config.snapshot_memory.0).filter(|bytes| *bytes > 0);
@@ -406,7 +406,7 @@ pub(crate) fn assemble(
             setting: problem.setting,
             detail: problem.to_string(),
         })?;
-        let (node, runtime) = (ClusterOptions::of(home, &config, peer_tls)?, runtime()?);
+        let (node, runtime) = (ClusterOptions::of(data_dir, &config, peer_tls)?, runtime()?);
         tls = tls.with_peers(node.tls.clone());
         tls.expiries.note_peers(&config);
         let opened = open_or_replace(&node, config.on_damage, options, start);
@@ -415,7 +415,7 @@ pub(crate) fn assemble(
         (store, Some(node_builder), write_queues, Some(cluster))
     } else {
         let store = KvStore::open_with(&config.dir, options)?;
-        refuse_directory_of_node(&home, &store)?;
+        refuse_directory_of_node(&data_dir, &store)?;
         let log = LocalLog::new(store.clone(), Arc::clone(&durability), Arc::clone(&queue));
         let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
         (store, None, write_queues, None)

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use aryavarth_cluster::{AdminRequest, Clustered, clock};
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
-use aryavarth_node::{AdminRequest, Clustered, clock};
 use aryavarth_replication::Timeout;
 
 /// How long to wait until this node knows a new value.

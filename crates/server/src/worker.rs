@@ -56,7 +56,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::Ahead;
 use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::disk::sim::PanickingDisk;
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_server::{end_process_on_panic, logging, start_node, start_on};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_testkit::{TestServer, free_port};
@@ -99,7 +99,7 @@ fn child() {
         let (shards, factor) = (Sharding::DEFAULT, ReplicationFactor::One);
         let running = start_node(config.clone(), &sources, Start::Found { shards, factor });
         let running = running.unwrap();
-        running.server().end();
+        running.server().shutdown();
         running.wait().unwrap();
     }
     let port = config.port;

@@ -116,7 +116,7 @@ pub fn within(
 }
 
 /// Parses an integer with or without a sign.
-pub fn whole(text: &str, bounds: Option<Bounds>) -> Result<i64, Refusal> {
+pub fn parse_integer(text: &str, bounds: Option<Bounds>) -> Result<i64, Refusal> {
     // Redis refuses a plus sign, too.
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -143,7 +143,7 @@ macro_rules! whole_numbers {
             const SHAPE: &'static str = "whole number";
 
             fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
-                narrow(whole(text, bounds)?)
+                narrow(parse_integer(text, bounds)?)
             }
 
             fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {

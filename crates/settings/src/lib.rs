@@ -56,7 +56,7 @@ pub use table::{Config, SETTINGS};
 pub use types::{
     Absence, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates,
     ConsoleReach, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel,
-    MasterName, Microseconds, Milliseconds, OnDamage, OutputLimit, OutputLimits, Percentiles,
+    MasterName, Microseconds, Milliseconds, OnCorruption, OutputLimit, OutputLimits, Percentiles,
     RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret,
     Share, Source, Span, Switch, TlsVersion, UserLine,
 };

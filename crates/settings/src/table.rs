@@ -19,7 +19,7 @@ use super::setting::{Bounds, Reach, Section, Setting};
 use super::types::{
     AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
     EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName,
-    Microseconds, Milliseconds, OnDamage, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
+    Microseconds, Milliseconds, OnCorruption, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
     ReplicaFormat, ReplicaReads, Routing, SavePoints, Seconds, Secret, Share, Source, Span, Switch,
     TlsVersion, UserLine,
 };
@@ -164,7 +164,7 @@ settings! {
         /// Whether each Redis that follows this server has the modules for its values, such as Bloom
         /// filters; if not, it is refused while there are such values
         "replicas-have-modules" replicas_have_modules: Switch = Switch::No, Live;
-        /// Who can load the dump file: auto is the oldest Redis that keeps all data, or Valkey 9 if that
+        /// Who can load the RDB file: auto is the oldest Redis that keeps all data, or Valkey 9 if that
         /// wrote the last file; redis-7 drops deadlines of hash fields; valkey-9 also applies to `DUMP`
         "rdb-format" rdb_format: RdbFormat = RdbFormat::Auto, Live;
         /// Whether the load of the data of a Redis skips what cannot be read or stored here, instead of
@@ -243,7 +243,7 @@ settings! {
             Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// What a node does if it cannot repair a corrupt store in place: replace (it becomes a new
         /// node, which copies the data from other nodes), stop
-        "on-damage" on_damage: OnDamage = OnDamage::Replace, Live;
+        "on-damage" on_damage: OnCorruption = OnCorruption::Replace, Live;
         /// Port at which a node of a replicated server answers as a Redis Sentinel, usually 26379; 0
         /// for none
         "sentinel-port" sentinel_port: u16 = 0, [0, 65_535] "", Restart;

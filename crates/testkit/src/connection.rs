@@ -26,16 +26,17 @@ impl Connection {
         let stream = TcpStream::connect_timeout(&address, NODE_CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(NODE_TIMEOUT))?;
-        Connection { input: BufReader::new(stream.into()) }.patient(NODE_TIMEOUT)
+        Connection { input: BufReader::new(stream.into()) }.with_timeout(NODE_TIMEOUT)
     }
 
     /// Connects to a Unix socket. Replies must arrive within [`TIMEOUT`].
     pub fn at_socket(path: &Path) -> io::Result<Connection> {
-        Connection { input: BufReader::new(UnixStream::connect(path)?.into()) }.patient(TIMEOUT)
+        Connection { input: BufReader::new(UnixStream::connect(path)?.into()) }
+            .with_timeout(TIMEOUT)
     }
 
     /// Changes the timeout for replies.
-    pub fn patient(self, timeout: Duration) -> io::Result<Connection> {
+    pub fn with_timeout(self, timeout: Duration) -> io::Result<Connection> {
         self.input.get_ref().set_read_timeout(Some(timeout))?;
         Ok(self)
     }

@@ -4,7 +4,7 @@
 //! which Rust does not have. `rustc_apfloat` implements it, so that the same requests give the same
 //! bytes. Results are written with up to 17 digits after the point (`%.17Lf`). So 0.1 + 0.2 is 0.3,
 //! and integers are exact up to 2^64. 1e28 is not exact, and becomes 9999999999999999999731564544.
-//! On other processors Redis may give other results, because their `long double` is wider or
+//! On other CPUs Redis may give other results, because their `long double` is wider or
 //! narrower.
 //!
 //! Accepted texts are those of C's `strtold`, without spaces: decimal numbers with a point and an

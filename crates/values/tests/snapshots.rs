@@ -1,10 +1,10 @@
-//! Reads dump files that Redis 7.0.15 wrote, and parts of files that other releases write.
+//! Reads RDB files that Redis 7.0.15 wrote, and parts of files that other releases write.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use std::collections::BTreeMap;
 
 use aryavarth_values::rdb::{
-    Entry, EntryId, Field, Item, Object, Snapshot, SnapshotError, Unsupported, Value, is_snapshot,
+    Entry, EntryId, Field, Item, Object, RdbError, RdbReader, Unsupported, Value, is_rdb_file,
 };
 use proptest::prelude::*;
 
@@ -20,8 +20,8 @@ const LONGEST: usize = 1 << 20;
 /// 2100-01-01.
 const FAR: u64 = 4_102_444_800_000;
 
-fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, SnapshotError> {
-    let (mut snapshot, mut items) = (Snapshot::open(bytes, longest)?, Vec::new());
+fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
+    let (mut snapshot, mut items) = (RdbReader::open(bytes, longest)?, Vec::new());
     while let Some(item) = snapshot.read()? {
         items.push(item);
     }
@@ -222,7 +222,7 @@ fn a_short_value_with_many_elements_has_limited_memory() {
     let list = [&b"\x01\x01k\x80\0\x01\0\0"[..], &[0; 1 << 16]].concat();
     let file = file(b"REDIS0009", &list);
     let is_too_long = |memory| {
-        let item = Snapshot::open(&file[..], LONGEST).unwrap().within(memory).read().unwrap();
+        let item = RdbReader::open(&file[..], LONGEST).unwrap().within(memory).read().unwrap();
         matches!(item, Some(Item::Entry(entry)) if entry.value == Value::TooLong)
     };
     assert_eq!([2 << 20, 8 << 20].map(is_too_long), [true, false]);
@@ -268,23 +268,23 @@ fn old_files_have_no_checksum() {
         assert!(read(&changed, LONGEST).is_err());
     }
     let error = read(&[&b"REDIS0005"[..], &old[9..]].concat(), LONGEST).unwrap_err();
-    assert!(matches!(error, SnapshotError::Truncated { .. }), "{error}");
+    assert!(matches!(error, RdbError::Truncated { .. }), "{error}");
 }
 
 #[test]
 fn files_of_other_kinds_are_refused() {
-    assert!(is_snapshot(ALL_TYPES) && is_snapshot(b"VALKEY080") && is_snapshot(b"REDIS0013"));
+    assert!(is_rdb_file(ALL_TYPES) && is_rdb_file(b"VALKEY080") && is_rdb_file(b"REDIS0013"));
     for start in [&b""[..], b"REDIS", b"REDIS is", b"REDIS+011", b"VALKEY", b"VALKEY is"] {
-        assert!(!is_snapshot(start), "{}", start.escape_ascii());
+        assert!(!is_rdb_file(start), "{}", start.escape_ascii());
     }
-    assert!(matches!(read(b"{\"cmd\":\"Set\"}", LONGEST), Err(SnapshotError::Foreign)));
+    assert!(matches!(read(b"{\"cmd\":\"Set\"}", LONGEST), Err(RdbError::Foreign)));
     for (number, header) in [(6, b"REDIS0011"), (29, b"REDIS0014"), (24, b"VALKEY080")] {
         let error = read(&file(header, &[number, 1, b'k']), LONGEST).unwrap_err();
-        assert!(matches!(error, SnapshotError::Unknown { offset: 9, .. }), "{error}");
+        assert!(matches!(error, RdbError::Unknown { offset: 9, .. }), "{error}");
     }
     let base = b"\xfa\x08aof-base\xc0\x01";
     let error = read(&file(b"REDIS0011", base), LONGEST).unwrap_err();
-    assert!(matches!(error, SnapshotError::AppendOnly), "{error}");
+    assert!(matches!(error, RdbError::AppendOnly), "{error}");
 }
 
 #[test]
@@ -292,8 +292,7 @@ fn no_truncated_file_is_whole() {
     for bytes in [ALL_TYPES, UNCOMPRESSED, IDLE] {
         for end in 0..bytes.len() {
             let error = read(&bytes[..end], LONGEST).unwrap_err();
-            let is_at_end =
-                matches!(error, SnapshotError::Truncated { offset } if offset == end as u64);
+            let is_at_end = matches!(error, RdbError::Truncated { offset } if offset == end as u64);
             assert!(is_at_end, "{end} bytes: {error}");
         }
     }

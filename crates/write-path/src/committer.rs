@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Appended, Durability, KvStore, gathering_time};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use parking_lot::{Condvar, Mutex};
 
 use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQueues};

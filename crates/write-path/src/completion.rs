@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_topology::ELEMENTS;
 
 use super::overlay::Overlay;

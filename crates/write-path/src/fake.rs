@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::{Accepted, BatchError, BatchNumber, Log, Proposed, Routing, WriteQueues};
 
 /// A log that accepts every batch and completes none.
-struct Patient;
+struct StalledLog;
 
-impl Log for Patient {
+impl Log for StalledLog {
     fn propose(&self, _: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         Ok(Accepted::InFlight)
     }
@@ -20,5 +20,5 @@ impl Log for Patient {
 /// Write queues whose logs complete nothing by themselves.
 pub fn write_queues(count: u16) -> WriteQueues {
     let routing = if count == 1 { Routing::One } else { Routing::FirstByte { count } };
-    WriteQueues::new(routing, (0..count).map(|_| Arc::new(Patient) as Arc<dyn Log>))
+    WriteQueues::new(routing, (0..count).map(|_| Arc::new(StalledLog) as Arc<dyn Log>))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth::{Fullness, KvStore};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -53,7 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, Operation, Term, WriteBatch};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_replication::Chain;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -89,7 +89,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// Evaluates and proposes the writes of one shard. Shared by all workers.
 ///
 /// The alignment keeps queues off each other's cache lines, and off the pairs of lines that
-/// processors fetch.
+/// CPUs fetch.
 #[repr(align(128))]
 pub struct WriteQueue {
     state: Mutex<State>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Effect, Operation, WriteBatch, gathering_time};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_topology::reserved::changes_head;
 use aryavarth_topology::{CHANGES, ShardId};
 
@@ -76,9 +76,9 @@ impl State {
         self.log.window()?;
         if self.in_flight.is_empty() && completed.operations > 1 {
             let now = clock::monotonic();
-            let patience = gathering_time(now.saturating_sub(completed.proposed_at));
+            let timeout = gathering_time(now.saturating_sub(completed.proposed_at));
             let expected = self.open.batch.len() + completed.operations;
-            self.gathering = Gathering { expected, until: now + patience };
+            self.gathering = Gathering { expected, until: now + timeout };
             return Some(self.gathering.until);
         }
         // An earlier deadline is void, and is not checked any more.

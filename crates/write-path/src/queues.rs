@@ -24,7 +24,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth_node::LocalShards;
+use aryavarth_cluster::LocalShards;
 use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot};
 use parking_lot::MutexGuard;
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Effect, Operation, WriteBatch};
-use aryavarth_node::{LocalShards, clock};
+use aryavarth_cluster::{LocalShards, clock};
 use aryavarth_replication::{Basis, in_place};
 use aryavarth_topology::{CHANGES, Slot};
 use tokio::sync::mpsc;
@@ -265,9 +265,9 @@ mod tests {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let completing = completion_task.run(write_queues.clone(), || ());
-        let patience = std::time::Duration::from_millis(10);
+        let timeout = std::time::Duration::from_millis(10);
         // The task does not end by itself, as the log could send more results.
-        let ended = runtime.block_on(async { tokio::time::timeout(patience, completing).await });
+        let ended = runtime.block_on(async { tokio::time::timeout(timeout, completing).await });
         assert!(ended.is_err());
         assert_eq!(queue.outcomes().completed(), BatchNumber(2));
         assert_eq!(queue.outcomes().failure(BatchNumber(1)), Some(BatchError::NotLed));

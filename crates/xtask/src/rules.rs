@@ -23,35 +23,36 @@ pub const CEILINGS: &[Ceiling] = &[
     Ceiling { name: "Server", crates: &["server"], fields: 26, files: 109 },
     Ceiling { name: "Data", crates: &["data", "commands", "server"], fields: 13, files: 22 },
     Ceiling { name: "Turn", crates: &["data", "commands", "server"], fields: 13, files: 2 },
-    Ceiling { name: "Member", crates: &["node"], fields: 32, files: 37 },
+    Ceiling { name: "Member", crates: &["cluster"], fields: 32, files: 37 },
 ];
 
 /// The crates and confined libraries that each crate may use, besides those for its tests. The
 /// command line builds quickly because it reaches neither the server nor object storage.
 pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("acl", "engine resp settings topology values"),
-    ("archive", "exit topology"),
+    ("backup", "exit topology"),
     ("bench", "engine"),
-    ("cli", "archive engine exit resp settings topology values"),
+    ("cli", "backup client engine exit resp settings topology values"),
+    ("client", "resp topology"),
     ("commands", "acl data engine resp settings topology values"),
-    ("data", "acl engine node replication resp settings topology values write-path"),
+    ("data", "acl engine cluster replication resp settings topology values write-path"),
     ("exit", "engine"),
-    ("lifecycle", "resp"),
-    ("node", "engine replication settings topology"),
-    ("object-storage", "archive object_store"),
+    ("lifecycle", "client resp testkit"),
+    ("cluster", "engine replication settings topology"),
+    ("object-storage", "backup object_store"),
     ("raft", "engine topology"),
     ("replication", "engine raft tonic topology"),
-    ("scripting", "mlua resp"),
+    ("lua", "mlua resp"),
     (
         "server",
-        "acl archive commands data engine exit mio node object-storage replication resp \
-         scripting settings topology values write-path",
+        "acl backup client commands data engine exit mio cluster object-storage replication resp \
+         lua settings topology values write-path",
     ),
     ("settings", "engine resp topology"),
-    ("sim", "check engine node replication script server settings topology values"),
+    ("sim", "cluster engine replication server settings testkit topology values"),
     ("topology", "engine"),
     ("values", "engine resp topology"),
-    ("write-path", "engine node replication resp settings topology values"),
+    ("write-path", "engine cluster replication resp settings topology values"),
 ];
 
 /// Libraries that a crate may use only if its row above names them.
@@ -137,6 +138,10 @@ pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
     ("tell|told|is_told", "notify, reported"),
     ("heard|is_heard", "last_seen, received"),
     ("damaged|is_damaged", "corrupt"),
+    ("*patience", "timeout"),
+    ("*processor", "cpu"),
+    ("*dump_file|*DumpFile", "rdb_file"),
+    ("Damage|Told|Rubbish", "Corrupt, Reported, Garbage"),
     ("mend|mended|is_mended", "repair"),
 ];
 

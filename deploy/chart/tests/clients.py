@@ -19,7 +19,7 @@ class Closed(OSError):
 
 
 def is_overloaded():
-    """Whether nodes may wait so long for a processor that shards lose their leaders."""
+    """Whether nodes may wait so long for a CPU that shards lose their leaders."""
     return os.getloadavg()[0] > 8 * os.cpu_count()
 
 

@@ -6,7 +6,7 @@ import ssl
 import time
 
 from clients import Client, Writer
-from support import CHART, PATIENCE, certify, run, until
+from support import CHART, TIMEOUT, certify, run, until
 
 NAME = "kv-aryavarth"
 # Only to save time.
@@ -39,7 +39,7 @@ class Release:
     # --- Helm and Kubernetes ---
 
     def helm(self, *words, waits=True):
-        return run("helm", "--namespace", self.namespace, *words, *["--wait"] * waits, f"--timeout={PATIENCE}s")
+        return run("helm", "--namespace", self.namespace, *words, *["--wait"] * waits, f"--timeout={TIMEOUT}s")
 
     def install(self, example, values=None):
         others = [word for name, value in (values or {}).items() for word in ("--set-json", f"{name}={json.dumps(value)}")]

@@ -7,7 +7,7 @@ import traceback
 from pathlib import Path
 
 CHART = Path(__file__).resolve().parent.parent
-PATIENCE = 300  # seconds; only a failing test waits so long
+TIMEOUT = 300  # seconds; only a failing test waits so long
 
 
 def run(*command, stdin=None):
@@ -43,7 +43,7 @@ def spawn(function, *arguments):
 
 def until(what, condition):
     """Waits until `condition` returns a true value, and returns it."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while True:
         try:
             if result := condition():

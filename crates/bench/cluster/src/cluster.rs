@@ -54,7 +54,7 @@ pub struct Shared {
     map: RwLock<Arc<SlotMap>>,
     refreshing: Mutex<()>,
     timeout: Duration,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 impl Shared {
@@ -67,7 +67,7 @@ impl Shared {
             map: RwLock::new(Arc::new(SlotMap { version: 0, owners: vec![owner; SLOTS] })),
             refreshing: Mutex::new(()),
             timeout: options.timeout(),
-            patience: options.patience(),
+            retry_timeout: options.retry_timeout(),
         });
         if routing == Routing::Slots {
             shared.refresh(0).await;
@@ -362,7 +362,7 @@ impl Client for WireClient {
             if rest.pending.is_empty() {
                 break;
             }
-            if begun.elapsed() > self.shared.patience {
+            if begun.elapsed() > self.shared.retry_timeout {
                 tally.fail(rest.pending.len(), rest.why);
                 break;
             }

@@ -29,7 +29,7 @@ pub struct EtcdClient {
     channels: Vec<KvClient<Channel>>,
     current: usize,
     timeout: Duration,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 /// What came of a call.
@@ -49,8 +49,8 @@ impl EtcdClient {
         };
         let channels: Vec<_> =
             options.endpoints.iter().map(channel).collect::<Result<_, String>>()?;
-        let (timeout, patience) = (options.timeout(), options.patience());
-        Ok(EtcdClient { channels, current: 0, timeout, patience })
+        let (timeout, retry_timeout) = (options.timeout(), options.retry_timeout());
+        Ok(EtcdClient { channels, current: 0, timeout, retry_timeout })
     }
 
     /// Another client with the same channels, which begins at endpoint `number`, modulo how many there are.
@@ -99,7 +99,7 @@ impl EtcdClient {
                     | Code::Internal
                     | Code::ResourceExhausted
             );
-            if !passes || begun.elapsed() > self.patience {
+            if !passes || begun.elapsed() > self.retry_timeout {
                 tally.fail(1, format!("{:?}: {}", status.code(), status.message()));
                 return false;
             }

@@ -129,7 +129,7 @@ impl Plan {
             counts,
             end: counts + length,
             stopped: OnceLock::new(),
-            successes: Successes::new(counts, length + options.patience()),
+            successes: Successes::new(counts, length + options.retry_timeout()),
             next: AtomicU64::new(0),
             keys: Keys { size: options.key_size },
             values: Values::new(options.value_size),

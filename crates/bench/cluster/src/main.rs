@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The loop is closed: a client has one batch under way, so the number of clients is the concurrency. A
-//! batch is tried again until it succeeds or the patience is at its end, and its latency is that of all
+//! batch is tried again until it succeeds or the retry timeout has passed, and its latency is that of all
 //! attempts together: what a user would have waited.
 //!
 //! Reading order: `options`, `load`; `cluster` (over `resp` and `line`) and `etcd` are the two kinds of clients; `tally`

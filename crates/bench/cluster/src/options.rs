@@ -71,7 +71,7 @@ pub struct Options {
     pub timeout: u64,
     /// Milliseconds until a request that fails is given up, and counts as an error.
     #[arg(long, default_value_t = 15_000)]
-    pub patience: u64,
+    pub retry_timeout: u64,
     /// Threads of this program.
     #[arg(long, default_value_t = 2)]
     pub threads: usize,
@@ -128,7 +128,7 @@ impl Options {
         Duration::from_millis(self.timeout)
     }
 
-    pub fn patience(&self) -> Duration {
-        Duration::from_millis(self.patience)
+    pub fn retry_timeout(&self) -> Duration {
+        Duration::from_millis(self.retry_timeout)
     }
 }

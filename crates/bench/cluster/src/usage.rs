@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-/// The kernel counts processor time in hundredths of a second (`USER_HZ`, on every Linux).
+/// The kernel counts CPU time in hundredths of a second (`USER_HZ`, on every Linux).
 const TICKS: f64 = 100.0;
 
 /// What a process has used since it began.

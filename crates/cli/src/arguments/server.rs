@@ -76,13 +76,13 @@ pub struct Server {
         help_heading = SERVER,
         default_value = "30s",
         value_name = "TIME",
-        value_parser = parse_patience
+        value_parser = parse_timeout
     )]
     pub wait: Duration,
 }
 
 /// Parses a timeout. Zero is invalid.
-fn parse_patience(text: &str) -> std::result::Result<Duration, String> {
-    let patience = parse_span(text)?;
-    if patience.is_zero() { Err("at least 1ms".to_owned()) } else { Ok(patience) }
+fn parse_timeout(text: &str) -> std::result::Result<Duration, String> {
+    let timeout = parse_span(text)?;
+    if timeout.is_zero() { Err("at least 1ms".to_owned()) } else { Ok(timeout) }
 }

@@ -26,7 +26,7 @@ pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()
 fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
     let form = form(arguments, output.style());
     let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let (timeout, endpoint) = (endpoint.patience, Endpoint { protocol, ..endpoint.clone() });
+    let (timeout, endpoint) = (endpoint.timeout, Endpoint { protocol, ..endpoint.clone() });
     let mut words: Vec<Vec<u8>> =
         arguments.command.iter().cloned().map(OsString::into_encoded_bytes).collect();
     if words.is_empty() && io::stdin().is_terminal() {

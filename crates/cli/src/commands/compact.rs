@@ -15,7 +15,7 @@ use crate::failure::{Failure, Result};
 use crate::output::{Output, counted};
 use crate::progress::{Progress, Unit};
 
-/// Runs the command. Fails with [`Exit::Damage`] if corrupt segments were skipped, after all others
+/// Runs the command. Fails with [`Exit::Corrupt`] if corrupt segments were skipped, after all others
 /// were compacted.
 pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Result<()> {
     let budget = arguments.budget.unwrap_or(u64::MAX);
@@ -38,5 +38,5 @@ pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Resul
     let message = format!("skipped {}", counted(corrupt, "corrupt segment"));
     let verify = context.command_line().words("verify");
     let advice = format!("{verify} lists the corrupt places");
-    Err(Failure::new(Exit::Damage, message).hinted(Exit::Damage, advice))
+    Err(Failure::new(Exit::Corrupt, message).hinted(Exit::Corrupt, advice))
 }

@@ -406,7 +406,7 @@ impl Copy<'_, '_> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "patience with a server is no part of the store")]
+#[expect(clippy::disallowed_methods, reason = "a timeout for a server is no part of the store")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -20,40 +20,42 @@ use crate::formats::{ExportFormat, Format, LeftOut, write_library};
 use crate::output::{Output, Style, counted, to_json};
 use crate::store::Flow;
 
-/// Runs the command. Fails with [`Exit::Damage`] at the first corrupt record, or with
+/// Runs the command. Fails with [`Exit::Corrupt`] at the first corrupt record, or with
 /// `--skip-damaged` after all others are written. Fails with [`Exit::Input`] if the file would lack
 /// something else, unless there is `--allow-loss`.
 pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
-    let on_damage = if arguments.skip_damaged { OnDamage::LeaveOut } else { OnDamage::Stop };
+    let on_corruption =
+        if arguments.skip_damaged { OnCorruption::LeaveOut } else { OnCorruption::Stop };
     let style = output.style();
     let format = match arguments.format {
         Some(format) => format,
         None => ExportFormat::of(&arguments.file)?,
     };
-    let mut source = Source::open(context, on_damage)?;
+    let mut source = Source::open(context, on_corruption)?;
     let mut target = Target::create(&arguments.file, output)?;
-    let (mut damage, mut lost) = (Damage { on_damage, style, left_out: 0 }, Losses::default());
+    let (mut corruption, mut lost) =
+        (Corruption { on_corruption, style, left_out: 0 }, Losses::default());
     if let Source::Directory(_, skipped) = &source {
-        skipped.iter().for_each(|error| damage.leave_out(error));
+        skipped.iter().for_each(|error| corruption.leave_out(error));
     }
     let written = match format {
         ExportFormat::Rdb(newest) => {
-            rdb::write(&mut source, &mut target, newest, &mut damage, &mut lost)?
+            rdb::write(&mut source, &mut target, newest, &mut corruption, &mut lost)?
         }
         ExportFormat::Records(format) => {
-            write_lines(&mut source, &mut target, format, &mut damage, &mut lost)?
+            write_lines(&mut source, &mut target, format, &mut corruption, &mut lost)?
         }
     };
     lost.judge(if arguments.allow_loss { OnLoss::Warn } else { OnLoss::Fail }, style)?;
     target.finish()?;
-    let left_out = damage.left_out;
+    let left_out = corruption.left_out;
     report(&arguments.file, written, left_out, output)?;
     if left_out == 0 {
         return Ok(());
     }
     let places = counted(left_out, "corrupt place");
     let message = format!("skipped {places}{}", source.caveat());
-    Err(Failure::new(Exit::Damage, message))
+    Err(Failure::new(Exit::Corrupt, message))
 }
 
 /// Writes one record per line, and returns the number of records.
@@ -61,14 +63,14 @@ fn write_lines(
     source: &mut Source,
     target: &mut Target<'_>,
     format: Format,
-    damage: &mut Damage,
+    corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
     let (is_part, mut line) = (source.is_part(), Vec::new());
     // Functions belong to no database.
-    if !is_part && let Some(payload) = source.libraries(damage, lost)? {
+    if !is_part && let Some(payload) = source.libraries(corruption, lost)? {
         let codes = decode_functions(&payload, usize::MAX).map_err(|error| {
-            Failure::new(Exit::Damage, format!("the libraries of functions: {error}"))
+            Failure::new(Exit::Corrupt, format!("the libraries of functions: {error}"))
         })?;
         match format {
             Format::Jsonl => codes.iter().for_each(|code| write_library(code, &mut line)),
@@ -77,7 +79,7 @@ fn write_lines(
         target.write(&line)?;
     }
     let (mut written, mut unread) = (0, Losses::default());
-    source.records(damage, &mut unread, &mut |database, record| {
+    source.records(corruption, &mut unread, &mut |database, record| {
         let database = if is_part { 0 } else { database };
         if format != Format::Jsonl && (database > 0 || record.tag != ValueTag::PLAIN) {
             *if database > 0 { &mut lost.other_databases } else { &mut lost.collections } += 1;
@@ -105,7 +107,7 @@ fn write_lines(
 
 /// What to do with a corrupt record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnDamage {
+pub enum OnCorruption {
     /// Fail, and write no file.
     Stop,
     /// Write all other records.
@@ -113,20 +115,20 @@ pub enum OnDamage {
 }
 
 /// Corrupt records.
-pub struct Damage {
-    on_damage: OnDamage,
+pub struct Corruption {
+    on_corruption: OnCorruption,
     style: Style,
     left_out: u64,
 }
 
-impl Damage {
-    fn stopping() -> Damage {
-        Damage { on_damage: OnDamage::Stop, style: Style::Text, left_out: 0 }
+impl Corruption {
+    fn stopping() -> Corruption {
+        Corruption { on_corruption: OnCorruption::Stop, style: Style::Text, left_out: 0 }
     }
 
     /// Skips a record that cannot be read, if the user wants that.
     fn leave_out_one(&mut self, error: Error) -> Result<()> {
-        if self.on_damage == OnDamage::Stop || !is_of_one_record(&error) {
+        if self.on_corruption == OnCorruption::Stop || !is_of_one_record(&error) {
             return Err(error.into());
         }
         self.leave_out(&error);
@@ -134,7 +136,7 @@ impl Damage {
     }
 
     fn leave_out(&mut self, error: &Error) {
-        warn(self.style, Exit::Damage, &format!("skipped: {}", finding(error)));
+        warn(self.style, Exit::Corrupt, &format!("skipped: {}", finding(error)));
         self.left_out += 1;
     }
 }

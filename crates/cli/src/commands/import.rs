@@ -8,7 +8,7 @@ mod rdb;
 use aryavarth::KvStore;
 use aryavarth::disk::OsDisk;
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
-use aryavarth_values::rdb::is_snapshot;
+use aryavarth_values::rdb::is_rdb_file;
 use serde_json::json;
 
 use self::rdb::Databases;
@@ -49,7 +49,7 @@ fn from_file(
         Some(format) => format,
         None => {
             let start = source.start(Foreign::START)?;
-            if is_snapshot(&start) {
+            if is_rdb_file(&start) {
                 return rdb::run(source, &place.input_name(), arguments, context, output);
             }
             let format = Format::of(place);

@@ -54,7 +54,7 @@ impl Skipped {
         style: Style,
     ) -> Result<()> {
         match filler.add_library(code) {
-            Err(Failure::Told { exit: Exit::Refused | Exit::Usage, message, .. }) => {
+            Err(Failure::Reported { exit: Exit::Refused | Exit::Usage, message, .. }) => {
                 self.libraries += 1;
                 let message = format!("skipped a library of functions: {message}");
                 warn(style, Exit::Input, &message);
@@ -158,7 +158,7 @@ impl OnSkipped {
 /// Names the keys that the target server refused.
 fn report_refused(reasons: &[Failure], refused: u64, style: Style) {
     for reason in reasons {
-        if let Failure::Told { message, .. } = reason {
+        if let Failure::Reported { message, .. } = reason {
             warn(style, Exit::Input, &format!("skipped {message}"));
         }
     }

@@ -20,11 +20,11 @@ struct Checked {
     records: u64,
     segments: u64,
     bytes: u64,
-    damage: Vec<Error>,
+    corruption: Vec<Error>,
     inconsistent: Vec<Inconsistent>,
 }
 
-/// Runs the command. Fails with [`Exit::Damage`] after it has printed all corrupt places.
+/// Runs the command. Fails with [`Exit::Corrupt`] after it has printed all corrupt places.
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let directory = context.directory()?;
     if logical_backup::is_in(directory) {
@@ -40,26 +40,27 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
         false => (Vec::new(), advice(&report.corruption, context)),
     };
     let segments = report.segments;
-    let (records, bytes, damage) = (report.records, report.bytes, report.corruption);
-    show_result(&Checked { records, segments, bytes, damage, inconsistent }, &advice, output)
+    let (records, bytes, corruption) = (report.records, report.bytes, report.corruption);
+    show_result(&Checked { records, segments, bytes, corruption, inconsistent }, &advice, output)
 }
 
 fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<()> {
-    let Checked { records, segments, bytes, damage, inconsistent } = checked;
-    let places = (damage.len() + inconsistent.len()) as u64;
+    let Checked { records, segments, bytes, corruption, inconsistent } = checked;
+    let places = (corruption.len() + inconsistent.len()) as u64;
     match output.style() {
         Style::Json => {
             let mut json = Map::new();
             json.insert("records".to_owned(), json!(records));
             json.insert("segments".to_owned(), json!(segments));
             json.insert("bytes".to_owned(), json!(bytes));
-            let all = damage.iter().map(place).chain(inconsistent.iter().map(Inconsistent::json));
+            let all =
+                corruption.iter().map(place).chain(inconsistent.iter().map(Inconsistent::json));
             json.insert("damage".to_owned(), all.collect());
             output.json(&json)?;
         }
         Style::Text => {
             for line in
-                damage.iter().map(finding).chain(inconsistent.iter().map(Inconsistent::line))
+                corruption.iter().map(finding).chain(inconsistent.iter().map(Inconsistent::line))
             {
                 output.line(&line)?;
             }
@@ -76,14 +77,14 @@ fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<(
         0 => Ok(()),
         places => {
             let failure =
-                Failure::new(Exit::Damage, format!("found {}", counted(places, "corrupt place")));
-            Err(failure.hinted(Exit::Damage, advice))
+                Failure::new(Exit::Corrupt, format!("found {}", counted(places, "corrupt place")));
+            Err(failure.hinted(Exit::Corrupt, advice))
         }
     }
 }
 
-fn advice(damage: &[Error], context: &Context) -> String {
-    if damage.iter().all(|error| matches!(error, Error::Kvs1 { .. })) {
+fn advice(corruption: &[Error], context: &Context) -> String {
+    if corruption.iter().all(|error| matches!(error, Error::Kvs1 { .. })) {
         return "the store is in the format of KVS1, one JSON object per line: repair or remove these lines \
                 with an editor"
             .to_owned();

@@ -51,7 +51,7 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
     });
     let flushed = output.flush();
     match result.and(flushed) {
-        Err(Failure::Told { message, .. }) => {
+        Err(Failure::Reported { message, .. }) => {
             complain(&message);
             ExitCode::FAILURE
         }

@@ -18,7 +18,7 @@ use crate::repl::{Form, OnError, OnMoved};
 /// The environment variables with the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
 /// Timeout for a connection: the operating system gives up earlier. Replies have no timeout.
-const PATIENCE: Duration = Duration::from_secs(24 * 60 * 60);
+const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Options of `redis-cli` that do not exist here.
 const MISSING: [&str; 6] = [
@@ -108,7 +108,7 @@ impl Reader {
     fn new(arguments: Vec<OsString>) -> Reader {
         let form = if io::stdout().is_terminal() { Form::Formatted } else { Form::raw() };
         let endpoint =
-            Endpoint { dialect: Dialect::RedisCli, ..Endpoint::plain(Address::local(), PATIENCE) };
+            Endpoint { dialect: Dialect::RedisCli, ..Endpoint::plain(Address::local(), TIMEOUT) };
         let options = Options {
             mode: Mode::Command(Vec::new()),
             endpoint,
@@ -212,7 +212,7 @@ impl Reader {
             "-s" => self.address.host = socket(&value)?,
             "-t" => {
                 let timeout = Some(seconds(option, &value)?).filter(|time| !time.is_zero());
-                options.endpoint.patience = timeout.unwrap_or(PATIENCE);
+                options.endpoint.timeout = timeout.unwrap_or(TIMEOUT);
             }
             "-n" => self.address.database = Some(number(option, &value)?),
             "-u" => self.url(&text(option, &value)?)?,
@@ -356,7 +356,7 @@ mod tests {
     fn refusal(line: &str) -> String {
         let read = Options::read(line.split(' ').map(OsString::from).collect());
         match read.err() {
-            Some(crate::failure::Failure::Told { message, .. }) => message,
+            Some(crate::failure::Failure::Reported { message, .. }) => message,
             other => panic!("{other:?}"),
         }
     }
@@ -374,8 +374,8 @@ mod tests {
 
     #[test]
     fn a_timeout_of_zero_is_none() {
-        assert_eq!(read("-4 -t 1.5 ping").endpoint.patience, Duration::from_millis(1500));
-        assert_eq!(read("-t 0 ping").endpoint.patience, PATIENCE);
+        assert_eq!(read("-4 -t 1.5 ping").endpoint.timeout, Duration::from_millis(1500));
+        assert_eq!(read("-t 0 ping").endpoint.timeout, TIMEOUT);
     }
 
     #[test]

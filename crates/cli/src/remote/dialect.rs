@@ -68,7 +68,7 @@ fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failu
     let (name, endpoint) = (link.name(), link.endpoint());
     let message = match broken {
         ConnectionError::Closed => format!("{name} closed the connection"),
-        ConnectionError::Timeout => format!("no answer from {name} within {:?}", endpoint.patience),
+        ConnectionError::Timeout => format!("no answer from {name} within {:?}", endpoint.timeout),
         ConnectionError::Invalid(detail) => {
             format!("{name} sent an invalid reply: {detail}")
         }
@@ -93,11 +93,11 @@ fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failu
 }
 
 fn without_socket(endpoint: &Endpoint, error: &io::Error) -> Failure {
-    let (address, patience) = (&endpoint.address, endpoint.patience);
+    let (address, timeout) = (&endpoint.address, endpoint.timeout);
     let message = match error.kind() {
         io::ErrorKind::ConnectionRefused => format!("no server at {address}: connection refused"),
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-            format!("no server at {address}: no answer within {patience:?}")
+            format!("no server at {address}: no answer within {timeout:?}")
         }
         _ => format!("cannot reach {address}: {error}"),
     };
@@ -108,7 +108,7 @@ fn without_socket(endpoint: &Endpoint, error: &io::Error) -> Failure {
 fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
     let detail = match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-            format!("no answer within {:?}", endpoint.patience)
+            format!("no answer within {:?}", endpoint.timeout)
         }
         _ => error.to_string(),
     };

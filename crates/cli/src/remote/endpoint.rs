@@ -58,7 +58,7 @@ pub struct Endpoint {
     pub login: Option<Login>,
     pub tls: Option<Tls>,
     /// Timeout for each answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// How to report nodes that do not answer.
     pub style: Style,
     pub protocol: Protocol,
@@ -71,13 +71,13 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// A server without login and TLS.
-    pub fn plain(address: Address, patience: Duration) -> Endpoint {
+    pub fn plain(address: Address, timeout: Duration) -> Endpoint {
         Endpoint {
             address,
             others: Vec::new(),
             login: None,
             tls: None,
-            patience,
+            timeout,
             style: Style::Text,
             protocol: Protocol::Resp2,
             dialect: Dialect::Aryavarth,

@@ -47,7 +47,7 @@ impl Link {
     pub fn open(endpoint: &Endpoint) -> Result<Link> {
         let address = &endpoint.address;
         let stream =
-            Stream::connect(&address.host, address.port, endpoint.tls.as_ref(), endpoint.patience)
+            Stream::connect(&address.host, address.port, endpoint.tls.as_ref(), endpoint.timeout)
                 .map_err(|error| endpoint.dialect.unreachable(endpoint, &error))?;
         let mut link = Link {
             connection: Connection::new(stream),
@@ -137,7 +137,7 @@ impl Link {
 
     /// Prints the first refusal, and keeps the connection.
     fn greet_as_redis_cli(&mut self) -> Result<()> {
-        self.set_patience(None);
+        self.set_timeout(None);
         for (step, name) in self.login_steps() {
             if let Value::Error(error) = self.ask_once(&step, Effect::Reads)? {
                 complain(&format!("{name} failed: {error}"));
@@ -213,9 +213,9 @@ impl Link {
     }
 
     /// Sets the timeout for replies. `None` waits forever.
-    pub fn set_patience(&mut self, patience: Option<Duration>) {
+    pub fn set_timeout(&mut self, timeout: Option<Duration>) {
         // If this fails, the old timeout stays, which is harmless.
-        let _ = self.connection.get_ref().set_read_timeout(patience);
+        let _ = self.connection.get_ref().set_read_timeout(timeout);
     }
 
     /// Sends a command and returns its reply. Follows redirections to other nodes. An error reply

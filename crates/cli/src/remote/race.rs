@@ -43,8 +43,8 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
             return Err(failure);
         }
         // Each attempt has a timeout.
-        let patience = if endpoints.len() > 0 { HEAD_START } else { Duration::MAX };
-        match answers.recv_timeout(patience) {
+        let timeout = if endpoints.len() > 0 { HEAD_START } else { Duration::MAX };
+        match answers.recv_timeout(timeout) {
             Ok((number, answer)) => {
                 silent.remove(&number);
                 match answer {

@@ -71,7 +71,9 @@ impl Batch<'_> {
     /// `redis-cli` prints a failure and continues with the next line.
     fn tolerate(&self, outcome: Result<()>) -> Result<()> {
         match outcome {
-            Err(Failure::Told { message, .. }) if self.session.dialect() == Dialect::RedisCli => {
+            Err(Failure::Reported { message, .. })
+                if self.session.dialect() == Dialect::RedisCli =>
+            {
                 complain(&message);
                 Ok(())
             }

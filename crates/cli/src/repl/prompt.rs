@@ -274,7 +274,7 @@ fn settle(session: &mut Session, connected: Result<()>, printer: &mut Printer<'_
 /// Prints an error and continues.
 fn complain(failure: Failure, printer: &mut Printer<'_>) -> Result<()> {
     match failure {
-        Failure::Told { message, .. } => {
+        Failure::Reported { message, .. } => {
             let begins = message.chars().next().map(|first| first.to_uppercase().to_string());
             let rest: String = message.chars().skip(1).collect();
             printer.remark(&format!("{}{rest}", begins.unwrap_or_default()))

@@ -96,9 +96,9 @@ impl Session {
     /// The documentation of the server's commands. `None` without a connection.
     pub fn commands(&mut self) -> Option<Commands> {
         let link = self.link.as_mut()?;
-        link.set_patience(Some(TIMEOUT));
+        link.set_timeout(Some(TIMEOUT));
         let commands = Commands::of(link);
-        link.set_patience(Some(POLL_INTERVAL));
+        link.set_timeout(Some(POLL_INTERVAL));
         // A late reply must not be taken for that of the next command.
         if commands.is_err() {
             self.hang_up();
@@ -131,7 +131,7 @@ impl Session {
             Some(link) => link,
             None => {
                 let mut link = self.endpoint.connect()?;
-                link.set_patience(Some(POLL_INTERVAL));
+                link.set_timeout(Some(POLL_INTERVAL));
                 link
             }
         };

@@ -38,7 +38,7 @@ impl Directory {
     pub fn add_library(&self, code: &[u8]) -> Result<()> {
         let payload = match self.store.get(FUNCTIONS)? {
             Some(others) => rdb::add_function_library(&others, code).map_err(|error| {
-                Failure::new(Exit::Damage, format!("the stored libraries of functions: {error}"))
+                Failure::new(Exit::Corrupt, format!("the stored libraries of functions: {error}"))
             })?,
             None => rdb::encode_functions([code]),
         };

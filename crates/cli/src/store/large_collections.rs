@@ -81,7 +81,7 @@ pub fn dump_failure(error: io::Error) -> Failure {
             let advice = "`export FILE.rdb` and `backup` write values of any length";
             Failure::new(Exit::Input, error.to_string()).hinted(Exit::Input, advice)
         }
-        Err(error) => Failure::new(Exit::Damage, error.to_string()),
+        Err(error) => Failure::new(Exit::Corrupt, error.to_string()),
     }
 }
 

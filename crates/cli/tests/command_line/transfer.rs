@@ -58,7 +58,7 @@ fn collections_are_named_and_not_shown() {
 
 /// A store with the RDB file that a test of the crate `aryavarth-values` has, too.
 #[test]
-fn a_dump_file_is_loaded() {
+fn an_rdb_file_is_loaded() {
     let place = Place::new();
     let dump = include_bytes!("../../../values/tests/snapshots/all-types.rdb");
     // The name does not matter.
@@ -116,7 +116,7 @@ fn a_dump_file_is_loaded() {
 }
 
 #[test]
-fn parts_of_a_dump_file() {
+fn parts_of_an_rdb_file() {
     let place = Place::new();
     let dump = include_bytes!("../../../values/tests/snapshots/uncompressed.rdb");
     place.write("dump.rdb", dump);

@@ -3,7 +3,7 @@
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::key::IfTaken;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::time_to_live::{self, Base};
@@ -60,7 +60,7 @@ struct Options {
 fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = parse(args)?;
     cx.key(&args[1]).restore(&args[3], options.if_taken, |now| {
-        let deadline = time_to_live::of_restored(whole(&args[2])?, options.base, now);
+        let deadline = time_to_live::of_restored(parse_integer(&args[2])?, options.base, now);
         Ok(deadline.map_err(CommandError::because)?.map(|at| UnixMillis(at.unsigned_abs())))
     })?;
     reply.ok();
@@ -94,6 +94,6 @@ fn parse(args: Args<'_>) -> Result<Options, CommandError> {
 }
 
 fn within(word: &[u8], most: i64, refusal: &'static str) -> Result<i64, CommandError> {
-    let number = whole(word)?;
+    let number = parse_integer(word)?;
     if (0..=most).contains(&number) { Ok(number) } else { Err(CommandError::text(refusal)) }
 }

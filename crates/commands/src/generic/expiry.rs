@@ -6,7 +6,7 @@
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::time_to_live::{self, Base, Condition, Expiry, Now, Unit};
 
@@ -169,7 +169,7 @@ fn set_expiry(
 ) -> CommandResult {
     let options: Vec<&[u8]> = args.iter().skip(3).collect();
     let condition = Condition::parse(&options).map_err(CommandError::because)?;
-    let amount = whole(&args[2])?;
+    let amount = parse_integer(&args[2])?;
     let deadline = Expiry { amount, unit, base }
         .of_a_key(cx.beginning())
         .ok_or(CommandError::InvalidExpiry(cx.spec.full_name))?;

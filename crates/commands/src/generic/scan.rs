@@ -11,7 +11,7 @@
 
 use aryavarth::ScanPosition;
 use aryavarth_acl::spec::arg;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys::{self, OnCorruption, Scan, Types};
 use aryavarth_data::scope::Scope;
 use aryavarth_data::{Context, ReadFrom};
@@ -116,7 +116,7 @@ fn parse(args: Args<'_>, from: ScanPosition, cursor_base: u64) -> Result<Scan, C
         }
         let Some(value) = args.get(number + 1) else { return Err(CommandError::Syntax) };
         if args.is(number, "COUNT") {
-            let count = whole(value)?;
+            let count = parse_integer(value)?;
             asked.count = usize::try_from(count).map_err(|_| CommandError::Syntax)?;
             if asked.count == 0 {
                 return Err(CommandError::Syntax);

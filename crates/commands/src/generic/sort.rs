@@ -10,7 +10,7 @@ use std::ops::Range;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::batch_limits::TOO_MUCH;
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::copies::OVERHEAD;
@@ -136,8 +136,8 @@ impl<'a> Options<'a> {
             } else if args.is(number, "ALPHA") {
                 options.comparison = Comparison::Texts;
             } else if args.is(number, "LIMIT") && number + 2 < args.len() {
-                options.offset = whole(&args[number + 1])?;
-                options.count = whole(&args[number + 2])?;
+                options.offset = parse_integer(&args[number + 1])?;
+                options.count = parse_integer(&args[number + 2])?;
                 number += 2;
             } else if args.is(number, "STORE") && value.is_some() && cx.spec.may_write() {
                 number += 1;

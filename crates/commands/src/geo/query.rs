@@ -1,7 +1,7 @@
 //! The common part of all searches: options, order and replies.
 
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::sorted_set::Points;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_values::geo::area::{Area, Shape};
@@ -199,7 +199,7 @@ impl<'a> Query<'a> {
         let has = |word: &str, values: usize| args.is(0, word) && args.len() > values;
         let (taker, origin) = (self.taker, self.center.map(|(origin, _)| origin));
         if has("COUNT", 1) {
-            let count = usize::try_from(whole(&args[1])?).ok().filter(|count| *count > 0);
+            let count = usize::try_from(parse_integer(&args[1])?).ok().filter(|count| *count > 0);
             self.count = Some(count.ok_or(CommandError::text("ERR COUNT must be > 0"))?);
             return Ok(2);
         }

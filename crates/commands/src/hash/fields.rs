@@ -2,7 +2,7 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_values::hash::LATEST_DEADLINE;
 use aryavarth_values::integer;
@@ -66,7 +66,7 @@ pub(super) fn parse_deadline(
     amount: &[u8],
     (unit, base): (Unit, Base),
 ) -> Result<UnixMillis, CommandError> {
-    let amount = whole(amount)?;
+    let amount = parse_integer(amount)?;
     if amount < 0 {
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }

@@ -3,7 +3,7 @@ use std::iter;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::float::{self, Float, FloatError};
 use aryavarth_values::integer::{self, Text};
@@ -134,7 +134,7 @@ fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `HINCRBY key field increment`
 fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let by = whole(&args[3])?;
+    let by = parse_integer(&args[3])?;
     let new = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
         let (old, deadline) = match fields.get(&args[2]) {
             Some((value, deadline)) => (integer::parse_i64(value), deadline),

@@ -2,7 +2,7 @@
 //! are in `moves`.
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::list::Insertion;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::list::End;
@@ -231,13 +231,13 @@ fn llen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `LRANGE key start stop`
 fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (start, stop) = (whole(&args[2])?, whole(&args[3])?);
+    let (start, stop) = (parse_integer(&args[2])?, parse_integer(&args[3])?);
     cx.list(&args[1]).show_range(start, stop, reply)
 }
 
 /// The index in an argument. `None` if it is invalid and there is no list: then Redis does not check it.
 fn parse_index(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<Option<i64>, CommandError> {
-    match whole(&args[2]) {
+    match parse_integer(&args[2]) {
         Err(_) if cx.list(&args[1]).len()? == 0 => Ok(None),
         index => index.map(Some),
     }
@@ -262,7 +262,7 @@ fn lset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `LREM key count element`: removes from the end if the count is negative, and all if it is 0.
 fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let count = whole(&args[2])?;
+    let count = parse_integer(&args[2])?;
     let end = if count < 0 { End::Right } else { End::Left };
     let most = match usize::try_from(count.unsigned_abs()) {
         Ok(most) if most > 0 => most,
@@ -274,7 +274,7 @@ fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `LTRIM key start stop`
 fn ltrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.list(&args[1]).trim(whole(&args[2])?, whole(&args[3])?)?;
+    cx.list(&args[1]).trim(parse_integer(&args[2])?, parse_integer(&args[3])?)?;
     reply.ok();
     Ok(())
 }

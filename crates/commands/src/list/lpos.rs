@@ -1,7 +1,7 @@
 //! `LPOS`: the indexes of items in a list.
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{BEYOND_RANGE, CommandError, CommandResult, whole};
+use aryavarth_data::error::{BEYOND_RANGE, CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::list::Search;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::list::End;
@@ -49,7 +49,7 @@ fn parse(args: Args<'_>) -> Result<(Search, bool), CommandError> {
 }
 
 fn parse_rank(word: &[u8]) -> Result<i64, CommandError> {
-    match whole(word)? {
+    match parse_integer(word)? {
         0 => Err(CommandError::text(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
              or use negative to start from the end of the list",

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::distinct_keys::DistinctKeys;
 use aryavarth_data::handles::operands::{Operands, add};
 use aryavarth_resp::{Args, Reply};
@@ -196,7 +196,7 @@ fn read(
     operation: Operation,
     purpose: Purpose,
 ) -> Result<Request, CommandError> {
-    let count = whole(&args[at])?;
+    let count = parse_integer(&args[at])?;
     if count < 1 {
         return Err(CommandError::new(format!(
             "ERR at least 1 input key is needed for '{}' command",

@@ -1,7 +1,7 @@
 //! Members between two bounds: `ZCOUNT ZLEXCOUNT ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREMRANGEBYLEX`.
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandResult, whole};
+use aryavarth_data::error::{CommandResult, parse_integer};
 use aryavarth_data::handles::sorted_set::{Members, Span};
 use aryavarth_resp::{Args, Reply};
 
@@ -79,7 +79,7 @@ fn zremrangebyrank(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let span = Span::Ranks(whole(&args[2])?, whole(&args[3])?);
+    let span = Span::Ranks(parse_integer(&args[2])?, parse_integer(&args[3])?);
     reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `ZRANGE`, its older forms, and `ZRANGESTORE`.
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::sorted_set::{Direction, Slice, Span};
 use aryavarth_resp::{Args, Reply};
 
@@ -199,7 +199,8 @@ fn parse(
         if purpose == Purpose::Reply && args.is(number, "WITHSCORES") {
             scores = Scores::Shown;
         } else if args.is(number, "LIMIT") && number + 2 < args.len() {
-            (offset, count) = (whole(&args[number + 1])?, whole(&args[number + 2])?);
+            (offset, count) =
+                (parse_integer(&args[number + 1])?, parse_integer(&args[number + 2])?);
             number += 2;
         } else if direction.is_none() && args.is(number, "REV") {
             direction = Some(Direction::Reverse);
@@ -230,7 +231,7 @@ fn parse(
         Direction::Reverse => (last, first),
     };
     let span = match by {
-        By::Rank => Span::Ranks(whole(first)?, whole(last)?),
+        By::Rank => Span::Ranks(parse_integer(first)?, parse_integer(last)?),
         By::Score => scores_between(min, max)?,
         By::Member => members_between(min, max)?,
     };

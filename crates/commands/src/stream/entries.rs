@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::stream::{EntryRange, NewEntry};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
@@ -202,7 +202,7 @@ fn range(
         if !args.is(at, "COUNT") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
-        count = usize::try_from(whole(&args[at + 1])?).unwrap_or(0);
+        count = usize::try_from(parse_integer(&args[at + 1])?).unwrap_or(0);
     }
     let start = reply.buffer().len();
     let found = cx.stream(&args[1]).range(EntryRange { from, to, count, end }, |entries| {
@@ -223,7 +223,7 @@ fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     for at in (3..args.len()).step_by(2) {
         let Some(value) = args.get(at + 1) else { return Err(CommandError::Syntax) };
         if args.is(at, "ENTRIESADDED") {
-            let count = u64::try_from(whole(value)?);
+            let count = u64::try_from(parse_integer(value)?);
             entries_added = Some(count.map_err(|_| NEGATIVE_COUNT)?);
         } else if args.is(at, "MAXDELETEDID") {
             max_deleted_id = parse(value)?;

@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::stream::Missing;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::stream::StreamId;
@@ -118,7 +118,7 @@ impl Options {
                 options.missing = Missing::Create;
             } else if args.is(at, "ENTRIESREAD") && at + 1 < args.len() {
                 at += 1;
-                options.entries_read = match whole(&args[at])? {
+                options.entries_read = match parse_integer(&args[at])? {
                     -1 => None,
                     count => Some(u64::try_from(count).map_err(|_| NEGATIVE_COUNT)?),
                 };

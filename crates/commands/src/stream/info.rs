@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::stream::{EntryRange, Needed, decode_groups, no_such_group};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::stream::{Extent, Group, Groups, Stream, StreamId};
@@ -148,7 +148,7 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     match (args.len(), args.is(3, "FULL"), args.is(4, "COUNT")) {
         (3, ..) => Ok(None),
         (4, true, _) => Ok(Some(DEFAULT_COUNT)),
-        (6, true, true) => Ok(Some(match usize::try_from(whole(&args[5])?) {
+        (6, true, true) => Ok(Some(match usize::try_from(parse_integer(&args[5])?) {
             Ok(0) => usize::MAX,
             count => count.unwrap_or(DEFAULT_COUNT),
         })),

@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::stream::{Needed, PendingRange, decode_groups, no_group};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
@@ -104,13 +104,13 @@ fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>,
     }
     let (mut min_idle, mut first) = (0, 3);
     if args.is(3, "IDLE") {
-        min_idle = whole(&args[4])?;
+        min_idle = parse_integer(&args[4])?;
         first = 5;
     }
     let [Some(from), Some(to), Some(count)] = [0, 1, 2].map(|at| args.get(first + at)) else {
         return Err(CommandError::Syntax);
     };
-    let count = usize::try_from(whole(count)?).unwrap_or(0);
+    let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
     let from = StreamId::parse_start(from).map_err(CommandError::because)?;
     let to = StreamId::parse_end(to).map_err(CommandError::because)?;
     let consumer = args.get(first + 3);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_data::handles::stream::Delivery;
 use aryavarth_data::handles::waiting::BlockTimeout;
 use aryavarth_resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
@@ -107,7 +107,7 @@ impl<'a> Request<'a> {
                 }
                 (b"COUNT", Some(count), _) => {
                     // 0 and negative numbers mean no limit.
-                    let count = usize::try_from(whole(count)?).unwrap_or(0);
+                    let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
                     request.count = if count == 0 { usize::MAX } else { count };
                 }
                 (b"GROUP", Some(_), Some(_)) if reader == Reader::Client => {

@@ -1,6 +1,6 @@
 //! The options of `XADD` and `XTRIM` that trim a stream.
 
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_data::handles::stream::Missing;
 use aryavarth_resp::Args;
 use aryavarth_values::stream::{
@@ -72,7 +72,8 @@ impl Options {
                 threshold = Some(parse(&args[at])?);
             } else if following > 0 && args.is(at, "LIMIT") {
                 at += 1;
-                let entries = usize::try_from(whole(&args[at])?).map_err(|_| NEGATIVE_LIMIT)?;
+                let entries =
+                    usize::try_from(parse_integer(&args[at])?).map_err(|_| NEGATIVE_LIMIT)?;
                 limit = Some(entries);
             } else if policy.is_none()
                 && let Some(named) = parse_policy(&args[at])
@@ -111,7 +112,7 @@ impl Options {
 type ParseThreshold = fn(&[u8]) -> Result<Threshold, CommandError>;
 
 fn parse_length(text: &[u8]) -> Result<Threshold, CommandError> {
-    usize::try_from(whole(text)?).map(Threshold::Length).map_err(|_| NEGATIVE_LENGTH)
+    usize::try_from(parse_integer(text)?).map(Threshold::Length).map_err(|_| NEGATIVE_LENGTH)
 }
 
 fn parse_id(text: &[u8]) -> Result<Threshold, CommandError> {

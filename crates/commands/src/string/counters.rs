@@ -1,7 +1,7 @@
 //! Counters: `INCR DECR INCRBY DECRBY INCRBYFLOAT`. The key keeps its deadline.
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::float;
 use aryavarth_values::integer::{self, Overflow, Text};
@@ -63,13 +63,13 @@ fn decr(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `INCRBY key increment`
 fn incrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let by = whole(&args[2])?;
+    let by = parse_integer(&args[2])?;
     count(cx, &args[1], reply, |old| integer::increment(old, by))
 }
 
 /// `DECRBY key decrement`
 fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let by = whole(&args[2])?;
+    let by = parse_integer(&args[2])?;
     // `i64::MIN` has no opposite. This is an error whatever the value is.
     if by == i64::MIN {
         return Err(CommandError::because(Overflow::Decrement));

@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::lcs::{self, TooLarge};
 
@@ -83,7 +83,7 @@ fn parse_lcs(args: Args<'_>) -> Result<LcsOptions, CommandError> {
             b"idx" => ranges = Some(Wanted::Ranges),
             b"withmatchlen" => options.lengths = Lengths::Shown,
             b"minmatchlen" => {
-                let shortest = whole(words.next().ok_or(CommandError::Syntax)?)?;
+                let shortest = parse_integer(words.next().ok_or(CommandError::Syntax)?)?;
                 options.shortest = usize::try_from(shortest).unwrap_or(0);
             }
             _ => return Err(CommandError::Syntax),

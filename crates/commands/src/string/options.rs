@@ -15,7 +15,7 @@
 use std::mem::discriminant;
 
 use aryavarth::UnixMillis;
-use aryavarth_data::error::{CommandError, whole};
+use aryavarth_data::error::{CommandError, parse_integer};
 use aryavarth_resp::Args;
 use aryavarth_values::digest::Digest;
 use aryavarth_values::time_to_live::{Base, Expiry, Now, Unit, parse_unit};
@@ -266,7 +266,7 @@ pub(crate) fn deadline(
     now: Now,
     command: &'static str,
 ) -> Result<UnixMillis, CommandError> {
-    let amount = whole(amount)?;
+    let amount = parse_integer(amount)?;
     let deadline = Expiry { amount, unit, base }.of_a_value(now);
     let deadline = deadline.and_then(|deadline| u64::try_from(deadline).ok());
     deadline.map(UnixMillis).ok_or(CommandError::InvalidExpiry(command))

@@ -2,7 +2,7 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_data::Context;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::range::{self, RangeError};
 
@@ -103,7 +103,7 @@ fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `GETRANGE key start end`, once `SUBSTR`
 fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (first, last) = (whole(&args[2])?, whole(&args[3])?);
+    let (first, last) = (parse_integer(&args[2])?, parse_integer(&args[3])?);
     let start = reply.buffer().len();
     let part = |length| range::resolve(first, last, length);
     let found = cx.string(&args[1]).part(part, |part| {
@@ -118,7 +118,8 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `SETRANGE key offset value`
 fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (offset, bytes, longest, refusal) = (whole(&args[2])?, &args[3], longest(cx), refusal(cx));
+    let (offset, bytes, longest, refusal) =
+        (parse_integer(&args[2])?, &args[3], longest(cx), refusal(cx));
     if offset < 0 {
         return Err(refusal(RangeError::Offset));
     }

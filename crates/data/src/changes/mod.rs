@@ -121,9 +121,9 @@ impl News {
         self.arrived.notify_one();
     }
 
-    pub fn wait(&self, patience: Duration) {
+    pub fn wait(&self, timeout: Duration) {
         let mut has_any = self.has_any.lock();
-        self.arrived.wait_while_for(&mut has_any, |has_any| !*has_any, patience);
+        self.arrived.wait_while_for(&mut has_any, |has_any| !*has_any, timeout);
         *has_any = false;
     }
 }

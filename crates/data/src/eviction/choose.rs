@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::Data;
 use aryavarth::{CurrentRecord, KeyspaceNumber, LogPosition, Sequence, Visited, WalkStep};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_values::elements::CollectionId;
 use aryavarth_values::types::{self, ValueType, is_root};

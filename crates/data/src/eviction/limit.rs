@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::Data;
 use aryavarth::{KvStore, Meter, Sequence};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use parking_lot::Mutex;
 

@@ -29,7 +29,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::Data;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::BatchId;

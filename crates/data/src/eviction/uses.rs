@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Keyspace, KvStore, MARKS, Sequence};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::EvictionPolicy;
 use parking_lot::Mutex;
 

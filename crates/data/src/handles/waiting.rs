@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::Categories;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_values::float::Float;
 use aryavarth_values::integer;

@@ -23,7 +23,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::Entry;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_values::elements::{CollectionId, Part, read_owner};
 use aryavarth_write_path::{BatchId, State, planted};
 use parking_lot::MutexGuard;

@@ -34,7 +34,7 @@ pub enum Beyond {
     /// A valid record. It says that everything below `synced_to` was synced when it was written.
     Record { offset: u64, synced_to: u64 },
     /// Data other than zeros, but no valid record.
-    Rubbish,
+    Garbage,
     /// Only zeros.
     Zeros,
     /// The search gave up: too much data looks like a record and is none.
@@ -174,7 +174,7 @@ impl<'a> Scanner<'a> {
                 continue;
             }
             if at < self.end {
-                found = Beyond::Rubbish;
+                found = Beyond::Garbage;
             }
             if at == start {
                 at += ALIGNMENT;
@@ -211,7 +211,7 @@ impl<'a> Scanner<'a> {
     pub fn next_valid(&mut self) -> Result<u64> {
         Ok(match self.search_beyond(|_, _| true)? {
             Beyond::Record { offset, .. } => offset,
-            Beyond::Rubbish | Beyond::Zeros | Beyond::Unclear => self.end,
+            Beyond::Garbage | Beyond::Zeros | Beyond::Unclear => self.end,
         })
     }
 

@@ -121,7 +121,7 @@ pub fn units(words: usize) -> u32 {
 }
 
 /// What a chunk is for. Every search visits inner nodes. Together they are on few pages of memory,
-/// so the processor knows where all of them are.
+/// so the CPU knows where all of them are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     Inner,

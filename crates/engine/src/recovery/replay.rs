@@ -176,7 +176,7 @@ impl Recovery<'_> {
                 // exist.
                 Role::Survivors => Ok(match scanner.search_beyond(|_, _| false)? {
                     Beyond::Zeros => Beyond::Zeros,
-                    _ => Beyond::Rubbish,
+                    _ => Beyond::Garbage,
                 }),
             })?;
             let unreadable = scanner.take_unreadable();

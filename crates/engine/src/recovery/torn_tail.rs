@@ -65,7 +65,7 @@ pub fn classify<E>(
     Ok(match (beyond()?, before) {
         (Beyond::Record { .. } | Beyond::Unclear, _) => Verdict::Corruption,
         (Beyond::Zeros, Before::WholeBatch) => Verdict::CleanEnd,
-        (Beyond::Zeros, Before::PartOfBatch) | (Beyond::Rubbish, _) => Verdict::TornTail,
+        (Beyond::Zeros, Before::PartOfBatch) | (Beyond::Garbage, _) => Verdict::TornTail,
     })
 }
 
@@ -79,7 +79,7 @@ mod tests {
         for state in [State::Open, State::Sealed] {
             for side in [Side::Synced, Side::Unknown] {
                 for before in [Before::WholeBatch, Before::PartOfBatch] {
-                    for beyond in [record, Beyond::Rubbish, Beyond::Zeros, Beyond::Unclear] {
+                    for beyond in [record, Beyond::Garbage, Beyond::Zeros, Beyond::Unclear] {
                         let rows = [
                             (state == State::Sealed, Verdict::Corruption),
                             (state == State::Open && side == Side::Synced, Verdict::Corruption),
@@ -90,7 +90,7 @@ mod tests {
                             ),
                             (
                                 (state, side) == (State::Open, Side::Unknown)
-                                    && (beyond == Beyond::Rubbish
+                                    && (beyond == Beyond::Garbage
                                         || (beyond, before)
                                             == (Beyond::Zeros, Before::PartOfBatch)),
                                 Verdict::TornTail,

@@ -28,7 +28,7 @@ impl ReplicatedLog {
         let core = self.store.core();
         for entry in entries {
             match entry.payload {
-                Payload::Blank => {}
+                Payload::NoOp => {}
                 Payload::Effects(batch) => {
                     batch.assert_unconditional();
                     core.writer.check_operations(&batch.to_vec())?;
@@ -42,7 +42,7 @@ impl ReplicatedLog {
         // disk.
         let held = |entry: &NewEntry<'_>| match entry.payload {
             Payload::Effects(batch) => core.writer.hold_values(batch.operations()),
-            Payload::Blank | Payload::Config(_) => HeldValues::default(),
+            Payload::NoOp | Payload::Config(_) => HeldValues::default(),
         };
         let mut values: Vec<HeldValues> = entries.iter().map(held).collect();
         let mut appended = 0;
@@ -124,7 +124,7 @@ impl LockedLogs<'_> {
         let is_next = entry.id.index == next || log.last().is_none();
         assert!(is_next, "entry {} is appended where {} is due", entry.id, next.0);
         let (carries, config) = match entry.payload {
-            Payload::Blank => (Carries::Nothing, &[][..]),
+            Payload::NoOp => (Carries::Nothing, &[][..]),
             Payload::Effects(_) => (Carries::Effects, &[][..]),
             Payload::Config(bytes) => (Carries::Config, bytes),
         };

@@ -53,7 +53,7 @@ pub use write::{LockedLogs, check_effects};
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
     /// Nothing.
-    Blank,
+    NoOp,
     /// Writes. They become visible when the entry is applied. Not empty.
     Effects(&'a WriteBatch),
     /// A configuration in a format of the caller.
@@ -73,7 +73,7 @@ pub struct NewEntry<'a> {
 #[derive(Clone, Debug)]
 pub enum LoggedPayload {
     /// Nothing.
-    Blank,
+    NoOp,
     /// Effects.
     Effects(WriteBatch),
     /// A configuration.
@@ -338,7 +338,7 @@ pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
         return Err(corrupt("this is the header of another entry"));
     }
     let payload = match header.carries {
-        Carries::Nothing => LoggedPayload::Blank,
+        Carries::Nothing => LoggedPayload::NoOp,
         Carries::Config => LoggedPayload::Config(config),
         Carries::Effects => {
             let mut batch = WriteBatch::new();

@@ -104,7 +104,7 @@ fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     let store = open(&disk);
     let (waits, goes_on) =
         (store.create_replica(ShardId(2)).unwrap(), store.create_replica(ShardId(1)).unwrap());
-    waits.append(&[NewEntry { id: id(0), payload: Payload::Blank }]).unwrap();
+    waits.append(&[NewEntry { id: id(0), payload: Payload::NoOp }]).unwrap();
     let append = |index, batch: &WriteBatch| {
         goes_on.append(&[NewEntry { id: id(index), payload: Payload::Effects(batch) }]).unwrap();
         goes_on.apply(EntryIndex(index)).unwrap();
@@ -224,7 +224,7 @@ fn hide_behind_a_gap(gap: Gap) {
     let is_begun = |segment: &Arc<Segment>| segment.role == Role::Survivors;
     assert!(store.contents().segments.all().iter().any(is_begun));
     (0..20).for_each(|number| store.set(format!("later{number}"), [b'x'; 300]).unwrap());
-    waits.append(&[NewEntry { id: id(0), payload: Payload::Blank }]).unwrap();
+    waits.append(&[NewEntry { id: id(0), payload: Payload::NoOp }]).unwrap();
     let mut batch = WriteBatch::new();
     let mut next = 0;
     let mut write = |batch: &WriteBatch| {

@@ -58,7 +58,7 @@ fn append(
             log.append(&[NewEntry { id, payload: Payload::Config(config.as_bytes()) }])
         }
         Some(_) => log.append(&[NewEntry { id, payload: Payload::Effects(&batch(what)) }]),
-        None => log.append(&[NewEntry { id, payload: Payload::Blank }]),
+        None => log.append(&[NewEntry { id, payload: Payload::NoOp }]),
     }
 }
 
@@ -81,7 +81,7 @@ fn state(log: &ReplicatedLog) -> Result<String> {
 fn entries(log: &ReplicatedLog) -> Result<String> {
     let entries = log.read(EntryIndex(0)..EntryIndex(u64::MAX), u64::MAX)?;
     let shown = entries.iter().map(|entry| match &entry.payload {
-        LoggedPayload::Blank => format!("{} blank\n", entry.id),
+        LoggedPayload::NoOp => format!("{} blank\n", entry.id),
         LoggedPayload::Config(bytes) => format!("{} config {}\n", entry.id, text(bytes)),
         LoggedPayload::Effects(batch) => format!("{} {} effects\n", entry.id, batch.len()),
     });

@@ -129,7 +129,7 @@ fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool
             let same = match &entry.payload {
                 LoggedPayload::Effects(batch) => batch.len() == effects.len(),
                 LoggedPayload::Config(_) => effects.is_empty(),
-                LoggedPayload::Blank => false,
+                LoggedPayload::NoOp => false,
             };
             if entry.id != *id || !same {
                 return false;

@@ -9,7 +9,7 @@ use aryavarth::{Durability, Error, KvStore, Options, Result, WriteBatch};
 
 const DIRECTORY: &str = "/store";
 /// Who has no answer by then hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn machine() -> PanickingDisk {
     PanickingDisk::new(Arc::new(SimDisk::new()))
@@ -32,7 +32,7 @@ fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>>
 fn refusal(store: &KvStore) -> Error {
     let refused = (0..2000).find_map(|_| {
         std::thread::sleep(Duration::from_millis(10));
-        write(store, "writer", "later").recv_timeout(PATIENCE).expect("a write hangs").err()
+        write(store, "writer", "later").recv_timeout(TIMEOUT).expect("a write hangs").err()
     });
     refused.expect("writes are taken though a thread is gone")
 }
@@ -79,7 +79,7 @@ fn those_who_wait_for_the_commit_thread_learn_that_it_panicked() {
         store.submit(&batch, move |outcome| sender.send(outcome).unwrap());
     }
     for _ in 0..100 {
-        let outcome = outcomes.recv_timeout(PATIENCE).expect("a callback is never called");
+        let outcome = outcomes.recv_timeout(TIMEOUT).expect("a callback is never called");
         assert!(outcome.is_err(), "no thread has synced it");
     }
     check_after_panic(&disk, store, "aryavarth-commit");
@@ -95,14 +95,14 @@ fn writers_do_not_hang_on_one_that_panics_while_it_commits_for_them() {
         .map(|n| write(&store, if n % 10 == 5 { "unlucky" } else { "writer" }, "key"))
         .collect();
     for (number, outcome) in outcomes.iter().enumerate() {
-        match outcome.recv_timeout(PATIENCE) {
+        match outcome.recv_timeout(TIMEOUT) {
             Ok(_) => {}
             Err(mpsc::RecvTimeoutError::Disconnected) => assert_eq!(number % 10, 5),
             Err(mpsc::RecvTimeoutError::Timeout) => panic!("writer {number} hangs"),
         }
     }
     // No other thread can sync this.
-    let _ = write(&store, "unlucky", "key").recv_timeout(PATIENCE);
+    let _ = write(&store, "unlucky", "key").recv_timeout(TIMEOUT);
     check_after_panic(&disk, store, "unlucky");
 }
 
@@ -112,7 +112,7 @@ fn a_transaction_returns_no_write_whose_sync_has_panicked() {
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();
     disk.panic_in_syncs_of("unlucky");
-    let outcome = write(&store, "unlucky", "key").recv_timeout(PATIENCE);
+    let outcome = write(&store, "unlucky", "key").recv_timeout(TIMEOUT);
     assert!(matches!(outcome, Err(mpsc::RecvTimeoutError::Disconnected)));
     let read = store.transaction(|tx| {
         tx.contains(&store, "key")?;

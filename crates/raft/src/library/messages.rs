@@ -8,7 +8,7 @@ use raft_rs::{CAMPAIGN_TRANSFER, Progress, ProgressState, SnapshotStatus};
 
 use super::numbers::{self, index_of, term_of, to_id, to_index, to_term};
 use super::{Library, storage};
-use crate::protocol::{Answer, Ballot, Body, Subject, Ticket};
+use crate::protocol::{Ballot, Body, Response, Subject, Ticket};
 
 /// What raft-rs wants to send to a follower.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Library {
     }
 
     /// Passes a [checked](crate::requests) request to raft-rs, and returns its answer.
-    pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &Body<D>) -> Answer {
+    pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &Body<D>) -> Response {
         let (kind, position, committed) = match *body {
             Body::Vote { ballot: Ballot::PreVote, last, committed } => {
                 (MsgRequestPreVote, last, committed)
@@ -49,7 +49,7 @@ impl Library {
             Body::Heartbeat { committed, .. } => (MsgHeartbeat, None, committed),
             Body::TakeOver => {
                 self.campaign(Ballot::Transfer);
-                return Answer::Accepted;
+                return Response::Accepted;
             }
         };
         let mut request = message(kind, from, term);
@@ -62,18 +62,20 @@ impl Library {
         self.step(request);
         let is_outdated = self.raw.raft.term > sender_term;
         match self.raw.raft.msgs.pop() {
-            Some(reply) if !reply.reject && reply.term == numbers::term(term) => Answer::Accepted,
-            _ if is_outdated => Answer::Outdated(self.vote().term),
+            Some(reply) if !reply.reject && reply.term == numbers::term(term) => Response::Accepted,
+            _ if is_outdated => Response::Outdated(self.vote().term),
             Some(reply) if kind == MsgAppend => {
-                Answer::Mismatch { retry_after: to_id(reply.log_term, reply.reject_hint) }
+                Response::Mismatch { retry_after: to_id(reply.log_term, reply.reject_hint) }
             }
-            Some(reply) => Answer::VoteDenied { committed: to_id(reply.commit_term, reply.commit) },
-            None => Answer::Refused,
+            Some(reply) => {
+                Response::VoteDenied { committed: to_id(reply.commit_term, reply.commit) }
+            }
+            None => Response::Refused,
         }
     }
 
     /// Passes an answer to raft-rs, if it fits its request.
-    pub fn answered(&mut self, ticket: Ticket, answer: Answer) {
+    pub fn answered(&mut self, ticket: Ticket, answer: Response) {
         let kind = match ticket.subject {
             Subject::Vote(Ballot::PreVote) => MsgRequestPreVoteResponse,
             Subject::Vote(_) => MsgRequestVoteResponse,
@@ -84,20 +86,20 @@ impl Library {
         let term = if planted!(OldAnswerCounted) { self.vote().term } else { ticket.term };
         let mut reply = message(kind, ticket.to, term);
         match (ticket.subject, answer) {
-            (Subject::Vote(_) | Subject::Heartbeat { .. }, Answer::Accepted)
-            | (Subject::Heartbeat { .. }, Answer::Syncing) => {}
-            (Subject::Vote(ballot), Answer::VoteDenied { committed }) => {
+            (Subject::Vote(_) | Subject::Heartbeat { .. }, Response::Accepted)
+            | (Subject::Heartbeat { .. }, Response::Syncing) => {}
+            (Subject::Vote(ballot), Response::VoteDenied { committed }) => {
                 // A pre-vote is denied in the term that the sender had.
                 reply.term -= u64::from(ballot == Ballot::PreVote);
                 (reply.commit_term, reply.commit) = (term_of(committed), index_of(committed));
                 reply.reject = true;
             }
-            (Subject::Append { last, .. }, Answer::Accepted) => reply.index = index_of(last),
-            (Subject::Append { previous, .. }, Answer::Mismatch { retry_after }) => {
+            (Subject::Append { last, .. }, Response::Accepted) => reply.index = index_of(last),
+            (Subject::Append { previous, .. }, Response::Mismatch { retry_after }) => {
                 (reply.log_term, reply.reject_hint) = (term_of(retry_after), index_of(retry_after));
                 (reply.index, reply.reject) = (index_of(previous), true);
             }
-            (Subject::Snapshot, Answer::Installed(base)) => {
+            (Subject::Snapshot, Response::Installed(base)) => {
                 self.raw.report_snapshot(ticket.to.0, SnapshotStatus::Finish);
                 reply.index = index_of(Some(base));
             }

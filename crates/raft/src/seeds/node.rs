@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{Request, Response};
 use aryavarth_topology::NodeId;
 
 use crate::log::after;
@@ -44,10 +44,10 @@ pub struct Applied {
 
 impl Applied {
     /// Applies the next entry. Returns its call and the reply.
-    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
+    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Response)> {
         self.last = Some(entry.id);
         match &entry.payload {
-            Payload::Blank => {}
+            Payload::NoOp => {}
             Payload::Members(members) => self.config = Some((entry.id, Arc::clone(members))),
             Payload::Data(Command { call, key, request }) => {
                 let (answer, value) = request.apply(self.values[*key]);

@@ -18,8 +18,8 @@ use super::node::{Applied, Command, KEYS, Node, Raft, Write, id, place};
 use crate::log::after;
 use crate::protocol::Subject;
 use crate::{
-    Answer, Ballot, Change, Choice, Delivery, Membership, OnTimeout, Outgoing, Output, Payload,
-    Read, Reply, Request, Role, Ticket, Timeouts, WriteCount,
+    Ballot, Change, Choice, Delivery, Membership, OnTimeout, Outgoing, Output, Payload, ReadIndex,
+    Reply, Request, Response, Role, Ticket, Timeouts, WriteCount,
 };
 
 const NODES: usize = 5;
@@ -56,7 +56,7 @@ enum Event {
 }
 
 enum Local {
-    Answer(Ticket, Answer),
+    Response(Ticket, Response),
     Synced(WriteCount),
     Apply(EntryId),
     Install { from: Process, ticket: Ticket, snapshot: Applied },
@@ -65,7 +65,7 @@ enum Local {
 /// A read that `leader` confirms and `node` answers.
 struct PendingRead {
     call: usize,
-    leader: Option<(Process, Read)>,
+    leader: Option<(Process, ReadIndex)>,
     node: usize,
     index: EntryIndex,
 }
@@ -171,7 +171,8 @@ impl World {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
         let (earlier, end) =
             (self.calls.len(), self.now + RECOVERY * if is_delayed { 4 } else { 1 });
-        let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
+        let is_written =
+            |it: &&Call<usize>| it.request != check::Request::ReadIndex && it.end.is_some();
         while self.calls[earlier..].iter().filter(is_written).count() < 10
             || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
         {
@@ -227,7 +228,7 @@ impl World {
                 let (vote, lease) = (self.nodes[node].cached.vote, request.lease);
                 if let Some(reply) = self.step(node, |raft| raft.receive(request))? {
                     let raft = self.nodes[node].raft.as_ref();
-                    if reply.answer == Answer::Accepted
+                    if reply.answer == Response::Accepted
                         && raft.is_some_and(|it| it.is_synced(reply.after))
                     {
                         self.history.check_promise(ticket, (id(from.0), lease), vote, self.now)?;
@@ -259,7 +260,7 @@ impl World {
 
     fn handle_local(&mut self, node: usize, event: Local) -> Checked {
         match event {
-            Local::Answer(ticket, answer) => {
+            Local::Response(ticket, answer) => {
                 _ = self.step(node, |it| it.answered(ticket, answer))?
             }
             Local::Synced(count) => {
@@ -285,7 +286,10 @@ impl World {
                 self.nodes[node].is_receiving_snapshot = false;
                 self.snapshots += 1;
                 self.step(node, |raft| raft.installed(base, Membership::clone(&members)))?;
-                self.after(4, Event::Local(from, Local::Answer(ticket, Answer::Installed(base))));
+                self.after(
+                    4,
+                    Event::Local(from, Local::Response(ticket, Response::Installed(base))),
+                );
             }
         }
         Ok(())
@@ -303,7 +307,7 @@ impl World {
         let (answer, after) = match begun {
             None => return Ok(()),
             Some((Err(refusal), after)) => (refusal, after),
-            Some((Ok(false), after)) => (Answer::Installed(base), after),
+            Some((Ok(false), after)) => (Response::Installed(base), after),
             Some((Ok(true), _)) => {
                 self.nodes[node].is_receiving_snapshot = true;
                 let install = Local::Install { from, ticket, snapshot };
@@ -410,7 +414,7 @@ impl World {
         let request = match kind {
             0 => check::Request::Set(call as u64 * 1_000),
             1 => check::Request::Add(1),
-            _ => check::Request::Read,
+            _ => check::Request::ReadIndex,
         };
         self.calls.push(Call { client: call as u64, key, request, begun: self.now, end: None });
         let (process, leader) = (self.process(node), &self.nodes[node]);
@@ -421,7 +425,7 @@ impl World {
             }
             2 | 3 if leader.has_lease(self.now) => {
                 self.calls[call].end =
-                    Some((check::Answer::Value(leader.applied.values[key]), self.now));
+                    Some((check::Response::Value(leader.applied.values[key]), self.now));
             }
             4 | 5 => {
                 let Some(Some(read)) = self.step(node, Raft::begin_read)? else { return Ok(()) };
@@ -447,7 +451,7 @@ impl World {
             let (applied, call) =
                 (&self.nodes[pending.node].applied, &mut self.calls[pending.call]);
             if after(applied.last) > pending.index {
-                call.end = Some((check::Answer::Value(applied.values[call.key]), self.now));
+                call.end = Some((check::Response::Value(applied.values[call.key]), self.now));
             }
             call.end.is_none() && self.now < call.begun + 200
         });
@@ -534,7 +538,7 @@ impl World {
                         ((indexes.end.0 - indexes.start.0) as usize).min(self.entries_per_request);
                     let entries = cached.from(indexes.start)[..count].to_vec();
                     let outgoing = raft.send_entries(&delivery, entries).unwrap();
-                    let timeout = Local::Answer(outgoing.ticket, Answer::Refused);
+                    let timeout = Local::Response(outgoing.ticket, Response::Refused);
                     self.at(self.now + REQUEST_TIMEOUT, Event::Local(from, timeout));
                     self.send(node, outgoing);
                 }
@@ -546,7 +550,7 @@ impl World {
                         snapshot: snapshot.clone(),
                     });
                     // The connection breaks or times out, perhaps after the answer.
-                    self.after(200, Event::Local(from, Local::Answer(ticket, Answer::Refused)));
+                    self.after(200, Event::Local(from, Local::Response(ticket, Response::Refused)));
                 }
             }
         }
@@ -564,13 +568,15 @@ impl World {
                 !matches!(ticket.subject, Subject::Vote(Ballot::PreVote) | Subject::TakeOver);
             let is_durable = (vote.term, vote.choice != Choice::Open) >= (ticket.term, true);
             match answer {
-                Answer::Accepted if is_binding && !is_durable => {
+                Response::Accepted if is_binding && !is_durable => {
                     return Err(format!("node {node} answers before its vote is on its disk"));
                 }
-                Answer::Contradiction(entry) => {
+                Response::Contradiction(entry) => {
                     return Err(format!("a leader lacks entry {entry}"));
                 }
-                _ => self.transmit(node, to.0, || Event::Local(to, Local::Answer(ticket, answer))),
+                _ => {
+                    self.transmit(node, to.0, || Event::Local(to, Local::Response(ticket, answer)))
+                }
             }
         }
         Ok(())
@@ -583,7 +589,7 @@ impl World {
         }
         self.transmit(node, to, || Event::Request { from, ticket, request: request.clone() });
         if self.random.u8(..200) < self.loss {
-            self.after(10, Event::Local(from, Local::Answer(ticket, Answer::Refused)));
+            self.after(10, Event::Local(from, Local::Response(ticket, Response::Refused)));
         }
     }
 

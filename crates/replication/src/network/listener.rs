@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aryavarth_raft::Answer;
+use aryavarth_raft::Response;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -15,7 +15,7 @@ use futures_util::stream::{self, BoxStream};
 use parking_lot::RwLock;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use crate::entry_log::{EntryId, ShardId};
 use crate::network::pipe::{self, Messages};
@@ -96,8 +96,8 @@ impl Listener {
     }
 
     /// Adds this node's identity to an answer.
-    fn signed<T>(&self, caller: Identity, body: T) -> Response<T> {
-        let mut response = Response::new(body);
+    fn signed<T>(&self, caller: Identity, body: T) -> tonic::Response<T> {
+        let mut response = tonic::Response::new(body);
         self.identity_headers.sign(response.metadata_mut(), caller.node);
         response
     }
@@ -131,7 +131,7 @@ impl Listener {
     }
 
     fn refusal(&self) -> proto::Answer {
-        wire::answer(Answer::Refused, self.store.fullness())
+        wire::answer(Response::Refused, self.store.fullness())
     }
 
     async fn serve_link(self, mut parcels: Streaming<proto::Parcel>, answers: Answers) {
@@ -187,7 +187,7 @@ impl peer_server::Peer for Listener {
     async fn hello(
         &self,
         request: Request<proto::HelloRequest>,
-    ) -> Result<Response<proto::HelloReply>, Status> {
+    ) -> Result<tonic::Response<proto::HelloReply>, Status> {
         let caller = self.caller(&request)?;
         Ok(self.signed(caller, proto::HelloReply {}))
     }
@@ -197,7 +197,7 @@ impl peer_server::Peer for Listener {
     async fn link(
         &self,
         request: Request<Streaming<proto::Parcel>>,
-    ) -> Result<Response<Self::LinkStream>, Status> {
+    ) -> Result<tonic::Response<Self::LinkStream>, Status> {
         let caller = self.caller(&request)?;
         // The peer limits its requests without an answer.
         let (answers, outgoing) = mpsc::unbounded_channel();
@@ -215,7 +215,7 @@ impl peer_server::Peer for Listener {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotPart>>,
-    ) -> Result<Response<proto::Answer>, Status> {
+    ) -> Result<tonic::Response<proto::Answer>, Status> {
         let caller = self.caller(&request)?;
         let reply = self.receive(request.into_inner()).await;
         if let Err(status) = &reply {
@@ -227,7 +227,7 @@ impl peer_server::Peer for Listener {
     async fn forward(
         &self,
         request: Request<proto::ForwardRequest>,
-    ) -> Result<Response<proto::ForwardReply>, Status> {
+    ) -> Result<tonic::Response<proto::ForwardReply>, Status> {
         let from = self.caller(&request)?;
         let body = self.answer_forwarded(from.node, request.into_inner().body).await?;
         Ok(self.signed(from, proto::ForwardReply { body }))
@@ -238,7 +238,7 @@ impl peer_server::Peer for Listener {
     async fn pipe(
         &self,
         request: Request<Streaming<proto::PipeMessage>>,
-    ) -> Result<Response<Self::PipeStream>, Status> {
+    ) -> Result<tonic::Response<Self::PipeStream>, Status> {
         let caller = self.caller(&request)?;
         let outgoing = self.accept_pipe(pipe::decoded(request.into_inner()))?;
         Ok(self.signed(caller, Box::pin(pipe::encoded(outgoing).map(Ok))))
@@ -247,7 +247,7 @@ impl peer_server::Peer for Listener {
     async fn introduce(
         &self,
         request: Request<proto::ForwardRequest>,
-    ) -> Result<Response<proto::ForwardReply>, Status> {
+    ) -> Result<tonic::Response<proto::ForwardReply>, Status> {
         let stranger = self.identity_headers.check_stranger(request.metadata());
         let stranger = stranger.map_err(Refusal::into_status)?;
         let body =

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, WriteBatch};
-use aryavarth_raft::{Answer, Ballot, Body, Payload};
+use aryavarth_raft::{Ballot, Body, Payload, Response};
 use aryavarth_topology::ClusterVersion;
 use bytes::Bytes;
 
@@ -131,7 +131,7 @@ fn check_order(
 fn entry(entry: &Entry) -> Result<proto::Entry, membership::TooLarge> {
     use proto::entry::Payload::{Config, Effects};
     let payload = match &entry.payload {
-        Payload::Blank => None,
+        Payload::NoOp => None,
         Payload::Data(batch) => Some(Effects(effects::encode(batch))),
         Payload::Members(members) => Some(Config(Bytes::from(membership::encode(members)?))),
     };
@@ -147,7 +147,7 @@ fn to_entry(entry: proto::Entry) -> Result<Entry, Malformed> {
         return Err(Malformed::Checksum);
     }
     let payload = match entry.payload {
-        None => Payload::Blank,
+        None => Payload::NoOp,
         Some(Effects(bytes)) => Payload::Data(Arc::new(effects::decode(&bytes)?)),
         Some(Config(bytes)) => Payload::Members(Arc::new(membership::decode(&bytes)?)),
     };
@@ -167,37 +167,37 @@ fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32
     crc32c::crc32c_append(sum, bytes)
 }
 
-pub(crate) fn answer(answer: Answer, fullness: Fullness) -> proto::Answer {
+pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
     let body = match answer {
-        Answer::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
-        Answer::Mismatch { retry_after } => {
+        Response::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
+        Response::Mismatch { retry_after } => {
             let retry_after = retry_after.map(id);
             Some(answer::Body::Mismatch(proto::Mismatch { retry_after }))
         }
-        Answer::VoteDenied { committed } => {
+        Response::VoteDenied { committed } => {
             Some(answer::Body::VoteDenied(proto::VoteDenied { committed: committed.map(id) }))
         }
-        Answer::Syncing => Some(answer::Body::Syncing(proto::Empty {})),
-        Answer::Installed(base) => Some(answer::Body::Installed(id(base))),
-        Answer::Outdated(term) => Some(answer::Body::Outdated(term.0)),
-        Answer::Refused | Answer::Contradiction(_) => None,
+        Response::Syncing => Some(answer::Body::Syncing(proto::Empty {})),
+        Response::Installed(base) => Some(answer::Body::Installed(id(base))),
+        Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
+        Response::Refused | Response::Contradiction(_) => None,
     };
     proto::Answer { id: 0, body, fullness: fullness as u32 }
 }
 
 pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
     match answer.body {
-        Some(answer::Body::Accepted(_)) => Answer::Accepted,
+        Some(answer::Body::Accepted(_)) => Response::Accepted,
         Some(answer::Body::Mismatch(mismatch)) => {
-            Answer::Mismatch { retry_after: mismatch.retry_after.map(to_id) }
+            Response::Mismatch { retry_after: mismatch.retry_after.map(to_id) }
         }
         Some(answer::Body::VoteDenied(denied)) => {
-            Answer::VoteDenied { committed: denied.committed.map(to_id) }
+            Response::VoteDenied { committed: denied.committed.map(to_id) }
         }
-        Some(answer::Body::Syncing(_)) => Answer::Syncing,
-        Some(answer::Body::Installed(base)) => Answer::Installed(to_id(base)),
-        Some(answer::Body::Outdated(term)) => Answer::Outdated(Term(term)),
-        Some(answer::Body::Received(_)) | None => Answer::Refused,
+        Some(answer::Body::Syncing(_)) => Response::Syncing,
+        Some(answer::Body::Installed(base)) => Response::Installed(to_id(base)),
+        Some(answer::Body::Outdated(term)) => Response::Outdated(Term(term)),
+        Some(answer::Body::Received(_)) | None => Response::Refused,
     }
 }
 
@@ -266,7 +266,7 @@ mod tests {
         let batch = effects::decode(&effects::encode(&batch)).unwrap();
         let members = Membership::of_voters(&[(NodeId(1), "a:1".into())]).unwrap();
         let payloads =
-            [Payload::Blank, Payload::Data(batch.into()), Payload::Members(members.into())];
+            [Payload::NoOp, Payload::Data(batch.into()), Payload::Members(members.into())];
         let entry = |((term, index), payload)| Entry { id: EntryId::new(term, index), payload };
         let entries = ids.into_iter().zip(payloads).map(entry).collect();
         let body = Body::Append { previous: Some(EntryId::new(2, 3)), entries, committed: None };
@@ -291,16 +291,16 @@ mod tests {
 
     #[test]
     fn answers_survive_their_encoding() {
-        let mismatch = |retry_after| Answer::Mismatch { retry_after };
+        let mismatch = |retry_after| Response::Mismatch { retry_after };
         for before in [
-            Answer::Accepted,
-            Answer::Syncing,
-            Answer::Refused,
+            Response::Accepted,
+            Response::Syncing,
+            Response::Refused,
             mismatch(None),
             mismatch(Some(EntryId::new(0, 0))),
-            Answer::VoteDenied { committed: Some(EntryId::new(1, 2)) },
-            Answer::Installed(EntryId::new(1, 2)),
-            Answer::Outdated(Term(7)),
+            Response::VoteDenied { committed: Some(EntryId::new(1, 2)) },
+            Response::Installed(EntryId::new(1, 2)),
+            Response::Outdated(Term(7)),
         ] {
             let sent = answer(before, Fullness::Tight);
             assert_eq!((to_answer(&sent), to_fullness(&sent)), (before, Fullness::Tight));

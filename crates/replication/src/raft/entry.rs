@@ -21,7 +21,7 @@ const BYTES_OF_AN_EFFECT: u64 = 4 << 10;
 pub(crate) fn work_of(entry: &Entry) -> usize {
     match &entry.payload {
         Payload::Data(batch) => batch.len() + (batch.bytes() / BYTES_OF_AN_EFFECT) as usize,
-        Payload::Blank | Payload::Members(_) => 0,
+        Payload::NoOp | Payload::Members(_) => 0,
     }
 }
 
@@ -29,14 +29,14 @@ pub(crate) fn work_of(entry: &Entry) -> usize {
 pub(crate) fn weight(entry: &Entry) -> u64 {
     match &entry.payload {
         Payload::Data(batch) => 64 + batch.bytes(),
-        Payload::Blank => 64,
+        Payload::NoOp => 64,
         Payload::Members(_) => 1024,
     }
 }
 
 pub(crate) fn from_log(logged: LoggedEntry) -> Result<Entry, Malformed> {
     let payload = match logged.payload {
-        LoggedPayload::Blank => Payload::Blank,
+        LoggedPayload::NoOp => Payload::NoOp,
         LoggedPayload::Effects(batch) => Payload::Data(Arc::new(batch)),
         LoggedPayload::Config(bytes) => Payload::Members(Arc::new(membership::decode(&bytes)?)),
     };

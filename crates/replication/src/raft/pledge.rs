@@ -11,27 +11,27 @@
 //! [`Pledge`] of the old replica: its last vote and its last entry.
 
 use aryavarth::Pledge;
-use aryavarth_raft::{Answer, Body, Choice, Vote};
+use aryavarth_raft::{Body, Choice, Response, Vote};
 
 use crate::entry_log::{EntryLog, Term};
 use crate::raft::entry::Request;
 use crate::raft::vote;
 
 /// The answer to a request that the old replica would have refused.
-pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Answer> {
+pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Response> {
     let Body::Vote { last, .. } = request.body else { return outdated(pledge, request.term) };
     let given = vote::decode(&pledge.vote).unwrap_or_default();
     if !given.allows(request.term, request.from) {
-        return Some(Answer::Outdated(given.term));
+        return Some(Response::Outdated(given.term));
     }
-    (last < pledge.last).then_some(Answer::Refused)
+    (last < pledge.last).then_some(Response::Refused)
 }
 
 /// The answer to a leader of `term`, if the old replica knew a later term. Otherwise that leader
 /// could reach a majority of an outdated configuration.
-pub(crate) fn outdated(pledge: &Pledge, term: Term) -> Option<Answer> {
+pub(crate) fn outdated(pledge: &Pledge, term: Term) -> Option<Response> {
     let given = vote::decode(&pledge.vote)?;
-    (term < given.term).then_some(Answer::Outdated(given.term))
+    (term < given.term).then_some(Response::Outdated(given.term))
 }
 
 /// Called before a replica is removed: passes on the newest vote of all replicas that this node
@@ -78,7 +78,7 @@ mod tests {
         assert!(!forbidden(request(6, 2, Some((5, 90)))));
         assert!(!forbidden(request(6, 2, Some((6, 3)))), "what it has is of a later leader");
         assert_eq!(refusal(&Pledge::default(), &request(1, 2, None)), None);
-        assert_eq!(outdated(&pledge, Term(4)), Some(Answer::Outdated(Term(5))));
+        assert_eq!(outdated(&pledge, Term(4)), Some(Response::Outdated(Term(5))));
         assert_eq!(outdated(&pledge, Term(5)), None);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Pledge;
-use aryavarth_raft::{Answer, Body, Ticket};
+use aryavarth_raft::{Body, Response, Ticket};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -198,14 +198,14 @@ impl Replica {
     }
 
     fn note_answer(self: &Arc<Self>, ticket: Ticket, received: Option<proto::Answer>) {
-        let answer = received.as_ref().map_or(Answer::Refused, wire::to_answer);
+        let answer = received.as_ref().map_or(Response::Refused, wire::to_answer);
         #[cfg(feature = "simulation")]
         let answer = match aryavarth::planted::Planted::CommitMiscounted {
-            bug if received.is_none() && aryavarth::planted::is_planted(bug) => Answer::Accepted,
+            bug if received.is_none() && aryavarth::planted::is_planted(bug) => Response::Accepted,
             _ => answer,
         };
         let _ = self.step(|state| {
-            if let Some(received) = received.filter(|_| answer != Answer::Refused) {
+            if let Some(received) = received.filter(|_| answer != Response::Refused) {
                 state.disk_space.note(ticket.to, ticket.sent.into(), wire::to_fullness(&received));
             }
             state.raft.answered(ticket, answer);
@@ -221,7 +221,7 @@ impl Replica {
                 respond.take().into_iter().for_each(|respond| state.hold(reply, respond));
                 reply.answer
             });
-            received.unwrap_or(Answer::Refused)
+            received.unwrap_or(Response::Refused)
         });
         self.report_contradiction(answer);
         // The core has not seen the request.
@@ -231,8 +231,8 @@ impl Replica {
     }
 
     /// Notifies the node if this answer says that a leader contradicts a committed entry.
-    pub fn report_contradiction(&self, answer: Answer) {
-        if let (Answer::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
+    pub fn report_contradiction(&self, answer: Response) {
+        if let (Response::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
             handler.note_contradiction(self.shard, entry);
         }
     }

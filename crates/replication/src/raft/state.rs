@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use aryavarth_raft::{Answer, Membership, Obstacle, Output, Reply};
+use aryavarth_raft::{Membership, Obstacle, Output, Reply, Response};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
@@ -50,7 +50,7 @@ pub(crate) struct State {
 #[derive(Default)]
 pub(crate) struct Actions {
     pub requests: Vec<Outgoing>,
-    pub answers: Vec<(Answer, Respond)>,
+    pub answers: Vec<(Response, Respond)>,
     pub outcomes: Vec<(Done, Result<EntryIndex>)>,
 }
 
@@ -208,7 +208,8 @@ impl State {
     pub fn stop(&mut self, cause: Error) -> Actions {
         self.stopped.get_or_insert(cause);
         self.fail_pending_after(None, &STOPPED_EARLY);
-        let answers = self.held.drain(..).map(|(_, respond)| (Answer::Refused, respond)).collect();
+        let answers =
+            self.held.drain(..).map(|(_, respond)| (Response::Refused, respond)).collect();
         Actions { requests: Vec::new(), answers, outcomes: std::mem::take(&mut self.outcomes) }
     }
 }
@@ -242,7 +243,7 @@ mod tests {
         while state.role() != Role::Leader {
             state.raft.synced(state.raft.written());
             for request in state.take_actions(SHARD).requests {
-                state.raft.answered(request.ticket, Answer::Accepted);
+                state.raft.answered(request.ticket, Response::Accepted);
             }
         }
         state

@@ -220,7 +220,7 @@ fn append_to(log: &dyn EntryLog, entries: &[Entry]) -> Result<()> {
 
 fn new_entry<'a>((entry, config): (&'a Entry, &'a Vec<u8>)) -> NewEntry<'a> {
     let payload = match &entry.payload {
-        aryavarth_raft::Payload::Blank => Payload::Blank,
+        aryavarth_raft::Payload::NoOp => Payload::NoOp,
         aryavarth_raft::Payload::Data(batch) => Payload::Effects(batch),
         aryavarth_raft::Payload::Members(_) => Payload::Config(config),
     };

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::Answer;
+use aryavarth_raft::Response;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
@@ -26,7 +26,7 @@ use crate::raft::apply_gate::{Overtaken, SnapshotPermit};
 use crate::raft::replica::Replica;
 use crate::runtime;
 use crate::snapshot::receiver::{Head, blocking, invalid};
-use crate::snapshot::sender::MAX_PATIENCE;
+use crate::snapshot::sender::MAX_TIMEOUT;
 use crate::store::ShardInstall;
 
 /// Inputs that wait while a chunk is written.
@@ -35,7 +35,7 @@ const INPUTS: usize = 16;
 enum Input {
     Piece(SnapshotPiece),
     Report(oneshot::Sender<SnapshotPosition>),
-    End { chunks: u64, head: Head, answer: oneshot::Sender<Result<Answer, Error>> },
+    End { chunks: u64, head: Head, answer: oneshot::Sender<Result<Response, Error>> },
     Cancel,
 }
 
@@ -90,7 +90,7 @@ impl Inlet {
     }
 
     /// Installs the snapshot. That continues even if the caller is cancelled.
-    pub async fn end(&self, chunks: u64, head: Head) -> Result<Answer, Status> {
+    pub async fn end(&self, chunks: u64, head: Head) -> Result<Response, Status> {
         let (answer, answered) = oneshot::channel();
         self.inputs.send(Input::End { chunks, head, answer }).await.map_err(ended)?;
         Ok(answered.await.map_err(ended)??)
@@ -118,12 +118,12 @@ impl Incoming {
         inputs: &mut mpsc::Receiver<Input>,
     ) -> Result<(), Status> {
         // The sender may need one more timeout to notice a break.
-        let patience = Duration::from_millis(replica.timing.snapshot_idle) * (MAX_PATIENCE + 1);
+        let timeout = Duration::from_millis(replica.timing.snapshot_idle) * (MAX_TIMEOUT + 1);
         loop {
             let input = tokio::select! {
                 biased;
                 () = self.permit.overtaken() => return Err(Status::aborted(Overtaken.to_string())),
-                input = tokio::time::timeout(patience, inputs.recv()) => input,
+                input = tokio::time::timeout(timeout, inputs.recv()) => input,
             };
             match input.map_err(|_| Status::deadline_exceeded("the leader has not resumed it"))? {
                 Some(Input::Piece(piece)) => self = self.take(piece).await?,
@@ -179,7 +179,7 @@ async fn install_snapshot(
     replica: Arc<Replica>,
     Head { leader, term, base, config, members }: Head,
     Incoming { install, permit: _permit, .. }: Incoming,
-) -> Result<Answer, Error> {
+) -> Result<Response, Error> {
     let _installing = replica.gate.install().await?;
     let (begun, written) = replica.step(|state| {
         let begun = state.raft.begin_install(leader, term, base);
@@ -201,5 +201,5 @@ async fn install_snapshot(
             tracing::debug!(shard = %replica.shard, "snapshot installed");
         }
     }
-    Ok(Answer::Installed(base))
+    Ok(Response::Installed(base))
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::{Answer, Membership};
+use aryavarth_raft::{Membership, Response};
 use futures_util::{Stream, StreamExt};
 use tonic::Status;
 
@@ -59,7 +59,7 @@ impl Listener {
             return Ok(reply(refusal));
         }
         let Some(inlet) = self.inlet(&replica, &head, &sent).await? else {
-            return Ok(reply(Answer::Installed(head.base)));
+            return Ok(reply(Response::Installed(head.base)));
         };
         loop {
             match self.next_part(&mut parts).await {
@@ -73,7 +73,7 @@ impl Listener {
                 // A broken round is a short one.
                 Ok(None) | Err(_) => {
                     let body = Some(proto::answer::Body::Received(inlet.position().await?));
-                    return Ok(proto::Answer { body, ..reply(Answer::Refused) });
+                    return Ok(proto::Answer { body, ..reply(Response::Refused) });
                 }
             }
         }
@@ -161,7 +161,7 @@ mod tests {
         let log = SimStore::new(ShardId(1), Duration::ZERO).log(ShardId(1)).unwrap();
         for index in 0..4 {
             let id = EntryId::new(1, index);
-            log.append(&[NewEntry { id, payload: Payload::Blank }]).unwrap();
+            log.append(&[NewEntry { id, payload: Payload::NoOp }]).unwrap();
         }
         assert!(is_in_log(log.as_ref(), EntryId::new(1, 2)));
         assert!(

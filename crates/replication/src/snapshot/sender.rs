@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::{Answer, Ticket};
+use aryavarth_raft::{Response, Ticket};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -36,7 +36,7 @@ const LONGEST_ROUND: usize = 16 << 20;
 /// A broken snapshot is kept for a second for each of these bytes that would be sent again,
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
 /// for at least `snapshot_idle`, and at most this many times as long.
-pub(super) const MAX_PATIENCE: u32 = 10;
+pub(super) const MAX_TIMEOUT: u32 = 10;
 
 /// Sends a snapshot to a follower, and passes its answer to Raft. Suspends it if this node no longer
 /// leads, or the follower has left.
@@ -55,11 +55,11 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
     // A leader that needs this follower for its majority steps down during a break, and is elected
     // again after it.
     let Some(outgoing) = outgoing else { return };
-    let (patience, mark) = (outgoing.patience(), (outgoing.head.id, outgoing.rounds));
+    let (limit, mark) = (outgoing.timeout(), (outgoing.head.id, outgoing.rounds));
     replica.transfers.suspended.lock().insert(ticket.to, outgoing);
     let mut leadership = replica.leadership.clone();
     let stopped = async { while leadership.changed().await.is_ok() {} };
-    let _ = timeout(patience, stopped).await;
+    let _ = timeout(limit, stopped).await;
     replica.transfers.suspended.lock().retain(|_, it| (it.head.id, it.rounds) != mark);
 }
 
@@ -74,7 +74,7 @@ async fn send(
         let begun = Outgoing::begin(replica).await;
         *outgoing = begun.inspect_err(|error| reader::log_unreadable(shard, error)).ok();
     }
-    let Some(outgoing) = outgoing else { return Answer::Refused };
+    let Some(outgoing) = outgoing else { return Response::Refused };
     outgoing.head.term = ticket.term.0;
     let progress = replica.transfers.begin(ticket.to, outgoing.base.index);
     let (mut furthest, mut broken_since) = (0, None);
@@ -89,8 +89,8 @@ async fn send(
             Err(status) => {
                 tracing::debug!(%shard, bytes = furthest, "snapshot interrupted: {}", describe(&status));
                 let broken_for = broken_since.get_or_insert_with(Instant::now).elapsed();
-                if is_refusal(&status) || broken_for > outgoing.patience() {
-                    return Answer::Refused;
+                if is_refusal(&status) || broken_for > outgoing.timeout() {
+                    return Response::Refused;
                 }
                 tokio::time::sleep(Duration::from_millis(replica.timing.heartbeat)).await;
                 // The follower may have restarted at another address.
@@ -175,13 +175,13 @@ impl Outgoing {
     }
 
     /// How long a break may last. The leader purges no entry after the base meanwhile.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         let worth = Duration::from_secs(self.confirmed_bytes() / BYTES_WORTH_A_SECOND);
-        worth.clamp(self.idle, self.idle * MAX_PATIENCE)
+        worth.clamp(self.idle, self.idle * MAX_TIMEOUT)
     }
 
     /// Sends one round. Returns the answer for Raft, if it was the last one.
-    async fn round(&mut self, peer: &Peer) -> Result<Option<Answer>, Status> {
+    async fn round(&mut self, peer: &Peer) -> Result<Option<Response>, Status> {
         self.rounds += 1;
         let only_asks = std::mem::replace(&mut self.is_broken, true);
         let ends = !only_asks && self.reader.is_none() && self.unconfirmed.is_empty();

@@ -1,4 +1,4 @@
-//! Pauses while replicas are sent, installed or removed, so that clients keep the processor and the
+//! Pauses while replicas are sent, installed or removed, so that clients keep the CPU and the
 //! disk.
 //!
 //! A new node needs snapshots of most shards, and the nodes that it relieves have as many replicas

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
-use aryavarth_node::{Clustered, NodeError};
+use aryavarth_cluster::{Clustered, NodeError};
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::META_GROUP;
 use aryavarth_write_path::BatchError;
@@ -65,7 +65,7 @@ impl Health {
             return Health { phase: Phase::Ending, trouble: None, cluster_problem: None };
         };
         if server.data.shutdown.is_requested() {
-            let cluster_problem = server.ended_because().map(ToString::to_string);
+            let cluster_problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: Phase::Ending, trouble: None, cluster_problem };
         }
         if server.loading.is_active() {

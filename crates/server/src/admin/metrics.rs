@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_topology::Database;
 use aryavarth_write_path::metrics::Histogram;
 use prometheus_client::collector::Collector;
@@ -192,9 +192,9 @@ fn of_process(page: &mut Page<'_>) -> fmt::Result {
         .encode_info(&build)?;
     page.counter(
         "process_cpu",
-        "Processor time that the process has used",
+        "CPU time that the process has used",
         Some(&Unit::Seconds),
-        usage.processor.total().as_secs_f64(),
+        usage.cpu.total().as_secs_f64(),
     )?;
     page.gauge(
         "process_resident_memory",

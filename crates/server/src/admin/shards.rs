@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_node::Clustered;
+use aryavarth_cluster::Clustered;
 use aryavarth_replication::{GroupStatus, Role};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_write_path::metrics::Histogram;
 use serde_json::{Map, Value, json};
 
@@ -41,7 +41,7 @@ fn process_object() -> Value {
     let usage = process::usage();
     json!({
         "id": std::process::id(),
-        "processor_seconds": usage.processor.total().as_secs_f64(),
+        "cpu_seconds": usage.cpu.total().as_secs_f64(),
         "resident_bytes": usage.resident,
         "open_files": usage.open_files,
         "most_files": usage.most_files,

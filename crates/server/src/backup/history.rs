@@ -11,8 +11,8 @@
 use std::fmt::Display;
 
 use aryavarth::WriteBatch;
-use aryavarth_archive::{Error, Result};
-use aryavarth_node::reserved::BACKUP_HISTORY_SETTING as SETTING;
+use aryavarth_backup::{Error, Result};
+use aryavarth_cluster::reserved::BACKUP_HISTORY_SETTING as SETTING;
 use aryavarth_topology::CHANGES;
 use aryavarth_write_path::QueueId;
 

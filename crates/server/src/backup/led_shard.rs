@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_archive::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
+use aryavarth_backup::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
 use aryavarth_data::changes::{Change, Page, Position, Query, ReadError, Start, records};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId};

@@ -1,4 +1,4 @@
-//! Backups to object storage. The leader of each shard writes them; the crate `archive` has their layout.
+//! Backups to object storage. The leader of each shard writes them; the crate `backup` has their layout.
 //!
 //! ```text
 //!  aryavarth-backup   change stream ─▶ parts of the log      three times in each `backup-lag`
@@ -19,8 +19,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth_archive::{Archive, Error, Result, Schedule, upkeep};
-use aryavarth_node::clock;
+use aryavarth_backup::{Archive, Error, Result, Schedule, upkeep};
+use aryavarth_cluster::clock;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::Config;
 

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use aryavarth_node::NoBackup;
+use aryavarth_cluster::NoBackup;
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_values::dump::{ALL_SLOTS, library_commands};

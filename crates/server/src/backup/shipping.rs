@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_archive::{Archive, Error, Log, Result, Shipped, Writer};
-use aryavarth_node::{Authority, clock};
+use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
+use aryavarth_cluster::{Authority, clock};
 use aryavarth_topology::ShardId;
 
 use super::led_shard::LedShard;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::Config;
 use aryavarth_topology::ShardId;
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::CommandList;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 use super::{Client, Origin};
 

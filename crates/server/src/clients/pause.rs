@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paused {

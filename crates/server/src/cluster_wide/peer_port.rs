@@ -2,8 +2,8 @@
 //! imitate a member, and bypass the restriction through the peer port.
 
 use aryavarth_acl::User;
+use aryavarth_cluster::NodeError;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::NodeError;
 use aryavarth_settings::{Config, Declined, Switch};
 
 use super::SharedState;
@@ -51,6 +51,6 @@ pub(crate) fn check_user(server: &Server, user: &User) -> CommandResult {
 pub(super) fn check_adopted_users(server: &Server) {
     if check_user(server, server.acl.default_login().last_seen()).is_err() {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");
-        server.end_because(NodeError::Setting { setting: "cluster-secret-file", detail });
+        server.shutdown_because(NodeError::Setting { setting: "cluster-secret-file", detail });
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_cluster::Start;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::testing::RefusingLog;
-use aryavarth_node::Start;
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_write_path::{Log, QueueId, Routing, TouchedQueues, WriteQueues};

@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::{Special, arg};
 use aryavarth_acl::{LogContext, LogEvent, Reason};
+use aryavarth_cluster::clock;
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::context::Mode;
-use aryavarth_node::clock;
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;

@@ -5,7 +5,7 @@ pub(super) mod functions;
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
 use super::registry::RESOLVER;
@@ -132,7 +132,7 @@ const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script.
 
 /// The number of keys of a script.
 fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
-    check_count(whole(&args[2])?, args)
+    check_count(parse_integer(&args[2])?, args)
 }
 
 pub(crate) fn check_count(keys: i64, args: Args<'_>) -> Result<usize, CommandError> {

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_cluster::{Clustered, clock};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::handles::waiting::BlockTimeout;
-use aryavarth_node::{Clustered, clock};
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes. A
 /// single server whose feed is off replies 0 at once; Redis would wait for the timeout.
 fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let replicas = whole(&args[1])?;
+    let replicas = parse_integer(&args[1])?;
     let longest = BlockTimeout::millis(&args[2])?.span();
     let Some(cluster) = &cx.server().cluster else {
         wait_for_replicas(cx, replicas, longest, reply);
@@ -110,11 +110,11 @@ fn wait_aof(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let local = whole(&args[1])?;
+    let local = parse_integer(&args[1])?;
     if !(0..=1).contains(&local) {
         return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
     }
-    let replicas = whole(&args[2])?;
+    let replicas = parse_integer(&args[2])?;
     if replicas < 0 {
         return Err(CommandError::text("ERR value is out of range, must be positive"));
     }

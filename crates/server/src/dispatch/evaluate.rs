@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{
     CommandError, IN_TRANSACTION, LOADING, LOST, NO_REPLICAS, OUT_OF_MEMORY,
@@ -19,7 +20,6 @@ use aryavarth_data::error::{
 use aryavarth_data::eviction::limit::Storing;
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
-use aryavarth_node::clock;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_write_path::{BatchId, QueueId, QueueIds, State};
 

@@ -1,8 +1,8 @@
 //! Reads from the replica on this node if another node leads the shard, after `READONLY`.
 
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_cluster::Authority;
 use aryavarth_data::ReadFrom;
-use aryavarth_node::Authority;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::evaluate::Wait;

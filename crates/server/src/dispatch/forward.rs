@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_node::Slots;
+use aryavarth_cluster::Slots;
 use aryavarth_resp::{Args, Command as Words};
 use aryavarth_topology::{ShardId, Slot};
 

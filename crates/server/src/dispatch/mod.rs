@@ -16,7 +16,7 @@
 //! | `confirm` | checks after the evaluation whether this node still leads |
 //! | `forward` | forwards commands, split by shard if necessary |
 //! | `waiters` | runs waiting commands again, such as `BLPOP` |
-//! | `node_host` | the server as its node sees it: the trait [`Host`](aryavarth_node::Host) |
+//! | `node_host` | the server as its node sees it: the trait [`Host`](aryavarth_cluster::Host) |
 
 mod confirm;
 mod evaluate;

@@ -3,7 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use aryavarth_node::{Host, Later, NodeError, Policy};
+use aryavarth_cluster::{Host, Later, NodeError, Policy};
 use aryavarth_replication::Messages;
 use aryavarth_settings::Config;
 use aryavarth_topology::shared::Profile;
@@ -75,7 +75,7 @@ impl Host for ServerHost {
 
     fn end(&self, why: NodeError) {
         if let Some(server) = self.0.upgrade() {
-            server.end_because(why);
+            server.shutdown_because(why);
         }
     }
 

@@ -13,9 +13,9 @@
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::CommandError;
-use aryavarth_node::{Clustered, clock};
 use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_cluster::{Authority, clock, reserved};
 use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::scope::Scope;
 use aryavarth_data::{ReadFrom, Sender};
-use aryavarth_node::{Authority, clock, reserved};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
 use aryavarth_settings::{Reads, Routing};

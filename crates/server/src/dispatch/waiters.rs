@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_acl::LogContext;
+use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, LONG_REPLY};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::awaited_keys::AwaitedKeys;
 use aryavarth_data::handles::context::{Mode, Visibility};
-use aryavarth_node::clock;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::types::ValueType;
 use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};

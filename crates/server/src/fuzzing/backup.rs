@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_archive::{Archive, Error, History, Plan, Result, Storage, Until};
+use aryavarth_backup::{Archive, Error, History, Plan, Result, Storage, Until};
 use aryavarth_topology::Position;
 use parking_lot::Mutex;
 

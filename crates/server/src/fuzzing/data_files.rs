@@ -1,4 +1,4 @@
-//! The data of a Redis: dump files, append-only files, and the replication stream.
+//! The data of a Redis: RDB files, append-only files, and the replication stream.
 //!
 //! A value that was accepted can still break a later command. So a server stores the values of
 //! files, and runs commands of their types on them.
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_values::append_only::{Commands, files_of_manifest};
-use aryavarth_values::rdb::{Entry, Item, Snapshot, Value};
+use aryavarth_values::rdb::{Entry, Item, RdbReader, Value};
 use aryavarth_values::types::ValueType;
 
 use super::parse::{self, End};
@@ -27,10 +27,10 @@ const LONGEST: usize = 1 << 16;
 /// Number of inputs that share a server. Its start takes longer than most of them.
 const INPUTS_PER_SERVER: usize = 500;
 
-/// Loads a dump file, and returns the number of values. A wrong checksum does not stop the fuzzer,
+/// Loads an RDB file, and returns the number of values. A wrong checksum does not stop the fuzzer,
 /// as it is checked last.
 pub fn rdb(bytes: &[u8]) -> usize {
-    let Ok(mut snapshot) = Snapshot::open_base(bytes, LONGEST) else { return 0 };
+    let Ok(mut snapshot) = RdbReader::open_base(bytes, LONGEST) else { return 0 };
     let (mut packed, mut values) = (Vec::new(), 0);
     while let Ok(Some(item)) = snapshot.read() {
         let Item::Entry(entry) = item else { continue };

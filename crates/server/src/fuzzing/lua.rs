@@ -4,8 +4,8 @@
 //!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
 //! ```
 
+use aryavarth_lua::{Host, Interpreter, LogLevel, Random, Script, Verdict};
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_one_reply};
-use aryavarth_scripting::{Host, Interpreter, LogLevel, Random, Script, Verdict};
 
 /// Calls of the libraries that parse their arguments. Most changes of a script only break its syntax.
 const CALLS: [&str; 8] = [

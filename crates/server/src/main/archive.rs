@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use aryavarth_archive::{Archive, Directory, Error, History, Moment, Plan, Result, Until, serve};
+use aryavarth_backup::{Archive, Directory, Error, History, Moment, Plan, Result, Until, serve};
 use aryavarth_exit::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_server::end_process_on_panic;

@@ -6,10 +6,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
+use aryavarth_cluster::Start;
 use aryavarth_exit::arguments::given;
 use aryavarth_exit::exit::Exit;
 use aryavarth_exit::failure::{Failure, Result, Style};
-use aryavarth_node::Start;
 use aryavarth_settings::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
 use aryavarth_topology::Address;
 

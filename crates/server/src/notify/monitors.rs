@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::Args;
 use parking_lot::RwLock;
 

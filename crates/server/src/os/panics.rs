@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Maximum time for logging the panic: the thread may hold a lock that logging needs.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// From now on, a panic in any thread is logged, and ends the process with this exit code.
 ///
@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub fn end_process_on_panic(exit_code: i32) {
     std::panic::set_hook(Box::new(move |panic| {
         let _ = thread::Builder::new().spawn(move || {
-            thread::sleep(PATIENCE);
+            thread::sleep(TIMEOUT);
             std::process::exit(exit_code);
         });
         log(panic);

@@ -1,4 +1,4 @@
-//! Resources of the process: open files, memory, processor time. Mostly 0 where `/proc` is missing.
+//! Resources of the process: open files, memory, CPU time. Mostly 0 where `/proc` is missing.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ pub const RESERVED_FILES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Total of all processors.
-    pub processor: ProcessorTime,
+    /// Total of all CPUs.
+    pub cpu: CpuTime,
     /// Resident memory in bytes.
     pub resident: u64,
     /// Virtual memory in bytes.
@@ -74,7 +74,7 @@ pub fn usage() -> Usage {
     let pages = memory_pages().unwrap_or_default();
     let page = rustix::param::page_size() as u64;
     Usage {
-        processor: processor_time(),
+        cpu: cpu_time(),
         resident: pages.1 * page,
         virtual_memory: pages.0 * page,
         open_files: open_files(),
@@ -117,25 +117,25 @@ pub fn mapped_files() -> u64 {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProcessorTime {
+pub struct CpuTime {
     /// In user mode.
     pub user: Duration,
     /// In the kernel.
     pub system: Duration,
 }
 
-impl ProcessorTime {
+impl CpuTime {
     pub fn total(self) -> Duration {
         self.user + self.system
     }
 }
 
-pub fn processor_time() -> ProcessorTime {
+pub fn cpu_time() -> CpuTime {
     let text = read("/proc/self/stat").unwrap_or_default();
-    parse_processor_time(&text, rustix::param::clock_ticks_per_second()).unwrap_or_default()
+    parse_cpu_time(&text, rustix::param::clock_ticks_per_second()).unwrap_or_default()
 }
 
-fn parse_processor_time(text: &str, ticks_per_second: u64) -> Option<ProcessorTime> {
+fn parse_cpu_time(text: &str, ticks_per_second: u64) -> Option<CpuTime> {
     // The name of the process is in parentheses, and may contain spaces and parentheses.
     let after_name = text.rsplit_once(')')?.1;
     let mut fields = after_name.split_whitespace().skip(11);
@@ -143,7 +143,7 @@ fn parse_processor_time(text: &str, ticks_per_second: u64) -> Option<ProcessorTi
         let ticks = fields.next()?.parse::<u64>().ok()?;
         Some(Duration::from_secs_f64(ticks as f64 / ticks_per_second as f64))
     };
-    Some(ProcessorTime { user: next()?, system: next()? })
+    Some(CpuTime { user: next()?, system: next()? })
 }
 
 /// Virtual and resident pages.
@@ -165,9 +165,9 @@ mod tests {
 
     #[test]
     fn a_process_takes_something() {
-        let begun = usage().processor.total();
+        let begun = usage().cpu.total();
         let busy = || (0..1_000_000_u64).fold(1, |sum: u64, n| std::hint::black_box(sum ^ n));
-        while usage().processor.total() == begun {
+        while usage().cpu.total() == begun {
             assert_ne!(busy(), 0);
         }
         let usage = usage();
@@ -178,12 +178,12 @@ mod tests {
     #[test]
     fn a_name_with_parentheses_does_not_mislead() {
         let text = "7 (a) b (c) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0 9 9 9";
-        let time = parse_processor_time(text, 100).unwrap();
+        let time = parse_cpu_time(text, 100).unwrap();
         assert_eq!(
             time,
-            ProcessorTime { user: Duration::from_millis(2500), system: Duration::from_millis(500) }
+            CpuTime { user: Duration::from_millis(2500), system: Duration::from_millis(500) }
         );
-        assert_eq!(parse_processor_time("nothing", 100), None);
+        assert_eq!(parse_cpu_time("nothing", 100), None);
     }
 
     #[cfg(target_os = "linux")]

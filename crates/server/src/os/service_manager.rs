@@ -2,7 +2,7 @@
 
 use libsystemd::daemon::{self, NotifyState};
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {

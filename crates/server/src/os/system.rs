@@ -25,7 +25,7 @@ pub(crate) fn kibibytes(path: &str, name: &str) -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) << 10
 }
 
-/// The system's name, release and processor, as `uname -srm` prints them.
+/// The system's name, release and CPU, as `uname -srm` prints them.
 pub fn name() -> String {
     let file = |name| read(&format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     let (name, release) = (file("ostype"), file("osrelease"));

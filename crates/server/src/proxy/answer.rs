@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_node::retry_later;
+use aryavarth_cluster::retry_later;
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
 
@@ -66,7 +66,7 @@ fn unknown_user(user: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
 
-    use aryavarth_node::reason_to_retry;
+    use aryavarth_cluster::reason_to_retry;
 
     use super::*;
 

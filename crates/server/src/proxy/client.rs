@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::{CLIENT_REQUESTS, Member, NodeError, Peers, reason_to_retry};
+use aryavarth_cluster::{CLIENT_REQUESTS, Member, NodeError, Peers, reason_to_retry};
 use aryavarth_replication::{Error, Timeout};
 use aryavarth_resp::Protocol;
 use aryavarth_topology::{Database, NodeId, ShardId};

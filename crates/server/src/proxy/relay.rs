@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aryavarth_node::{Clustered, Peers, tasks};
+use aryavarth_cluster::{Clustered, Peers, tasks};
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 

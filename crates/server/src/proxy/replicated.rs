@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_node::{Authority, Clustered, LocalShards, Views, clock};
+use aryavarth_cluster::{Authority, Clustered, LocalShards, Views, clock};
 use aryavarth_replication::{Role, Timeout, Timing};
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;

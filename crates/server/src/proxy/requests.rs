@@ -1,6 +1,6 @@
 //! Requests that a node forwards, and their bytes between nodes.
 
-use aryavarth_node::{CLIENT_REQUESTS, UNDERSTANDS_RETRY};
+use aryavarth_cluster::{CLIENT_REQUESTS, UNDERSTANDS_RETRY};
 use aryavarth_resp::{Protocol, cmd};
 use aryavarth_topology::Database;
 

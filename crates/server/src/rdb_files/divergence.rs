@@ -1,5 +1,5 @@
 //! Stops the start if both this server and a Redis have written in the directory, as when a Redis has continued
-//! from an outdated dump file after a crash of this server.
+//! from an outdated RDB file after a crash of this server.
 //!
 //! Each start notes a fingerprint of the files that a Redis wrote. Unlike the time of a file, it survives a copy
 //! of the volume.
@@ -24,7 +24,7 @@ use super::own_files::{foreign_files, replace};
 
 /// Has a line for each file of a Redis that the store has superseded.
 pub(super) const SEEN: &str = "redis-files-seen";
-/// Number of bytes at each end of a file in its fingerprint. A dump file ends with a checksum of all others.
+/// Number of bytes at each end of a file in its fingerprint. An RDB file ends with a checksum of all others.
 const SAMPLE: u64 = 4096;
 
 /// Notes that the store supersedes the present files of a Redis.

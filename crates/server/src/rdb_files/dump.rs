@@ -10,7 +10,7 @@ use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::Command;
 use aryavarth_topology::Database;
 use aryavarth_values::dump::{ALL_SLOTS, Key, Reader};
-use aryavarth_values::rdb::{Format, SnapshotWriter};
+use aryavarth_values::rdb::{Format, RdbWriter};
 use aryavarth_values::types::is_module;
 use aryavarth_write_path::{Locked, QueueIds};
 
@@ -162,7 +162,7 @@ impl Dump {
         settings: &[(&str, &str)],
     ) -> io::Result<Written> {
         let settings = [&[("redis-ver", REDIS_VERSION), ("redis-bits", "64")], settings].concat();
-        let (mut writer, mut keys) = (SnapshotWriter::begin(to, format, &settings)?, 0);
+        let (mut writer, mut keys) = (RdbWriter::begin(to, format, &settings)?, 0);
         if let Some(libraries) = &self.libraries {
             writer.libraries(libraries)?;
         }

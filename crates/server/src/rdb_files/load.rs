@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_values::append_only::{Commands, CommandsError};
-use aryavarth_values::rdb::{Snapshot, SnapshotError, is_snapshot};
+use aryavarth_values::rdb::{RdbError, RdbReader, is_rdb_file};
 
 use super::applier::{Applier, command_for};
 use super::found::Found;
@@ -33,7 +33,7 @@ const REPORT_INTERVAL: u64 = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
-    Snapshot { path: PathBuf, error: SnapshotError },
+    Snapshot { path: PathBuf, error: RdbError },
     #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
              file and truncate it at that offset", path.display())]
     Commands { path: PathBuf, error: CommandsError },
@@ -57,9 +57,9 @@ const WAYS_OUT: &str = "to load what can be read, start once with the variable A
 const MOST_REPORTED: u64 = 100;
 
 /// After most errors, the keys in the rest of the file cannot be counted. So it is never skipped.
-fn ways_out(error: &SnapshotError) -> &'static str {
+fn ways_out(error: &RdbError) -> &'static str {
     match error {
-        SnapshotError::Checksum { .. } => WAYS_OUT,
+        RdbError::Checksum { .. } => WAYS_OUT,
         _ => {
             "the number of keys in the rest is unknown: to start without this file, move it to \
              another directory; `aryavarth import FILE` then copies the keys before that place"
@@ -112,7 +112,7 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
 }
 
 /// Adds to the reason for a refusal how much else of the snapshot would be lost.
-fn with_others(reason: String, mut snapshot: Snapshot<impl BufRead>) -> String {
+fn with_others(reason: String, mut snapshot: RdbReader<impl BufRead>) -> String {
     let items = std::iter::from_fn(|| snapshot.read().ok().flatten());
     match items.map(command_for).filter(Result::is_err).count() {
         0 => reason,
@@ -142,7 +142,7 @@ impl Loader<'_> {
         let file = File::open(&path).map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         let mut file = BufReader::with_capacity(1 << 20, file);
-        if is_snapshot(file.fill_buf().map_err(failed)?) {
+        if is_rdb_file(file.fill_buf().map_err(failed)?) {
             let (rest, offset) = self.snapshot(file)?;
             self.commands(rest, offset, is_last)?;
         } else {
@@ -157,8 +157,9 @@ impl Loader<'_> {
     fn snapshot<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
         let failed = |error| LoadError::Snapshot { path: path.clone(), error };
-        let mut snapshot =
-            Snapshot::open_base(file, MAX_VALUE_LENGTH).map_err(failed)?.within(memory_for_input());
+        let mut snapshot = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+            .map_err(failed)?
+            .within(memory_for_input());
         loop {
             let offset = snapshot.offset();
             match snapshot.read() {
@@ -168,7 +169,7 @@ impl Loader<'_> {
                     Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
                     Err(detail) => return Err(self.refused(offset, with_others(detail, snapshot))),
                 },
-                Err(error @ SnapshotError::Checksum { .. }) => {
+                Err(error @ RdbError::Checksum { .. }) => {
                     self.skip(failed(error))?;
                     break;
                 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  append-only files ─ start ─▶ a line in the manifest that Redis refuses
-//!                    ─ graceful shutdown ─▶ a new manifest, with the dump file as its base
+//!                    ─ graceful shutdown ─▶ a new manifest, with the RDB file as its base
 //!  changed by a Redis after that ─ next start ─▶ the store is moved aside, and the files are loaded
 //! ```
 //!
@@ -20,7 +20,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use aryavarth::{SEGMENTS, Sequence};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::{Config, HANDOVER, Switch};
 use aryavarth_topology::Mode;
 
@@ -32,9 +32,9 @@ use crate::os::files::create_private;
 pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If a Redis changes them, the \
                              next start of Aryavarth loads them. To keep its own store instead, move them away.\n";
-/// The setting that marks a dump file of this server.
+/// The setting that marks an RDB file of this server.
 const MARK: &str = "aryavarth-saved";
-/// Number of bytes at the start of a dump file that contain the mark.
+/// Number of bytes at the start of an RDB file that contain the mark.
 const HEADER_LENGTH: u64 = 256;
 /// Redis prints this line, and does not start.
 const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
@@ -48,7 +48,7 @@ pub(super) enum Lineage {
     Valkey,
 }
 
-/// What the start of a dump file says of its origin.
+/// What the start of an RDB file says of its origin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Header {
     /// The last write of the store that the file has. `None` if another program wrote it.
@@ -78,7 +78,7 @@ impl Header {
     }
 }
 
-/// Whether a dump file or an append-only file has nothing that another program wrote.
+/// Whether an RDB file or an append-only file has nothing that another program wrote.
 pub(crate) fn is_own(path: &Path) -> bool {
     let length = fs::metadata(path).map(|file| file.len()).ok();
     let is_notice = || fs::read(path).is_ok_and(|text| text == OUTDATED.as_bytes());
@@ -87,7 +87,7 @@ pub(crate) fn is_own(path: &Path) -> bool {
         || Header::of(path).sequence.is_some()
 }
 
-/// The dump file and the append-only files that exist, without the manifest.
+/// The RDB file and the append-only files that exist, without the manifest.
 fn data_files(config: &Config) -> Vec<PathBuf> {
     let append_only = AppendOnly::of(config);
     let mut files = append_only.files().unwrap_or_default();
@@ -107,7 +107,7 @@ pub(super) fn lineage(config: &Config) -> Lineage {
     if is_valkey { Lineage::Valkey } else { Lineage::Redis }
 }
 
-/// Called before the dump file is replaced.
+/// Called before the RDB file is replaced.
 pub(super) fn keep_original_dump(config: &Config) -> io::Result<()> {
     let path = dump_path(config);
     if path.is_file() && !is_own(&path) { keep(config, &[path]).map(drop) } else { Ok(()) }
@@ -181,7 +181,7 @@ pub(crate) fn retire(config: &Config) {
     divergence::note_files(config);
 }
 
-/// Replaces the append-only files by the dump file, which must have all writes.
+/// Replaces the append-only files by the RDB file, which must have all writes.
 pub(super) fn renew_append_only(config: &Config) -> io::Result<()> {
     let all = AppendOnly::of(config);
     fs::create_dir_all(&all.folder)?;

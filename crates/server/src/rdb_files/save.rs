@@ -13,8 +13,8 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
 use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
@@ -48,7 +48,7 @@ struct SaveError {
     source: io::Error,
 }
 
-/// Writes a checkpoint and the dump file, after
+/// Writes a checkpoint and the RDB file, after
 /// [`Checkpoints::begin`](crate::rdb_files::state::Checkpoints::begin).
 ///
 /// # Errors
@@ -64,7 +64,7 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     outcome
 }
 
-/// The path of the dump file.
+/// The path of the RDB file.
 pub(super) fn dump_path(config: &Config) -> PathBuf {
     config.dir.join(config.dbfilename.as_str())
 }
@@ -75,7 +75,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     let is_wanted = config.mode() != Mode::Replicated
         || !config.save.is_empty()
         || own_files::keeps_append_only(&config);
-    if !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) || !is_wanted {
+    if !server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) || !is_wanted {
         return Ok(());
     }
     let path = dump_path(&config);

@@ -1,4 +1,4 @@
-//! When the dump file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
+//! When the RDB file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
 //! at shutdown.
 
 #![allow(
@@ -13,8 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::Sequence;
+use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
 use aryavarth_settings::{Config, SavePoints};
 use aryavarth_topology::Mode;
 
@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// Delay before retrying after a failed save.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A dump file that exists stays as fresh as Redis would keep it, unless the operator has set `save`.
+/// An RDB file that exists stays as fresh as Redis would keep it, unless the operator has set `save`.
 pub(crate) fn inherit_save_points(config: &mut Config) {
     let path = dump_path(config);
     if !path.is_file() {
@@ -44,7 +44,7 @@ pub(crate) fn inherit_save_points(config: &mut Config) {
     }
 }
 
-/// Starts the thread that saves at the points. From now on, the server writes dump files.
+/// Starts the thread that saves at the points. From now on, the server writes RDB files.
 ///
 /// # Errors
 /// If there are too many threads.
@@ -63,7 +63,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
-    server.checkpoints.writes_dump_file.store(true, Ordering::Relaxed);
+    server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         let mut pause = TICK;
@@ -75,9 +75,9 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// About how many changes the dump file lacks. Zero if the server writes none.
+/// About how many changes the RDB file lacks. Zero if the server writes none.
 pub(crate) fn unsaved_changes(server: &Server) -> u64 {
-    match server.checkpoints.writes_dump_file.load(Ordering::Relaxed) {
+    match server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
         true => server.checkpoints.changes_until(server.data.store.last_version()),
         false => 0,
     }
@@ -96,9 +96,9 @@ fn is_due(server: &Server) -> bool {
     reached && !server.loading.is_active() && !server.is_starting()
 }
 
-/// As in Redis, the keys that `FLUSHALL` has removed do not stay in the dump file.
+/// As in Redis, the keys that `FLUSHALL` has removed do not stay in the RDB file.
 pub(crate) fn after_flush(server: &Server) {
-    if server.checkpoints.writes_dump_file.load(Ordering::Relaxed)
+    if server.checkpoints.writes_rdb_file.load(Ordering::Relaxed)
         && has_points(server)
         && !server.loading.is_active()
     {
@@ -113,7 +113,7 @@ pub(crate) fn after_flush(server: &Server) {
 /// # Errors
 /// Why they are outdated. The store has all data.
 pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
-    if !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) || server.loading.is_active() {
+    if !server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) || server.loading.is_active() {
         return Ok(());
     }
     let config = server.config.current();

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aryavarth::Sequence;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use parking_lot::{Condvar, Mutex};
 
 use crate::stats::Outcome;
@@ -12,7 +12,7 @@ use crate::stats::Outcome;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
-/// Whether the dump file is written at shutdown.
+/// Whether the RDB file is written at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FinalSave {
     #[default]
@@ -23,12 +23,12 @@ pub enum FinalSave {
 
 #[derive(Debug, Default)]
 pub struct Checkpoints {
-    /// Whether `SAVE` writes a dump file: not in a sharded cluster, and not on a simulated disk.
-    pub writes_dump_file: AtomicBool,
+    /// Whether `SAVE` writes an RDB file: not in a sharded cluster, and not on a simulated disk.
+    pub writes_rdb_file: AtomicBool,
     /// Seconds since 1970 of the last `SAVE` or `BGSAVE`, or of the start.
     pub last_save: AtomicU64,
     final_save: Mutex<FinalSave>,
-    /// The last write of the store that the dump file has.
+    /// The last write of the store that the RDB file has.
     saved: AtomicU64,
     /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
     unlogged: AtomicU64,
@@ -97,12 +97,12 @@ impl Checkpoints {
         self.unlogged.load(Ordering::Relaxed)
     }
 
-    /// The last write that the dump file has.
+    /// The last write that the RDB file has.
     pub fn saved(&self) -> Sequence {
         Sequence(self.saved.load(Ordering::Relaxed))
     }
 
-    /// The dump file has the writes up to `sequence`, and this many of the unlogged changes.
+    /// The RDB file has the writes up to `sequence`, and this many of the unlogged changes.
     pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
         self.saved.store(sequence.0, Ordering::Relaxed);
         self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl Checkpoints {
         *unchanged = (if unchanged.1 == before.0 { unchanged.0 } else { before.0 }, last.0);
     }
 
-    /// Number of changes that the dump file lacks. That of another store may have a higher sequence.
+    /// Number of changes that the RDB file lacks. That of another store may have a higher sequence.
     pub fn changes_until(&self, last: Sequence) -> u64 {
         let (saved, (from, to)) = (self.saved.load(Ordering::Relaxed), *self.unchanged.lock());
         let saved = if (from..to).contains(&saved) { to.min(last.0) } else { saved };

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 use super::dump::Dump;
 use super::save::{Content, format};

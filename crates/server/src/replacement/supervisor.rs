@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::error::CommandResult;
-use aryavarth_node::clock;
 use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};

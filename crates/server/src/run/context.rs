@@ -132,6 +132,6 @@ impl<'c, 's> ServerContext<'c, 's> {
 
     /// Blocks the connection for a while, after its reply.
     pub fn block_for(&mut self, span: Duration) {
-        self.after = After::Until(aryavarth_node::clock::monotonic() + span);
+        self.after = After::Until(aryavarth_cluster::clock::monotonic() + span);
     }
 }

@@ -2,8 +2,8 @@
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
+use aryavarth_cluster::clock;
 use aryavarth_data::error::CommandError;
-use aryavarth_node::clock;
 use aryavarth_resp::Args;
 
 use crate::session::Session;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use aryavarth_node::{Clustered, clock};
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::{META_GROUP, ShardId};
 use aryavarth_write_path::{BatchId, QueueId};

@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags as CommandFlags;
+use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_MEMORY};
 use aryavarth_data::handles::context::Mode;
-use aryavarth_node::clock;
+use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_scripting::{Flags, Host, Interpreter, RunError, Script};
 
 use self::host::{Place, Rights, ScriptHost};
 pub(super) use self::long::ENDING;

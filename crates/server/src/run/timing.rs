@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
-use aryavarth_node::clock;
 use aryavarth_resp::Args;
 
 use crate::net::Output;

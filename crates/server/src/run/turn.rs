@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
 use aryavarth_data::handles::access::{DataAccess, ReadClock};
 use aryavarth_data::memory::Charge;
-use aryavarth_node::clock;
 use aryavarth_write_path::TouchedQueues;
 
 use crate::clients::Publication;

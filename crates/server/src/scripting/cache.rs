@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aryavarth_scripting::Script;
+use aryavarth_lua::Script;
 
 /// Maximum number of scripts that are kept because of `EVAL`.
 const MAX_EVALUATED: usize = 4096;

@@ -11,9 +11,9 @@
 use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
+use aryavarth_cluster::{Clustered, reserved};
 use aryavarth_data::changes::records;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::{Clustered, reserved};
 use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
 use aryavarth_write_path::QueueId;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
+use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
 use aryavarth_resp::{OwnedRequest, Reply};
-use aryavarth_scripting::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
 use aryavarth_settings::LiveConfig;
 use aryavarth_values::rdb;
 

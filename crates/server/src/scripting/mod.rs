@@ -16,7 +16,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use aryavarth_data::error::CommandError;
-use aryavarth_scripting::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
+use aryavarth_lua::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
 use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 

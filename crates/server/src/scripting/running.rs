@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::error::CommandError;
-use aryavarth_node::clock;
 use aryavarth_resp::OwnedRequest;
 use parking_lot::Mutex;
 

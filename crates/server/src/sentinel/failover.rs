@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aryavarth_acl::{Login, PasswordDigest};
-use aryavarth_node::{AdminRequest, ClusterNode, Member, tasks};
+use aryavarth_cluster::{AdminRequest, ClusterNode, Member, tasks};
 use aryavarth_topology::{Database, NodeId};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@
 //! - The master is up only if this node holds the lease, or follows a leader that sends heartbeats
 //!   while a majority is reachable. Otherwise the last known leader is listed as down.
 
-use aryavarth_node::{Authority, ClusterView, Clustered, SentinelAddresses};
+use aryavarth_cluster::{Authority, ClusterView, Clustered, SentinelAddresses};
 use aryavarth_topology::{
     Address, META_GROUP, Node, NodeId, NodeName, NodeState, Reachability, ShardId,
 };

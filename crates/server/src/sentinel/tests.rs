@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::FailedLogins;
-use aryavarth_node::{Authority, ClusterView, SentinelAddresses};
+use aryavarth_cluster::{Authority, ClusterView, SentinelAddresses};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 use aryavarth::KvStore;
 use aryavarth_acl::AclStore;
 use aryavarth_acl::spec::CommandList;
+use aryavarth_cluster::Clustered;
 use aryavarth_data::Data;
 use aryavarth_data::changes::ChangeStream;
 use aryavarth_data::databases::Databases;
 use aryavarth_data::memory::ClientMemory;
-use aryavarth_node::Clustered;
 use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
 use aryavarth_topology::Mode;
 use aryavarth_write_path::metrics::LogMetrics;
@@ -126,7 +126,7 @@ pub(crate) fn build(
         consumers: Mutex::default(),
         checkpoints: Checkpoints::new(),
         workers,
-        ended_because: OnceLock::new(),
+        shutdown_reason: OnceLock::new(),
     });
     server.configure_feed(&server.config.current());
     Ok(server)

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use aryavarth_cluster::Clustered;
 use aryavarth_data::Host;
-use aryavarth_node::Clustered;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 
 pub struct Instance {
     /// Identifies this run: 40 hexadecimal digits.

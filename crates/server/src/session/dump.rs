@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use aryavarth_node::ShardBackup;
+use aryavarth_cluster::ShardBackup;
 use aryavarth_topology::{Database, ShardId};
 use parking_lot::Mutex;
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::{clock, tasks};
+use aryavarth_cluster::{clock, tasks};
 
 use crate::proxy::recall_waiting;
 use crate::server::Server;

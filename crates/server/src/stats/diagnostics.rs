@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::spec::CommandList;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::LiveConfig;
 

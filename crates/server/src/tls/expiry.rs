@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::{ClientCertificates, Config};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::CertificateDer;

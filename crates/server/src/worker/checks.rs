@@ -45,11 +45,11 @@ impl Connections {
             let left = connection.half_closed && connection.client().idle() >= GRACE;
             // The awaited event may never come, as with `WAIT`. A client that sends everything
             // before it reads gets this time.
-            let patience = if connection.blocked_on == BlockedOn::Job { JOB_GONE } else { GONE };
+            let grace = if connection.blocked_on == BlockedOn::Job { JOB_GONE } else { GONE };
             let gone = connection.peer_closed
                 && connection.blocked_on != BlockedOn::Nothing
                 && connection.blocked_on != BlockedOn::Output
-                && connection.client().idle() >= patience;
+                && connection.client().idle() >= grace;
             let killed = connection.client().flags.killed.load(Ordering::Relaxed);
             let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::{Protocol, Reply};
 
 use super::STEP;

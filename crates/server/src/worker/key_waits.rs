@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
-use aryavarth_node::clock;
 use aryavarth_resp::{Command as Request, Reply};
 use aryavarth_write_path::QueueId;
 

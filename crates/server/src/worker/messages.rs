@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_cluster::clock;
 use aryavarth_data::error::WRONG_LENGTH;
-use aryavarth_node::clock;
 use aryavarth_resp::{Reply, is_one_reply};
 
 use super::deliver::release_messages;

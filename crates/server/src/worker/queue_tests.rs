@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_cluster::Start;
 use aryavarth_data::write_lock::WriteLock;
-use aryavarth_node::Start;
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::{

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_node::{Authority, clock};
+use aryavarth_cluster::{Authority, clock};
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_settings::{Config, Sources};
 
 use super::*;

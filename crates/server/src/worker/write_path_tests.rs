@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_replication::Chain;
 use aryavarth_settings::{Config, Sources};
 use aryavarth_write_path::{

@@ -19,8 +19,8 @@ const MANY: usize = 100_000;
 /// Number of connections that send at the same time.
 const CONNECTIONS: usize = 3;
 /// How long a command may take, and one that waits for other clients.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PATIENCE_IF_BLOCKED: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT_IF_BLOCKED: Duration = Duration::from_millis(20);
 /// Commands that a marker behind them does not end, or that end the connection.
 const UNMARKED: [&str; 11] = [
     "subscribe",
@@ -160,10 +160,10 @@ fn send(
         return;
     }
     let waits = name.starts_with('b') && name != "bitcount" || name.starts_with("wait");
-    let patience = if waits { PATIENCE_IF_BLOCKED } else { PATIENCE };
+    let timeout = if waits { TIMEOUT_IF_BLOCKED } else { TIMEOUT };
     let mut connected = client.take().unwrap_or_else(|| guest(server));
     let header = format!("*{}\r\n", request.words);
-    if connected.send(&[header.as_bytes(), &request.bytes], patience) {
+    if connected.send(&[header.as_bytes(), &request.bytes], timeout) {
         *client = Some(connected);
     }
 }
@@ -256,7 +256,7 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     let mut client = guest(&server);
     for (number, request) in amplifying().iter().enumerate() {
         KEYS.iter().for_each(|(_, fill)| drop(admin.ask(&words(fill))));
-        if !client.send(&[&request.packed()], PATIENCE) {
+        if !client.send(&[&request.packed()], TIMEOUT) {
             assert!(server.is_running(), "request {number} ends the server: {}", server.log());
             client = guest(&server);
         }

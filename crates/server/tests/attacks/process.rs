@@ -18,7 +18,7 @@ pub const LONGEST: usize = 32 << 20;
 /// A wait that is too long even for an unoptimised build on a busy machine.
 const STALL: Duration = Duration::from_secs(5);
 /// How long a command may take before the client leaves.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Held while a server runs. An attack uses the whole machine, and would delay the clients of another test.
 static MACHINE: Mutex<()> = Mutex::new(());
@@ -108,8 +108,8 @@ pub struct Client(Connection<TcpStream>);
 impl Client {
     pub fn connect(port: u16) -> Client {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Client(Connection::new(stream))
     }
@@ -124,14 +124,14 @@ impl Client {
     }
 
     /// Sends a request and reads its reply without keeping it. Returns whether the reply came within
-    /// `patience`. The connection must not be used again otherwise.
-    pub fn send(&mut self, request: &[&[u8]], patience: Duration) -> bool {
+    /// `timeout`. The connection must not be used again otherwise.
+    pub fn send(&mut self, request: &[&[u8]], timeout: Duration) -> bool {
         const MARK: &[u8] = b"$13\r\nend of reply!\r\n";
         let end = [&b"*2\r\n$4\r\nECHO\r\n"[..], MARK].concat();
         let (began, mut last, mut bytes) = (Instant::now(), Vec::new(), vec![0; 1 << 20]);
         let is_sent = request.iter().chain([&&end[..]]).all(|part| self.0.send(part).is_ok());
-        self.stream().set_read_timeout(Some(patience)).unwrap();
-        while is_sent && !last.ends_with(MARK) && began.elapsed() < patience {
+        self.stream().set_read_timeout(Some(timeout)).unwrap();
+        while is_sent && !last.ends_with(MARK) && began.elapsed() < timeout {
             let Some(read) = self.0.read(&mut bytes).ok().filter(|read| *read > 0) else {
                 return false;
             };

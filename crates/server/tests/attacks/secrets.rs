@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use aryavarth_resp::{Value, cmd};
 use socket2::{Domain, Socket, Type};
 
-use super::process::{PATIENCE, Server, words};
+use super::process::{Server, TIMEOUT, words};
 
 /// A connection from an address of this machine.
 fn connect_from(address: [u8; 4], port: u16) -> Socket {
@@ -33,7 +33,7 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
         socket.write_all(guesses.as_bytes()).unwrap();
     }
     while began.elapsed() < Duration::from_secs(2) || read < 3 * WRONG.len() {
-        assert!(began.elapsed() < PATIENCE, "not even the free guesses were checked");
+        assert!(began.elapsed() < TIMEOUT, "not even the free guesses were checked");
         for socket in &mut sockets {
             read += socket.read(&mut [0; 10_000]).unwrap_or(0);
         }
@@ -116,7 +116,7 @@ fn other_users_can_read_no_copy_of_the_data() {
         };
         let began = Instant::now();
         while files("/400").lines().count() < 2 {
-            assert!(began.elapsed() < PATIENCE, "{directory:?} stays empty");
+            assert!(began.elapsed() < TIMEOUT, "{directory:?} stays empty");
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(files("/077"), "");

@@ -112,7 +112,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let cluster = TestCluster::plan(3, None).with(settings).begun();
     let (keys, begun) = (keys_before(5456, 200), Instant::now());
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
-    let open = |address: &String| Connection::open(address).unwrap().patient(TIMEOUT).unwrap();
+    let open = |address: &String| Connection::open(address).unwrap().with_timeout(TIMEOUT).unwrap();
     let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
     loop {
         // Each node is asked for each key, and its leader answers.

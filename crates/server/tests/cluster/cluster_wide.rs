@@ -57,7 +57,7 @@ pub fn first_connection(cluster: &mut TestCluster, node: usize) -> Connection {
         connection = Connection::open(cluster.address(node)).ok();
         connection.is_some()
     });
-    connection.unwrap().patient(TIMEOUT).unwrap()
+    connection.unwrap().with_timeout(TIMEOUT).unwrap()
 }
 
 #[test]

@@ -60,7 +60,7 @@ struct Writer {
 impl Writer {
     /// Returns when the connection ends, or the client stops.
     fn converse(&self, surprises: &mut Vec<String>) -> std::io::Result<()> {
-        let mut connection = Connection::open(&self.address)?.patient(TIMEOUT)?;
+        let mut connection = Connection::open(&self.address)?.with_timeout(TIMEOUT)?;
         let requests = self.kind.requests(&self.list);
         while !self.stops.load(SeqCst) {
             connection.send_all(&requests)?;

@@ -34,7 +34,7 @@ fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
         !matches!(connection.ask(&["GET", key]).unwrap(), Reply::Error(_))
     };
     let leader = connections.find_map(|mut it| leads(&mut it).then_some(it)).unwrap();
-    leader.patient(TIMEOUT).unwrap()
+    leader.with_timeout(TIMEOUT).unwrap()
 }
 
 /// Writes to a key until `is_done`. Returns the longest time until an answer.

@@ -20,7 +20,7 @@ impl Servers {
     }
 
     fn connect(&self, server: usize) -> Connection {
-        Connection::open(self.sites.address(server)).unwrap().patient(TIMEOUT).unwrap()
+        Connection::open(self.sites.address(server)).unwrap().with_timeout(TIMEOUT).unwrap()
     }
 
     fn ask(&self, server: usize, words: &[&str]) -> Reply {
@@ -86,7 +86,7 @@ fn no_restart_after_a_move_follows_the_old_server() {
     let ask = |server, words: &[&str]| {
         Connection::open(sites.address(server))
             .unwrap()
-            .patient(TIMEOUT)
+            .with_timeout(TIMEOUT)
             .unwrap()
             .ask(words)
             .unwrap()

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aryavarth_archive::Moment;
+use aryavarth_backup::Moment;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, TestCluster, eventually};
 use tempfile::TempDir;

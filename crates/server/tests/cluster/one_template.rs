@@ -95,7 +95,7 @@ fn inits_at_once_on_all_nodes_found_one_cluster() {
         std::thread::scope(|scope| {
             for node in [0, 1, 2, 0, 1, 2] {
                 let connection = Connection::open(cluster.address(node)).unwrap();
-                let mut connection = connection.patient(TIMEOUT).unwrap();
+                let mut connection = connection.with_timeout(TIMEOUT).unwrap();
                 scope.spawn(move || {
                     together.wait();
                     connection.ask(&["CLUSTER", "INIT", "SHARDS", "1"]).unwrap();

@@ -30,7 +30,7 @@ impl Watched {
     }
 
     fn connect(&self, node: usize) -> Connection {
-        Connection::open(&self.sentinels[node]).unwrap().patient(TIMEOUT).unwrap()
+        Connection::open(&self.sentinels[node]).unwrap().with_timeout(TIMEOUT).unwrap()
     }
 
     fn ask(&self, node: usize, words: &[&str]) -> Reply {

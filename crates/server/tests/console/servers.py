@@ -15,7 +15,7 @@ from resp import Connection, value  # noqa: E402
 
 PASSWORD = "open-sesame"
 # How long the test waits for anything, in seconds. A loaded machine is slow.
-PATIENCE = 90
+TIMEOUT = 90
 # Below the ports that the operating system gives to outgoing connections.
 PORTS = iter(random.sample(range(12_000, 30_000), 1000))
 
@@ -32,7 +32,7 @@ def free_port():
 
 
 def eventually(what, holds):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while True:
         try:
             if holds():
@@ -59,7 +59,7 @@ class Server:
 
     def get(self, path):
         assert self.process.poll() is None, self.log.read_text()
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path, timeout=PATIENCE) as reply:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path, timeout=TIMEOUT) as reply:
             return reply.read()
 
     def await_ready(self):
@@ -69,7 +69,7 @@ class Server:
         return json.loads(self.get("api/cluster"))
 
     def connect(self):
-        return Connection(("127.0.0.1", self.port), PATIENCE, ("default", self.password or ""))
+        return Connection(("127.0.0.1", self.port), TIMEOUT, ("default", self.password or ""))
 
     def pipeline(self, commands, connection=None):
         commands = list(commands)

@@ -1,7 +1,7 @@
 """A tab of the browser. It finds elements by their roles and names, as a screen reader does."""
 
 from playwright.sync_api import expect
-from servers import PASSWORD, PATIENCE
+from servers import PASSWORD, TIMEOUT
 
 DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 
@@ -10,7 +10,7 @@ class Tab:
     def __init__(self, browser, server, pictures):
         self.page, self.pictures, self.faults = browser.new_context(viewport=DESKTOP).new_page(), pictures, []
         page = self.page
-        page.set_default_timeout(PATIENCE * 1000)
+        page.set_default_timeout(TIMEOUT * 1000)
         page.on("pageerror", lambda error: self.faults.append(error))
         page.on("dialog", lambda dialog: (self.faults.append("a script of a key has run"), dialog.dismiss()))
         page.on("console", lambda line: "Content Security Policy" in line.text and self.faults.append(line.text))

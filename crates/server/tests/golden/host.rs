@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_server::clients::ClientId;
 use aryavarth_server::{Server, start_node};
 use aryavarth_settings::Sources;

@@ -11,9 +11,9 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod bloom;
 #[path = "../support/embedded.rs"]
 mod embedded;
-mod bloom;
 mod field_expiry;
 mod import;
 mod keys;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_client::{Connection, ConnectionError};
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_server::{Server, start_node};
 use aryavarth_testkit::TestServer;
 
 use crate::embedded::Embedded;
 
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Host(Embedded);
 
@@ -34,7 +34,7 @@ impl Host {
 
     pub fn client(&self) -> Client {
         let stream = self.0.stream();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client { connection: Connection::new(stream) }
     }
 }

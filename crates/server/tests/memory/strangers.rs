@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::Start;
+use aryavarth_cluster::Start;
 use aryavarth_testkit::{eventually, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};

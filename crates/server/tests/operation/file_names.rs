@@ -40,7 +40,7 @@ fn sources(directory: &Path) -> Sources {
 }
 
 #[test]
-fn the_name_of_the_dump_file_is_protected_by_default() {
+fn the_name_of_the_rdb_file_is_protected_by_default() {
     let reply = call(&Service::start(&[]), &["CONFIG", "SET", "DBfilename", "other.rdb"]);
     assert!(reply.ends_with("can't set protected config"), "{reply}");
 }

@@ -71,7 +71,7 @@ fn contents(client: &mut Connection) -> Vec<String> {
 }
 
 #[test]
-fn a_dump_file_is_loaded_once_and_stays_as_it_is() {
+fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
     let directory = directory(DUMP);
     let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
     let mut connection = client(&service);
@@ -147,7 +147,7 @@ fn files_of_other_programs_survive_a_load_that_begins_again() {
 }
 
 #[test]
-fn the_dump_file_is_loaded_if_the_append_only_file_is_off() {
+fn the_rdb_file_is_loaded_if_the_append_only_file_is_off() {
     let files = [DUMP, APPEND_ONLY].concat();
     for (value, has_last_write) in [("yes", true), ("no", false)] {
         let directory = directory(&files);
@@ -211,7 +211,7 @@ fn a_file_runs_only_commands_that_change_data() {
 }
 
 #[test]
-fn an_append_only_file_has_the_same_data_as_the_dump_file() {
+fn an_append_only_file_has_the_same_data_as_the_rdb_file() {
     let read = |names| {
         let directory = directory(names);
         contents(&mut client(&Service::start_in(directory.path()).unwrap()))
@@ -433,7 +433,7 @@ fn a_client_that_leaves_ends_its_snapshot() {
 }
 
 #[test]
-fn shutdown_writes_a_dump_file_only_if_asked() {
+fn shutdown_writes_an_rdb_file_only_if_asked() {
     for (options, is_written) in [(&["SAVE"][..], true), (&["NOSAVE"], false), (&[], false)] {
         let directory = directory(&[]);
         let service = Service::start_in(directory.path()).unwrap();

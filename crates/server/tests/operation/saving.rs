@@ -27,7 +27,7 @@ fn original(directory: &Path, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_point_writes_the_dump_file_and_flushall_empties_it() {
+fn a_point_writes_the_rdb_file_and_flushall_empties_it() {
     let directory = directory(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[&["save", "1", "2"]]);
     let (mut client, file) = (client(&service), directory.path().join("dump.rdb"));
@@ -95,7 +95,7 @@ fn a_failed_save_is_visible() {
 }
 
 #[test]
-fn a_dump_file_that_was_there_stays_fresh() {
+fn an_rdb_file_that_was_there_stays_fresh() {
     let directory = directory(DUMP);
     let file = directory.path().join("dump.rdb");
     let service = Service::start_in(directory.path()).unwrap();

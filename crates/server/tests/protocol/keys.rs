@@ -13,7 +13,7 @@ fn start(durability: &str) -> Embedded {
 }
 
 fn connect(server: &TestServer) -> Client {
-    Client(server.client().patient(Duration::from_secs(120)).unwrap())
+    Client(server.client().with_timeout(Duration::from_secs(120)).unwrap())
 }
 
 fn simple(text: &str) -> Reply {

@@ -64,7 +64,7 @@ impl Embedded {
     /// A graceful shutdown, if the server runs. The error says why it could not go on.
     pub fn stop(&mut self) -> Result<(), Error> {
         let Some(running) = self.running.take() else { return Ok(()) };
-        running.server().end();
+        running.server().shutdown();
         running.wait()
     }
 }

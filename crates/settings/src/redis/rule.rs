@@ -1,6 +1,6 @@
 //! The values that Redis accepts for an option, and how `CONFIG GET` shows them.
 
-use super::super::kind::{whole, within};
+use super::super::kind::{parse_integer, within};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 use super::super::units::parse_size;
@@ -35,10 +35,10 @@ impl Rule {
         match self {
             Rule::Switch => word(text, &["yes", "no"]).ok_or(Refusal::NotYesOrNo),
             Rule::Whole(least, most) => {
-                whole(text, Some(Bounds { least, most })).map(|number| number.to_string())
+                parse_integer(text, Some(Bounds { least, most })).map(|number| number.to_string())
             }
             Rule::Near(least, most) => {
-                let number = whole(text, Some(Bounds { least: 0, most: i32::MAX.into() }))?;
+                let number = parse_integer(text, Some(Bounds { least: 0, most: i32::MAX.into() }))?;
                 Ok(number.clamp(least, most).to_string())
             }
             Rule::Size(least, most) => {

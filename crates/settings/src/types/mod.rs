@@ -26,5 +26,6 @@ pub use secrets::{Secret, UserLine};
 pub use source::Source;
 pub use words::{
     ChannelsOfNewUsers, ClientCertificates, ConsoleReach, EnabledFor, EvictionPolicy, LogFormat,
-    LogLevel, OnDamage, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch, TlsVersion,
+    LogLevel, OnCorruption, RdbFormat, Reads, ReplicaFormat, ReplicaReads, Routing, Switch,
+    TlsVersion,
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use super::super::kind::{Kind, Written, quoted, size_bound, whole, whole_in_file, within};
+use super::super::kind::{Kind, Written, parse_integer, quoted, size_bound, whole_in_file, within};
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 use super::super::units::{parse_size, parse_span, show_size, show_span};
@@ -124,7 +124,7 @@ macro_rules! plain_times {
             const SHAPE: &'static str = "whole number";
 
             fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
-                whole(text, bounds).map($type)
+                parse_integer(text, bounds).map($type)
             }
 
             fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {

@@ -70,7 +70,7 @@ words! {
 
 words! {
     /// What a node does if its store has corruption that cannot be repaired in place.
-    pub enum OnDamage {
+    pub enum OnCorruption {
         /// A new node replaces it, in the same directory.
         Replace = "replace",
         /// It does not start, or continues with the intact data, until an operator intervenes.
@@ -129,7 +129,7 @@ words! {
 }
 
 words! {
-    /// The oldest release that can load the dump file.
+    /// The oldest release that can load the RDB file.
     pub enum RdbFormat {
         /// The oldest one that keeps all data.
         Auto = "auto",
@@ -173,7 +173,7 @@ kinds_of_words!(
     EvictionPolicy,
     LogLevel,
     LogFormat,
-    OnDamage,
+    OnCorruption,
     RdbFormat,
     Reads,
     ReplicaFormat,

@@ -258,9 +258,9 @@ impl Client {
         tokio::time::sleep(self.random.millis(0..=3)).await;
         let mut connection = self.connection(machine)?;
         let asking = connection.request(subject, request, words);
-        let patience = self.random.millis(TIMEOUT);
+        let timeout = self.random.millis(TIMEOUT);
         let reported =
-            tokio::time::timeout(patience, asking).await.map_err(|_| unknown_outcome(request))?;
+            tokio::time::timeout(timeout, asking).await.map_err(|_| unknown_outcome(request))?;
         tokio::time::sleep(self.random.millis(0..=3)).await;
         // Closing the connection discards the rest of a refused transaction.
         if reported.is_ok() {

@@ -7,7 +7,7 @@ use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth_replication::{NodeId, ShardId};
-use aryavarth_settings::{OnDamage, Switch};
+use aryavarth_settings::{OnCorruption, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 use super::clients::Directory;
@@ -84,7 +84,7 @@ impl Cluster {
 
     /// Whether nodes with corruption that cannot be repaired replace themselves.
     pub fn replaces_itself(&self) -> bool {
-        self.environment.settings.on_damage == OnDamage::Replace
+        self.environment.settings.on_damage == OnCorruption::Replace
     }
 
     /// Whether offline nodes count as lost.

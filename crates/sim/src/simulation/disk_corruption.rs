@@ -17,7 +17,7 @@ use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, LONG, TICK};
-use super::machine::{MachineId, home};
+use super::machine::{MachineId, data_dir};
 use super::operator::Operator;
 use super::supervisor::Supervisor;
 
@@ -133,7 +133,7 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
     let segments = disk.files().into_iter().map(|(path, _)| path);
     let segments = segments.filter(|path| path.extension().is_some_and(|ending| ending == "seg"));
     // Not in a store that was moved aside.
-    let segments = segments.filter(|path| path.starts_with(home().join(SEGMENTS)));
+    let segments = segments.filter(|path| path.starts_with(data_dir().join(SEGMENTS)));
     let mut segments: Vec<_> = segments.collect();
     segments.sort();
     if segments.len() > 1 {

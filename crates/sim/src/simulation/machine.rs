@@ -11,11 +11,11 @@ use std::time::Duration;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth::{CorruptContent, Durability, Keyspace, KvStore, Options, UnixMillis};
-use aryavarth_node::{Home, Start};
+use aryavarth_cluster::{DataDir, Start};
 use aryavarth_replication::simulation::{Host, Pace, SimNetwork};
 use aryavarth_replication::{Group, NodeId, ShardId, Timing};
 use aryavarth_server::simulation::{Setup, SimServer, Simulated};
-use aryavarth_settings::{Config, OnDamage, Reads, Routing, Span, Switch};
+use aryavarth_settings::{Config, OnCorruption, Reads, Routing, Span, Switch};
 use aryavarth_topology::{Address, ClusterVersion, ELEMENTS, Sharding};
 use aryavarth_values::elements::CollectionId;
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ pub struct Settings {
     /// What becomes of requests that another node has to answer.
     pub routing: Routing,
     /// What a node does about corruption that cannot be repaired.
-    pub on_damage: OnDamage,
+    pub on_damage: OnCorruption,
     /// After how many milliseconds of silence a node is taken for lost; 0 for never.
     pub lost_after: u64,
     /// The number of zones, which the machines are in by turns; 0 for none.
@@ -126,13 +126,14 @@ pub struct Settings {
 impl Settings {
     /// Some settings.
     pub fn any(random: &mut Random) -> Settings {
-        let on_damage = *random.pick(&[OnDamage::Stop, OnDamage::Stop, OnDamage::Replace]);
+        let on_damage =
+            *random.pick(&[OnCorruption::Stop, OnCorruption::Stop, OnCorruption::Replace]);
         Settings {
             log_keep: *random.pick(&[10, 100, 10_000]),
             // A node that replaces itself has to find out that it should.
             scrub_period: *random.pick(match on_damage {
-                OnDamage::Stop => &[0, 1, 4],
-                OnDamage::Replace => &[1, 1, 4],
+                OnCorruption::Stop => &[0, 1, 4],
+                OnCorruption::Replace => &[1, 1, 4],
             }),
             replicated: Switch::No,
             routing: *random.pick(&[Routing::Redirect, Routing::Redirect, Routing::Forward]),
@@ -150,7 +151,7 @@ impl Settings {
             scrub_period: 0,
             replicated: Switch::No,
             routing: Routing::Redirect,
-            on_damage: OnDamage::Stop,
+            on_damage: OnCorruption::Stop,
             lost_after: 0,
             segment_size: None,
             zones: 0,
@@ -226,7 +227,7 @@ pub type Records = BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMillis>)>;
 const HOME: &str = "/node";
 
 /// The same, as a path.
-pub fn home() -> &'static Path {
+pub fn data_dir() -> &'static Path {
     Path::new(HOME)
 }
 
@@ -509,7 +510,7 @@ impl Machine {
             node_locations: self.environment.node_locations.clone(),
         };
         Setup {
-            home: Home::on(Arc::new(self.disk.clone()), HOME),
+            data_dir: DataDir::on(Arc::new(self.disk.clone()), HOME),
             config: self.environment.settings.config(self.id, &mut self.random),
             store: options(&self.disk, self.environment.settings),
             peer: address(self.id),

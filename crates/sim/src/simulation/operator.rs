@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::AdminRequest;
+use aryavarth_cluster::AdminRequest;
 use aryavarth_replication::NodeId;
 use aryavarth_topology::{Node, NodeState, Topology};
 use tokio::time::Instant;

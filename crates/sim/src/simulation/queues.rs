@@ -306,8 +306,8 @@ impl Client {
     ) -> Result<Reply, Refused> {
         let mut connection = self.connection(machine)?;
         let asking = connection.decide(Request::Remove, commands);
-        let patience = wait + self.random.millis(TIMEOUT);
-        let answer = timeout(patience, asking).await.unwrap_or(Err(Refused::Unknown));
+        let limit = wait + self.random.millis(TIMEOUT);
+        let answer = timeout(limit, asking).await.unwrap_or(Err(Refused::Unknown));
         if answer.is_ok() {
             self.connections.insert(machine, connection);
         }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::AdminRequest;
+use aryavarth_cluster::AdminRequest;
 use aryavarth_replication::Timing;
 use aryavarth_topology::{NodeId, ReplicationFactor, Sharding, wanted};
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
-use aryavarth_node::{AdminRequest, Recovery, Start, recover};
+use aryavarth_cluster::{AdminRequest, Recovery, Start, recover};
 use aryavarth_replication::Timing;
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_settings::{Routing, Switch};
@@ -332,6 +332,6 @@ impl ScriptedCluster {
 
     /// Why a node wants its process to end, if it does.
     pub fn ended(&self, machine: MachineId) -> Option<String> {
-        self.process(machine).ok()?.running.server.ended_because().map(ToString::to_string)
+        self.process(machine).ok()?.running.server.shutdown_reason().map(ToString::to_string)
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::{NodeError, Start};
+use aryavarth_cluster::{NodeError, Start};
 use aryavarth_replication::NodeId;
 use aryavarth_topology::{NodeState, Topology};
 use tokio::time::Instant;
@@ -161,7 +161,7 @@ impl Supervisor {
                 self.note_start(cluster, id, finished.map(|_| ()));
             }
             let ended = cluster.machines[&id].process();
-            let ended = ended.and_then(|process| process.running.server.ended_because());
+            let ended = ended.and_then(|process| process.running.server.shutdown_reason());
             if let Some(why) = ended.cloned() {
                 cluster.trace.note(format_args!("m{id} ends: {why}"));
                 cluster.crash(id, CrashPlan::KillProcess).await;

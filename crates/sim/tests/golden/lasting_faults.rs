@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::AdminRequest;
+use aryavarth_cluster::AdminRequest;
 use aryavarth_replication::{ShardId, Timing};
 use aryavarth_server::simulation::{ClientEnd, SimServer};
 use aryavarth_settings::Routing;

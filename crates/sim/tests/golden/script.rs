@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::AdminRequest;
+use aryavarth_cluster::AdminRequest;
 use aryavarth_server::simulation::ClientEnd;
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};

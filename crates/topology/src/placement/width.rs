@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Few shards are fast, because more clients share a log entry. So shards are halved only until a
-//! whole number of them is close to the share of a host. Nodes on one host share its processors, so
+//! whole number of them is close to the share of a host. Nodes on one host share its CPUs, so
 //! more shards there would only add cost.
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //! replicas, backups and `export`.
 //!
 //! ```text
-//!  snapshot ─▶ Reader ─▶ Key ─┬─▶ rdb::SnapshotWriter     a file or a socket
+//!  snapshot ─▶ Reader ─▶ Key ─┬─▶ rdb::RdbWriter     a file or a socket
 //!                             └─▶ Key::commands           a backup
 //! ```
 //!

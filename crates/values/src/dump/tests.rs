@@ -3,7 +3,7 @@
 use aryavarth::{Effect, WriteBatch};
 
 use super::*;
-use crate::rdb::{self, EntryId, Field, Format, Item, SnapshotWriter, StreamEntry};
+use crate::rdb::{self, EntryId, Field, Format, Item, RdbWriter, StreamEntry};
 
 const LATER: u64 = 1 << 45;
 
@@ -98,10 +98,10 @@ fn large_values_come_in_bounded_pieces_and_make_the_same_value() {
         key.commands(&mut measure).unwrap();
         assert!(lengths.len() > 3 && lengths.iter().all(|it| *it < 1_100_000), "{name}");
         for format in [Format::Redis7_4, Format::Valkey9] {
-            let mut writer = SnapshotWriter::begin(Vec::new(), format, &[]).unwrap();
+            let mut writer = RdbWriter::begin(Vec::new(), format, &[]).unwrap();
             writer.key(&key).unwrap();
             let file = writer.finish().unwrap();
-            let mut file = rdb::Snapshot::open(&file[..], 1 << 30).unwrap();
+            let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
             let Some(Item::Entry(entry)) = file.read().unwrap() else { panic!("{name}") };
             let rdb::Value::Object(read) = entry.value else { panic!("{name} is malformed") };
             assert!(sorted(read) == object && entry.expires_at == Some(LATER), "{name}");
@@ -151,10 +151,10 @@ fn the_chunks_of_a_module_type_make_the_same_value() {
             reader.pack(root.tag, &root.value, 5000).unwrap_err().kind(),
             ErrorKind::FileTooLarge
         );
-        let mut writer = SnapshotWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
+        let mut writer = RdbWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
         writer.key(&reader.key(root).unwrap().unwrap()).unwrap();
         let file = writer.finish().unwrap();
-        let mut file = rdb::Snapshot::open(&file[..], 1 << 30).unwrap();
+        let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
         let Some(Item::Entry(entry)) = file.read().unwrap() else { panic!("no key") };
         assert!(entry.value == rdb::Value::Object(object) && entry.expires_at == Some(LATER));
         assert_eq!(file.read().unwrap(), None);

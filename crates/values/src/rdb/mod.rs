@@ -18,29 +18,27 @@
 //!  string   lengths and strings          listpack, ziplist   packed elements; also intset and zipmap
 //!  read     a value of any type          stream              the streams among them
 //!  write    the same, written            object              the result: plain data
-//!  snapshot a whole file, such as dump.rdb   module             the values of module types
+//!  file     a whole file, such as dump.rdb   module             the values of module types
 //! ```
 
 mod crc64;
+mod file;
 mod functions;
 mod listpack;
 mod lzf;
 pub(crate) mod module;
 mod object;
 mod read;
-mod snapshot;
 mod stream;
 mod string;
 mod write;
 mod ziplist;
 
+pub use file::{Entry, Item, RdbError, RdbReader, RdbWriter, Unsupported, Value, is_rdb_file};
 pub use functions::{add_function_library, decode_functions, encode_functions};
 pub use module::{ModuleField, ModuleReader};
 pub use object::{
     Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,
-};
-pub use snapshot::{
-    Entry, Item, Snapshot, SnapshotError, SnapshotWriter, Unsupported, Value, is_snapshot,
 };
 pub use string::TakeMemory;
 pub use write::{Format, encode, encode_exactly, encode_for, encode_string, stream_for_redis_6};

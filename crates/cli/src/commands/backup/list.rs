@@ -1,6 +1,6 @@
 //! `backups`: lists the histories of a place, and checks their objects.
 
-use aryavarth_archive::{Catalog, Error, History, Moment, Plan, Until};
+use aryavarth_backup::{Catalog, Error, History, Moment, Plan, Until};
 use serde::Serialize;
 
 use super::place::Place;
@@ -60,7 +60,10 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
     output.flush()?;
     let corrupt: u64 = listings.iter().map(|it| it.corrupt.len() as u64).sum();
     if corrupt > 0 {
-        return Err(Failure::new(Exit::Damage, format!("corrupt: {}", counted(corrupt, "object"))));
+        return Err(Failure::new(
+            Exit::Corrupt,
+            format!("corrupt: {}", counted(corrupt, "object")),
+        ));
     }
     match end {
         Ok(_) => Ok(()),

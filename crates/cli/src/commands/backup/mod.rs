@@ -1,4 +1,4 @@
-//! `backup`, `restore` and `backups`. The crate `archive` has the format.
+//! `backup`, `restore` and `backups`. The crate `backup` has the format.
 //!
 //! ```text
 //!  a directory ─ store ───┐                       ┌─▶ aryavarth-server runs the commands ─▶ a new store
@@ -16,7 +16,7 @@ mod store;
 use std::path::Path;
 
 use aryavarth::BackupReport;
-use aryavarth_archive::{Archive, Copied, Directory, Moment, OneOff, Slots};
+use aryavarth_backup::{Archive, Copied, Directory, Moment, OneOff, Slots};
 use aryavarth_topology::Position;
 use indicatif::HumanBytes;
 use serde_json::json;

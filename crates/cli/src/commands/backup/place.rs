@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use aryavarth_archive::{Archive, Directory, Piped};
+use aryavarth_backup::{Archive, Directory, Piped};
 use aryavarth_settings::is_url;
 use percent_encoding::percent_decode_str;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use aryavarth::{KvStore, SEGMENTS, StoreAccess};
-use aryavarth_archive::{History, Moment, Plan, Until};
+use aryavarth_backup::{History, Moment, Plan, Until};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ use crate::progress::{Progress, Unit};
 use crate::remote::Endpoint;
 
 /// The exit codes of the server's program when it has failed.
-const FAILURES: [Exit; 4] = [Exit::Usage, Exit::Damage, Exit::NoStore, Exit::ChangesLost];
+const FAILURES: [Exit; 4] = [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::ChangesLost];
 
 pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
     let place = Place::of(&arguments.backup);

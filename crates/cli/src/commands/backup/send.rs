@@ -53,7 +53,7 @@ pub struct Replacement {
 impl Replacement {
     pub fn begin(endpoint: &Endpoint, old: OldData) -> Result<Replacement> {
         let mut link = endpoint.connect()?;
-        link.set_patience(Some(endpoint.patience.max(TIMEOUT)));
+        link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
         link.ask(&cmd("REPLACEDATA").arg("BEGIN"), Effect::Reads)?;
         // No client can write any more.
         old.check(endpoint)?;

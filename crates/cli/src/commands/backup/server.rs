@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_archive::{Copied, OneOff, Pieces, Slots};
+use aryavarth_backup::{Copied, OneOff, Pieces, Slots};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_topology::Position;
@@ -135,7 +135,7 @@ impl Reader<'_> {
             let copying: Vec<_> = queues.into_iter().map(|it| scope.spawn(|| copy(it))).collect();
             copying.into_iter().map(|thread| thread.join().expect("it does not panic")).collect()
         });
-        let is_cause = |copied: &Result<_>| matches!(copied, Err(Failure::Told { .. }));
+        let is_cause = |copied: &Result<_>| matches!(copied, Err(Failure::Reported { .. }));
         let (causes, others): (Vec<_>, Vec<_>) = copied.into_iter().partition(is_cause);
         let copied: Result<Vec<Vec<_>>> = causes.into_iter().chain(others).collect();
         Ok(copied?.concat())
@@ -157,7 +157,7 @@ impl Reader<'_> {
                 self.has_failed.store(true, Ordering::Relaxed);
                 return Err(failure);
             }
-            if let Failure::Told { message, .. } = &failure {
+            if let Failure::Reported { message, .. } = &failure {
                 let text = format!("copying the shard of slot {slot} again: {message}");
                 warn(self.style, Exit::Unreachable, &text);
             }
@@ -170,14 +170,14 @@ impl Reader<'_> {
         let (mut endpoint, mut begin) = (self.endpoint.clone(), cmd("DUMPDATA").arg("BEGIN"));
         begin = begin.number(slot.into());
         if *basis == Basis::Copy {
-            (endpoint.patience, begin) = (COPY_TIMEOUT, begin.arg("COPY"));
+            (endpoint.timeout, begin) = (COPY_TIMEOUT, begin.arg("COPY"));
         }
         // A new connection, as unread replies may remain on the last one.
         let mut link = endpoint.connect()?;
         let begun = link.ask(&begin, Effect::Reads)?;
         let malformed = |reply: &Value, link: &Link| unexpected("DUMPDATA", reply, link.name());
         let (shard, copied) = moment(&begun).ok_or_else(|| malformed(&begun, &link))?;
-        link.set_patience(Some(self.endpoint.patience));
+        link.set_timeout(Some(self.endpoint.timeout));
         let (mut pieces, mut bytes) = (self.backup.shard(shard, copied.time), 0);
         let next = cmd("DUMPDATA").arg("NEXT").packed();
         send(&mut link, &next.repeat(AHEAD))?;

@@ -68,11 +68,11 @@ impl Workload {
         Ok(Rate { amount: end - begin, time: watch.elapsed() })
     }
 
-    /// Gets existing keys with all threads. Fails with [`Exit::Damage`] if a key is missing.
+    /// Gets existing keys with all threads. Fails with [`Exit::Corrupt`] if a key is missing.
     pub fn gets(&self, store: &KvStore, time: Duration) -> Result<Rate> {
         self.repeat(time, |choice| match store.get(key(choice))? {
             Some(_) => Ok(()),
-            None => Err(Failure::new(Exit::Damage, format!("key {choice} is missing"))),
+            None => Err(Failure::new(Exit::Corrupt, format!("key {choice} is missing"))),
         })
     }
 

@@ -150,7 +150,7 @@ fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
 pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     // The node waits for lost nodes, and has a timeout for each step.
-    link.set_patience(None);
+    link.set_timeout(None);
     let command = cmd("CLUSTER").arg("RECOVER");
     let reply = match &arguments.confirm {
         Some(code) => link.ask(&command.arg("CONFIRM").arg(code), Effect::Writes)?,

@@ -4,12 +4,12 @@ use std::io::{self, Write};
 
 use aryavarth::UnixMillis;
 use aryavarth_values::dump::{Key, Reader, Value};
-use aryavarth_values::rdb::{Format, SnapshotWriter};
+use aryavarth_values::rdb::{Format, RdbWriter};
 use aryavarth_values::types::{self, ValueType};
 
 use super::losses::Losses;
 use super::source::{Counter, Source, databases};
-use super::{Damage, OnDamage};
+use super::{Corruption, OnCorruption};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::Target;
@@ -17,7 +17,7 @@ use crate::remote::now;
 use crate::spelling::named;
 use crate::store::{Directory, Flow, dump_failure};
 
-type Writer<'t, 'a> = SnapshotWriter<Sink<'t, 'a>>;
+type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 
 /// Writes everything to `target`, and returns the number of keys. The file has the format `newest` only if
 /// Redis 7.0 cannot represent the data.
@@ -25,20 +25,22 @@ pub fn write(
     source: &mut Source,
     target: &mut Target<'_>,
     newest: Format,
-    damage: &mut Damage,
+    corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
     let needs_newest = newest.has_field_deadlines() && has_field_deadlines(source)?;
     let format = if needs_newest { newest } else { Format::Redis7 };
     let seconds = (now().0 / 1000).to_string();
     let settings = [("redis-bits", "64"), ("ctime", &seconds)];
-    let mut writer = SnapshotWriter::begin(Sink(target), format, &settings).map_err(failure)?;
-    if let Some(libraries) = source.libraries(damage, lost)? {
+    let mut writer = RdbWriter::begin(Sink(target), format, &settings).map_err(failure)?;
+    if let Some(libraries) = source.libraries(corruption, lost)? {
         writer.libraries(&libraries).map_err(failure)?;
     }
     let written = match source {
-        Source::Directory(directory, _) => write_directory(directory, &mut writer, damage, lost)?,
-        Source::Server(_) => write_records(source, &mut writer, damage, lost)?,
+        Source::Directory(directory, _) => {
+            write_directory(directory, &mut writer, corruption, lost)?
+        }
+        Source::Server(_) => write_records(source, &mut writer, corruption, lost)?,
     };
     lost.field_deadlines = writer.lost_field_deadlines();
     writer.finish().map_err(failure)?;
@@ -60,7 +62,7 @@ fn has_field_deadlines(source: &mut Source) -> Result<bool> {
         return Ok(false);
     }
     let mut has_any = false;
-    source.records(&mut Damage::stopping(), lost, &mut |_, record| {
+    source.records(&mut Corruption::stopping(), lost, &mut |_, record| {
         has_any = !types::field_deadlines(record.tag, &record.value, UnixMillis(0)).is_empty();
         Ok(if has_any { Flow::Stop } else { Flow::Continue })
     })?;
@@ -70,12 +72,12 @@ fn has_field_deadlines(source: &mut Source) -> Result<bool> {
 fn write_directory(
     directory: &Directory,
     writer: &mut Writer<'_, '_>,
-    damage: &mut Damage,
+    corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
-    let reader = match damage.on_damage {
-        OnDamage::Stop => Reader::new(&directory.store)?,
-        OnDamage::LeaveOut => Reader::new(&directory.store)?.salvaging(),
+    let reader = match corruption.on_corruption {
+        OnCorruption::Stop => Reader::new(&directory.store)?,
+        OnCorruption::LeaveOut => Reader::new(&directory.store)?.salvaging(),
     };
     let (mut counter, mut written) = (Counter::new(), 0);
     for (database, keyspace) in databases(directory, lost)? {
@@ -95,9 +97,9 @@ fn write_directory(
                     written +=
                         key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)).map_err(failure)?;
                 }
-                Err(error) => damage.leave_out_one(error)?,
+                Err(error) => corruption.leave_out_one(error)?,
             }
-            reader.take_unreadable().iter().for_each(|error| damage.leave_out(error));
+            reader.take_unreadable().iter().for_each(|error| corruption.leave_out(error));
             counter.count();
         }
     }
@@ -107,16 +109,16 @@ fn write_directory(
 fn write_records(
     source: &mut Source,
     writer: &mut Writer<'_, '_>,
-    damage: &mut Damage,
+    corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
     let (mut selected, mut written) = (None, 0);
-    source.records(damage, lost, &mut |database, record| {
+    source.records(corruption, lost, &mut |database, record| {
         if selected.replace(database) != Some(database) {
             writer.database(database, 0).map_err(failure)?;
         }
         let object = types::unpack(record.tag, &record.value).ok_or_else(|| {
-            Failure::new(Exit::Damage, format!("the value of {} is malformed", named(&record.key)))
+            Failure::new(Exit::Corrupt, format!("the value of {} is malformed", named(&record.key)))
         })?;
         let expires_at = record.expires_at.map(|at| at.0);
         let key = Key { name: record.key, expires_at, value: Value::Whole(object) };

@@ -5,7 +5,7 @@ use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
 
 use super::losses::Losses;
-use super::{Damage, OnDamage};
+use super::{Corruption, OnCorruption};
 use crate::commands::{Context, Location};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -44,14 +44,14 @@ impl Counter {
 }
 
 impl Source {
-    pub fn open(context: &Context, on_damage: OnDamage) -> Result<Source> {
-        match (context.location(), on_damage) {
-            (Location::Server(endpoint), OnDamage::Stop) => {
+    pub fn open(context: &Context, on_corruption: OnCorruption) -> Result<Source> {
+        match (context.location(), on_corruption) {
+            (Location::Server(endpoint), OnCorruption::Stop) => {
                 Ok(Source::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
             }
             _ => {
-                let (store, damage) = open(context, on_damage)?;
-                Ok(Source::Directory(Box::new(context.select(store)?), damage))
+                let (store, corruption) = open(context, on_corruption)?;
+                Ok(Source::Directory(Box::new(context.select(store)?), corruption))
             }
         }
     }
@@ -60,7 +60,7 @@ impl Source {
     /// of a key counts if the newest is corrupt.
     pub fn caveat(&self) -> &'static str {
         match self {
-            Source::Directory(_, damage) if !damage.is_empty() => {
+            Source::Directory(_, corruption) if !corruption.is_empty() => {
                 "; keys whose newest record is corrupt may have an older value, and removed keys may reappear"
             }
             _ => "",
@@ -76,7 +76,11 @@ impl Source {
     }
 
     /// The libraries of functions, as `FUNCTION DUMP` returns them.
-    pub fn libraries(&mut self, damage: &mut Damage, lost: &mut Losses) -> Result<Option<Vec<u8>>> {
+    pub fn libraries(
+        &mut self,
+        corruption: &mut Corruption,
+        lost: &mut Losses,
+    ) -> Result<Option<Vec<u8>>> {
         match self {
             Source::Directory(directory, _) if directory.is_named => Ok(None),
             Source::Directory(directory, _) if is_of_cluster(&directory.store) => {
@@ -84,9 +88,10 @@ impl Source {
                 lost.unread_libraries = libraries.is_none();
                 Ok(libraries.flatten())
             }
-            Source::Directory(directory, _) => {
-                directory.store.get(FUNCTIONS).or_else(|it| damage.leave_out_one(it).map(|()| None))
-            }
+            Source::Directory(directory, _) => directory
+                .store
+                .get(FUNCTIONS)
+                .or_else(|it| corruption.leave_out_one(it).map(|()| None)),
             Source::Server(server) => server.functions().or_else(|failure| {
                 lost.unread_libraries = failure.is(Exit::Refused);
                 if lost.unread_libraries { Ok(None) } else { Err(failure) }
@@ -97,7 +102,7 @@ impl Source {
     /// Calls `each` with the database and the record of each key, a database after the other.
     pub fn records(
         &mut self,
-        damage: &mut Damage,
+        corruption: &mut Corruption,
         lost: &mut Losses,
         each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
     ) -> Result<()> {
@@ -109,7 +114,7 @@ impl Source {
         for (database, keyspace) in databases(directory, lost)? {
             counter.total += keyspace.len();
             for entry in keyspace.export()? {
-                let mut leave_out = |error| damage.leave_out_one(error);
+                let mut leave_out = |error| corruption.leave_out_one(error);
                 let record = match entry {
                     Ok(entry) if is_reserved(&entry.key) => None,
                     Ok(entry) => {
@@ -178,21 +183,21 @@ pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, K
     Ok(found)
 }
 
-fn open(context: &Context, on_damage: OnDamage) -> Result<(KvStore, Vec<Error>)> {
+fn open(context: &Context, on_corruption: OnCorruption) -> Result<(KvStore, Vec<Error>)> {
     match context.read_directory(context.directory()?) {
         Ok(store) => Ok((store, Vec::new())),
         // An invalid line of a KVS1 log is text that the user can correct: there is no store to
         // salvage yet.
         Err(error)
-            if on_damage == OnDamage::LeaveOut
+            if on_corruption == OnCorruption::LeaveOut
                 && (matches!(error, Error::Corrupt { .. }) || error.is_unreadable()) =>
         {
             let store = KvStore::salvage(context.directory()?, context.reading())?;
-            let mut damage = store.skipped_corruption().to_vec();
-            if damage.is_empty() {
-                damage.push(error);
+            let mut corruption = store.skipped_corruption().to_vec();
+            if corruption.is_empty() {
+                corruption.push(error);
             }
-            Ok((store, damage))
+            Ok((store, corruption))
         }
         Err(error) => Err(error.into()),
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use aryavarth::UnixMillis;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_values::glob::Pattern;
-use aryavarth_values::rdb::{Entry, Item, Snapshot, SnapshotError, Value};
+use aryavarth_values::rdb::{Entry, Item, RdbError, RdbReader, Value};
 use aryavarth_values::types;
 use serde_json::json;
 
@@ -40,7 +40,7 @@ pub fn run(
 ) -> Result<()> {
     let (style, length) = (output.style(), source.length);
     let fail = |error| failure(name, error, context);
-    let mut rdb = Snapshot::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
+    let mut rdb = RdbReader::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
     // Before the store is opened, so that an invalid file creates no store.
     let first = rdb.read().map_err(fail)?;
     let acknowledge = Acknowledge::of(arguments);
@@ -69,10 +69,10 @@ pub fn run(
     skipped.judge(OnSkipped::of(arguments.strict), style)
 }
 
-fn failure(name: &str, error: SnapshotError, context: &Context) -> Failure {
+fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
     match error {
-        SnapshotError::Io(error) => Failure::file("read", Path::new(name), &error),
-        SnapshotError::AppendOnly => Failure::new(Exit::Input, format!("{name}: {error}"))
+        RdbError::Io(error) => Failure::file("read", Path::new(name), &error),
+        RdbError::AppendOnly => Failure::new(Exit::Input, format!("{name}: {error}"))
             .hinted(Exit::Input, import::advice_to_copy(context)),
         error => Failure::new(Exit::Input, format!("{name}: {error}")),
     }
@@ -132,9 +132,9 @@ impl Loader<'_, '_> {
     fn load(
         &mut self,
         mut next: Option<Item>,
-        mut rdb: Snapshot<impl BufRead>,
+        mut rdb: RdbReader<impl BufRead>,
         length: Option<u64>,
-        fail: &dyn Fn(SnapshotError) -> Failure,
+        fail: &dyn Fn(RdbError) -> Failure,
     ) -> Result<()> {
         let mut progress = Progress::new("importing", Unit::Bytes);
         let (mut seen, mut is_wanted) = (0_u64, true);

@@ -1,6 +1,6 @@
 //! Reads many records while a thread is pinned, such as those of a range.
 //!
-//! The records are in random places of the log, so each costs a cache miss. The processor handles
+//! The records are in random places of the log, so each costs a cache miss. The CPU handles
 //! only the misses of the next few hundred instructions in parallel. So each record should take few
 //! instructions, and [`MappedRecords`] remembers where the files are mapped. For a single record,
 //! [`Segment::record`] is faster.
@@ -51,7 +51,7 @@ impl<'g> MappedRecords<'g> {
     }
 
     /// As [`prefetch`](MappedRecords::prefetch), for up to [`GROUP`] records. All addresses are
-    /// computed first, so that the processor translates many of them in parallel.
+    /// computed first, so that the CPU translates many of them in parallel.
     pub fn prefetch_group(&mut self, places: &[Location]) {
         let mut starts = [&[0; PREFETCHED_BYTES]; GROUP];
         for (start, place) in starts.iter_mut().zip(places) {

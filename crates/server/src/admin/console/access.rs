@@ -1,7 +1,7 @@
 //! Which user a request has. The console admits no user whom the ports for clients would refuse.
 
 use aryavarth_acl::Login;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::ClientCertificates;
 use aryavarth_topology::Database;
 use axum::http::StatusCode;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use axum::extract::State;
 use serde_json::Value;
 use tokio::sync::Mutex;

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::Login;
-use aryavarth_node::tasks;
+use aryavarth_cluster::tasks;
 use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::{Database, NodeId};
 use axum::Extension;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_write_path::metrics::BUCKETS;
 use axum::extract::State;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::PasswordDigest;
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::{Value, cmd};
 use axum::Extension;
 use axum::body::Body;

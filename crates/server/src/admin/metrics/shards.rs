@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_node::{Clustered, Standings};
+use aryavarth_cluster::{Clustered, Standings};
 use aryavarth_replication::{EntryId, EntryIndex, GroupStatus, Role, SnapshotProgress};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use aryavarth_data::error::{CommandError, CommandResult, whole};
-use aryavarth_node::{AdminRequest, ClusterNode, NodeError};
+use aryavarth_cluster::{AdminRequest, ClusterNode, NodeError};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{Address, META_GROUP, ReplicationFactor, ShardCount, ShardId, Sharding};
 use aryavarth_values::integer;
@@ -112,7 +112,7 @@ pub(in crate::command) fn recover(
     };
     cx.offload(reply, move |server, reply| {
         let node = running_node(server)?;
-        let recovery = node.handle().block_on(aryavarth_node::recover(node, code.as_deref()));
+        let recovery = node.handle().block_on(aryavarth_cluster::recover(node, code.as_deref()));
         let recovery = recovery.map_err(CommandError::of_node)?;
         reply.array(recovery.lines.len() + 1);
         recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
@@ -168,7 +168,7 @@ pub(in crate::command) fn transfer(
 fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     let shards = cluster(cx)?.shards.slots().map();
     let shards = shards.ok_or_else(|| without_cluster(cx.server()))?;
-    let number = whole(word)?;
+    let number = parse_integer(word)?;
     let shard = u16::try_from(number).ok().map(ShardId);
     shard.filter(|shard| *shard == META_GROUP || shards.is_open(*shard)).ok_or_else(|| {
         let numbers: Vec<_> = shards.shards().map(|shard| shard.to_string()).collect();
@@ -198,7 +198,7 @@ pub(in crate::command) fn init(
             if !cx.server().data.is_sharded() {
                 return Err(CommandError::text("ERR a replicated server has no shards"));
             }
-            let count = u16::try_from(whole(&args[at + 1])?).ok();
+            let count = u16::try_from(parse_integer(&args[at + 1])?).ok();
             let count = count.and_then(|count| ShardCount::new(count).ok());
             let invalid = CommandError::text("ERR the number of shards is 1 to 1024");
             shards = Sharding::Fixed(count.ok_or(invalid)?);
@@ -243,6 +243,6 @@ pub(in crate::command) fn replication_factor(
 
 fn factor(word: &[u8]) -> Result<ReplicationFactor, CommandError> {
     // Larger numbers are invalid, too.
-    let factor = ReplicationFactor::new(u8::try_from(whole(word)?).unwrap_or(u8::MAX));
+    let factor = ReplicationFactor::new(u8::try_from(parse_integer(word)?).unwrap_or(u8::MAX));
     factor.map_err(|_| CommandError::text("ERR the replication factor is 1, 3 or 5"))
 }

@@ -22,10 +22,10 @@ use admin::{
     transfer, undrain,
 };
 use aryavarth_acl::spec::arg;
+use aryavarth_cluster::{ClusterNode, ClusterView, Clustered};
 use aryavarth_commands::help;
 use aryavarth_data::ReadFrom;
-use aryavarth_data::error::{CommandError, CommandResult, LOADING, clipped, whole};
-use aryavarth_node::{ClusterNode, ClusterView, Clustered};
+use aryavarth_data::error::{CommandError, CommandResult, LOADING, clipped, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
 pub(crate) use refused::refusal;
@@ -450,7 +450,7 @@ fn read_only(
 }
 
 fn parse_staleness(word: &[u8]) -> Result<Duration, CommandError> {
-    let millis = whole(word)?;
+    let millis = parse_integer(word)?;
     let millis =
         u64::try_from(millis).map_err(|_| CommandError::text("ERR MAXSTALENESS is negative"))?;
     Ok(Duration::from_millis(millis))

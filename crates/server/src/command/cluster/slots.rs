@@ -1,9 +1,9 @@
 //! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: the keys of a slot that this node has, led or
 //! not.
 
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_cluster::Clustered;
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
-use aryavarth_node::Clustered;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
@@ -17,7 +17,7 @@ pub(in crate::command) fn count_keys_in_slot(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let cluster = sharded(cx)?;
-    let number = whole(&args[2])?;
+    let number = parse_integer(&args[2])?;
     let slot = slot(number).ok_or(CommandError::text("ERR Invalid slot"))?;
     if !is_here(cluster, slot) {
         reply.integer(0);
@@ -33,8 +33,8 @@ pub(in crate::command) fn get_keys_in_slot(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let cluster = sharded(cx)?;
-    let number = whole(&args[2])?;
-    let most = whole(&args[3])?;
+    let number = parse_integer(&args[2])?;
+    let most = parse_integer(&args[3])?;
     let (Some(slot), Ok(most)) = (slot(number), usize::try_from(most)) else {
         return Err(CommandError::text("ERR Invalid slot or number of keys"));
     };

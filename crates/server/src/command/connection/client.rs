@@ -17,7 +17,7 @@ use aryavarth_acl::spec::arg;
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::one_of;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
@@ -477,7 +477,7 @@ fn unblock(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         }
         _ => return Err(CommandError::WrongArguments("client|unblock")),
     };
-    let id = u64::try_from(whole(&args[2])?).ok();
+    let id = u64::try_from(parse_integer(&args[2])?).ok();
     let client = id.and_then(|id| cx.server().clients.get(ClientId(id)));
     let was_blocked =
         client.is_some_and(|client| cx.server().workers.unblock(&client, unblock_reply));

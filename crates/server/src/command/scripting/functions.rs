@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::arg;
+use aryavarth_cluster::clock;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
+use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_scripting::Library;
 use aryavarth_values::{glob, integer, rdb};
 
 use super::{FLAGS, check_count};

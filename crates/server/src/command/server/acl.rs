@@ -12,7 +12,7 @@ use aryavarth_acl::{
     Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
 use aryavarth_commands::help;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
 use super::cluster_wide;
@@ -253,7 +253,7 @@ fn categories(
 fn generate(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let bits = match (args.get(2), args.len()) {
         (None, _) => None,
-        (Some(bits), 3) => Some(whole(bits)?),
+        (Some(bits), 3) => Some(parse_integer(bits)?),
         _ => return Err(CommandError::WrongArguments("acl|genpass")),
     };
     reply.bulk(generate_password(bits).map_err(CommandError::because)?.as_bytes());
@@ -274,12 +274,12 @@ fn log(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let count = match args.get(2) {
         None => SHOWN,
         Some(count) => {
-            let count = whole(count)?;
+            let count = parse_integer(count)?;
             usize::try_from(count).unwrap_or(0)
         }
     };
     let log = server.acl.log();
-    let (entries, now) = (log.entries(), aryavarth_node::clock::wall_millis());
+    let (entries, now) = (log.entries(), aryavarth_cluster::clock::wall_millis());
     reply.array(entries.len().min(count));
     entries.take(count).for_each(|entry| write_entry(reply, entry, now));
     Ok(())

@@ -1,10 +1,10 @@
 //! `CHANGES`: reads the change stream.
 
 use aryavarth_acl::spec::arg;
+use aryavarth_cluster::{Authority, Clustered, clock};
 use aryavarth_data::changes::{Page, Position, Query, Start, keys_of};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::waiting::BlockTimeout;
-use aryavarth_node::{Authority, Clustered, clock};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::ShardId;
 use aryavarth_values::integer;

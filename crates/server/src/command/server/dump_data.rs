@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::arg;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
-use aryavarth_node::NoBackup;
+use aryavarth_cluster::NoBackup;
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
@@ -70,7 +70,7 @@ fn dump_data(
 }
 
 fn slot(word: &[u8]) -> Result<Slot, CommandError> {
-    let slot = u16::try_from(whole(word)?).ok().and_then(Slot::new);
+    let slot = u16::try_from(parse_integer(word)?).ok().and_then(Slot::new);
     slot.ok_or(CommandError::text("ERR Invalid or out of range slot"))
 }
 

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aryavarth_cluster::Clustered;
 use aryavarth_data::error::CommandResult;
-use aryavarth_node::Clustered;
 use aryavarth_replication::GroupStatus;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, Reachability};

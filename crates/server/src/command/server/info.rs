@@ -15,7 +15,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
 use aryavarth_acl::spec::arg;
-use aryavarth_data::error::{CommandResult, whole};
+use aryavarth_data::error::{CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::BatchError;
@@ -138,7 +138,7 @@ const SECTIONS: [Section; 13] = [
     section("persistence", Shown::ByDefault, store::persistence),
     section("stats", Shown::ByDefault, commands::stats),
     section("replication", Shown::ByDefault, store::replication),
-    section("cpu", Shown::ByDefault, process::processor),
+    section("cpu", Shown::ByDefault, process::cpu),
     section("modules", Shown::ByDefault, |page, _| page.heading("Modules")),
     section("commandstats", Shown::WithAll, commands::command_stats),
     section("errorstats", Shown::ByDefault, commands::error_stats),
@@ -170,7 +170,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `LOLWUT [VERSION version …]`: the version chooses the picture. What follows it is ignored.
 fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let version = if args.is(1, "VERSION") { args.get(2).map(whole).transpose()? } else { None };
+    let version =
+        if args.is(1, "VERSION") { args.get(2).map(parse_integer).transpose()? } else { None };
     let picture = match version {
         Some(5) => automaton(30),
         Some(6) => automaton(110),

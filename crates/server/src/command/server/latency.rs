@@ -128,7 +128,7 @@ fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let event = String::from_utf8_lossy(&args[2]);
         return Err(CommandError::new(format!("ERR No samples available for event '{event}'")));
     };
-    reply.verbatim(&graph::draw(event, &series, aryavarth_node::clock::wall().as_secs()));
+    reply.verbatim(&graph::draw(event, &series, aryavarth_cluster::clock::wall().as_secs()));
     Ok(())
 }
 

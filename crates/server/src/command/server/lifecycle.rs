@@ -1,16 +1,16 @@
 //! `LASTSAVE SAVE BGSAVE BGREWRITEAOF TIME SHUTDOWN`: checkpoints, backups, shutdown, and the time.
 //!
 //! Acknowledged writes are in the log already. `SAVE` and `BGSAVE` write a checkpoint of the index,
-//! which makes the next start fast, and the dump file, for backups and for a way back to Redis.
+//! which makes the next start fast, and the RDB file, for backups and for a way back to Redis.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::arg;
+use aryavarth_cluster::NotWhole;
 use aryavarth_data::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_data::handles::context::Mode;
-use aryavarth_node::NotWhole;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
@@ -193,7 +193,7 @@ fn rewrite_log(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>
 
 /// `TIME`
 fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = aryavarth_node::clock::wall();
+    let now = aryavarth_cluster::clock::wall();
     reply.array(2);
     reply.bulk(now.as_secs().to_string().as_bytes());
     reply.bulk(now.subsec_micros().to_string().as_bytes());
@@ -201,7 +201,7 @@ fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Co
 }
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`: all options keep everything acknowledged, and `SAVE` and `NOSAVE`
-/// decide on the dump file in place of the option `save`.
+/// decide on the RDB file in place of the option `save`.
 fn shutdown(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
@@ -232,7 +232,7 @@ fn shutdown(
             if force || saved.is_ok() {
                 let last = if saved.is_ok() { FinalSave::Always } else { FinalSave::Never };
                 server.checkpoints.set_final_save(last);
-                server.end();
+                server.shutdown();
                 return Ok(());
             }
             saved
@@ -241,7 +241,7 @@ fn shutdown(
     if nosave {
         cx.server().checkpoints.set_final_save(FinalSave::Never);
     }
-    cx.server().end();
+    cx.server().shutdown();
     Ok(())
 }
 

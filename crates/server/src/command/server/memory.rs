@@ -4,7 +4,7 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_commands::help;
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_data::handles::all_keys;
 use aryavarth_data::handles::stored_size::stored_size;
 use aryavarth_resp::{Args, Reply};
@@ -70,7 +70,7 @@ fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let (true, Some(count)) = (args.is(at, "SAMPLES"), args.get(at + 1)) else {
             return Err(CommandError::Syntax);
         };
-        samples = u64::try_from(whole(count)?).map_err(|_| CommandError::Syntax)?;
+        samples = u64::try_from(parse_integer(count)?).map_err(|_| CommandError::Syntax)?;
     }
     match stored_size(&mut cx.data(), &args[2], samples)? {
         Some(bytes) => reply.integer(bytes as i64),

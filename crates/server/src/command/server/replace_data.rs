@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
+use aryavarth_cluster::clock;
 use aryavarth_data::Sender;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;

@@ -153,7 +153,7 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
 /// Makes the connection that of a replica.
 fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     let server = cx.server();
-    if server.cluster.is_none() && !server.checkpoints.writes_dump_file.load(Ordering::Relaxed) {
+    if server.cluster.is_none() && !server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
     }
     // As in Redis. So a server that is made a replica of itself, or part of a circle, keeps its data.

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::{Clustered, clock};
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::{Database, ShardSlots};
 use tokio::task::JoinSet;

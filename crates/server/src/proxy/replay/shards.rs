@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::{Args, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_write_path::Commands;
 
 use super::leaders::{Leaders, TIMEOUT};
 use crate::proxy::{ForwardedRequests, Harm, forward};
-use crate::rdb_files::{Destination, OwnConnection, Refused, cause_of, connect_to_self, first_error};
+use crate::rdb_files::{
+    Destination, OwnConnection, Refused, cause_of, connect_to_self, first_error,
+};
 use crate::server::Server;
 
 /// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.

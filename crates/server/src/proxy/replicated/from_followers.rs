@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_node::tasks;
+use aryavarth_cluster::tasks;
 use aryavarth_replication::{Messages, Timing};
 
 use super::{pipe, wake};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_node::{Member, clock, tasks};
+use aryavarth_cluster::{Member, clock, tasks};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;

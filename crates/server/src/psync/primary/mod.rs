@@ -14,8 +14,8 @@
 //! - Only the leader of a replicated server has replicas, and their connections end with its term.
 
 pub(crate) mod feed;
-mod resume;
 mod modules;
+mod resume;
 mod snapshot;
 pub(crate) mod state;
 mod upkeep;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_values::rdb::Format;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
@@ -34,9 +34,9 @@ pub(super) fn start(server: &Arc<Server>) -> io::Result<()> {
 fn run(server: &Server) {
     let now = clock::monotonic();
     let mut checks = Checks { last_check: now, last_ping: now, charged: 0 };
-    let (mut waits, mut patience) = (Vec::new(), TICK);
+    let (mut waits, mut timeout) = (Vec::new(), TICK);
     while !server.data.shutdown.is_closing() {
-        waits.extend(server.primary.feed.await_news(patience));
+        waits.extend(server.primary.feed.await_news(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
         store_messages(server);
@@ -46,7 +46,7 @@ fn run(server: &Server) {
             None => POLL_INTERVAL,
             Some(_) => wait.until.map_or(TICK, |until| until.saturating_sub(now)),
         });
-        patience = pauses.fold(if has_more { POLL_INTERVAL } else { TICK }, Duration::min);
+        timeout = pauses.fold(if has_more { POLL_INTERVAL } else { TICK }, Duration::min);
     }
     waits.extend(server.primary.feed.await_news(Duration::ZERO));
     answer_waits(server, &mut waits);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_cluster::Clustered;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::Clustered;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 
 use super::{Following, Source};

@@ -13,7 +13,7 @@ use super::transport::{self, Transport};
 use super::{Source, link};
 
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of an answer, in bytes.
 const MAX_ANSWER: u64 = 16 << 20;
 /// Maximum number of masters. Each has a thread.
@@ -120,7 +120,7 @@ pub(super) fn is_aryavarth(address: &Source, config: &Config) -> bool {
 
 impl Contact {
     fn open(address: &Source, config: &Config) -> Result<Contact, Failure> {
-        let stream = transport::connect(address, config, PATIENCE, drop)?;
+        let stream = transport::connect(address, config, TIMEOUT, drop)?;
         Ok(Contact::over(stream, address.host.clone()))
     }
 

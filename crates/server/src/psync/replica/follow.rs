@@ -13,7 +13,7 @@ use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 use aryavarth_values::append_only::{Commands, CommandsError};
-use aryavarth_values::rdb::SnapshotError;
+use aryavarth_values::rdb::RdbError;
 
 use super::expiry::Pace;
 use super::link::{Answer, Beat, Conversation, Input, Link};
@@ -59,11 +59,11 @@ impl From<ConnectionError> for Failure {
     }
 }
 
-impl From<SnapshotError> for Failure {
-    fn from(error: SnapshotError) -> Failure {
+impl From<RdbError> for Failure {
+    fn from(error: RdbError) -> Failure {
         match error {
-            SnapshotError::Io(error) => error.into(),
-            SnapshotError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
+            RdbError::Io(error) => error.into(),
+            RdbError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
             error => Failure::Differs(format!("its snapshot cannot be read: {error}")),
         }
     }

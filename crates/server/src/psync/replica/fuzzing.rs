@@ -4,7 +4,7 @@ use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
 
 use aryavarth_values::append_only::Commands;
-use aryavarth_values::rdb::Snapshot;
+use aryavarth_values::rdb::RdbReader;
 
 use super::discovery::{Contact, Discovery};
 use super::expiry::Pace;
@@ -53,7 +53,7 @@ pub(crate) fn follow(server: &Server, answers: &[u8]) -> Option<(Vec<u8>, u64)> 
     let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
     if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;
-        let mut snapshot = Snapshot::open_base(&mut input, 1 << 16).ok()?;
+        let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;
         while let Some(item) = snapshot.read().ok()? {
             command_for(item).ok()?.pack_into(&mut packed);
             count += 1;

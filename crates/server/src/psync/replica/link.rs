@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_client::{Connection, Login, RdbLength};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::Config;
 
@@ -46,7 +46,7 @@ pub(super) struct Link {
     stream: Box<dyn Transport>,
     master: Arc<Master>,
     /// Time after which a silent source counts as unreachable.
-    patience: Duration,
+    timeout: Duration,
     last_read: Duration,
     last_beat: Duration,
     beat: Beat,
@@ -88,7 +88,7 @@ impl Link {
         let link = Link {
             stream,
             master: Arc::clone(master),
-            patience: config.repl_timeout.duration(),
+            timeout: config.repl_timeout.duration(),
             last_read: now,
             last_beat: now,
             beat: Beat::Nothing,
@@ -155,7 +155,7 @@ impl Read for Link {
                     if self.master.end.is_given() {
                         return Ok(0);
                     }
-                    if clock::monotonic().saturating_sub(self.last_read) > self.patience {
+                    if clock::monotonic().saturating_sub(self.last_read) > self.timeout {
                         return Err(io::Error::new(ErrorKind::TimedOut, "the source is silent"));
                     }
                 }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use parking_lot::Mutex;
 
 use super::discovery::{Discovery, Masters};

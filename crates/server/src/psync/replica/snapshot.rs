@@ -7,7 +7,7 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_client::RdbLength;
 use aryavarth_data::error::CommandError;
 use aryavarth_topology::Database;
-use aryavarth_values::rdb::{Item, Snapshot};
+use aryavarth_values::rdb::{Item, RdbReader};
 
 use super::follow::{Failure, check, check_flush};
 use super::link::{Conversation, Input};
@@ -32,7 +32,7 @@ pub(super) fn stage(
     let refused =
         |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
-    let snapshot = Snapshot::open_base(&mut *input, MAX_VALUE_LENGTH)?;
+    let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
     let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()), 0);
     while let Some(item) = snapshot.read()? {
         let offset = snapshot.offset();

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::{Term, UnixMillis};
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 pub(crate) use aryavarth_settings::Source;
 use parking_lot::{Condvar, Mutex};
 

@@ -14,8 +14,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::{Clustered, clock};
 
 use super::cluster_mark::{self, ClusterMark, Pace};
 use super::{INCOMPLETE, Order, Source, expiry};
@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// and while it does not.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 /// How long `REPLICAOF` waits for its effect on this node.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PENDING: CommandError = CommandError::text(
     "TRYAGAIN The cluster has noted this REPLICAOF, but it has no effect yet: repeat the command",
@@ -73,7 +73,7 @@ pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) ->
         (Some(old), Order::Follow(source)) if old.source == source => Ok(Some(old)),
         (_, Order::Follow(source)) => Ok(Some(ClusterMark { source, pace: Pace::Behind })),
     })?;
-    let deadline = clock::monotonic() + PATIENCE;
+    let deadline = clock::monotonic() + TIMEOUT;
     let has_effect = || match order {
         Order::Follow(source) => {
             let following = server.replica.following();

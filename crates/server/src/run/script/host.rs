@@ -6,14 +6,14 @@ use std::time::Duration;
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_cluster::{clock, reserved};
 use aryavarth_data::Sender;
 use aryavarth_data::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, OUT_OF_MEMORY, RESERVED,
 };
 use aryavarth_data::handles::access::Source;
-use aryavarth_node::{clock, reserved};
+use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_scripting::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
 use aryavarth_topology::Slot;
 use aryavarth_write_path::Note;
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use aryavarth_data::error::{CommandError, CommandResult, LOST, NO_MEMORY_TEXT, SCRIPT_NOT_RUN};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::write_lock::WriteLock;
+use aryavarth_lua::RunError;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_scripting::RunError;
 use aryavarth_write_path::{Locked, QueueIds};
 
 use super::host::{Place, Rights, ScriptHost};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_cluster::clock;
 use aryavarth_data::error::CommandResult;
-use aryavarth_node::clock;
 use aryavarth_resp::Reply;
 
 use super::{long, run_while};

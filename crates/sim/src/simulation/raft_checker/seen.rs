@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use aryavarth::Effect;
-use aryavarth_node::reserved::is_reserved;
+use aryavarth_cluster::reserved::is_reserved;
 use aryavarth_replication::entry_log::{LoggedEntry, LoggedPayload, NewEntry, Payload};
 use aryavarth_replication::simulation::read_voters;
 use aryavarth_replication::{EntryId, NodeId, ShardId, split};
@@ -29,7 +29,7 @@ impl Seen {
     /// An entry that is appended.
     pub fn new(entry: &NewEntry<'_>) -> Seen {
         let (contents, voters) = match entry.payload {
-            Payload::Blank => (Fnv::default(), None),
+            Payload::NoOp => (Fnv::default(), None),
             Payload::Effects(batch) => (effects(batch), None),
             Payload::Config(bytes) => (config(bytes), read_voters(bytes)),
         };
@@ -42,7 +42,7 @@ impl Seen {
 
     pub(super) fn logged(entry: &LoggedEntry) -> Seen {
         let payload = match &entry.payload {
-            LoggedPayload::Blank => Payload::Blank,
+            LoggedPayload::NoOp => Payload::NoOp,
             LoggedPayload::Effects(batch) => Payload::Effects(batch),
             LoggedPayload::Config(bytes) => Payload::Config(bytes),
         };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use aryavarth_cluster::clock;
 use aryavarth_commands::counts::parse_positive;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_node::clock;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::integer;
 

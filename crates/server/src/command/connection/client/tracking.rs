@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_data::error::{CommandError, CommandResult, whole};
+use aryavarth_data::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
 use super::is_on;
@@ -39,7 +39,7 @@ fn parse<'a>(cx: &ServerContext<'_, '_>, args: Args<'a>) -> Result<Options<'a>, 
                         "ERR A client can only redirect to a single other client",
                     ));
                 }
-                let id = u64::try_from(whole(id)?).ok().map(ClientId);
+                let id = u64::try_from(parse_integer(id)?).ok().map(ClientId);
                 let target = id.and_then(|id| cx.server().clients.get(id));
                 options.target = Some(target.ok_or(CommandError::text(
                     "ERR The client ID you want redirect to does not exist",

@@ -1,6 +1,6 @@
-//! `INFO`: the process, its clients, its memory and its processor time.
+//! `INFO`: the process, its clients, its memory and its CPU time.
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_write_path::metrics;
 
 use super::{Page, human};
@@ -142,8 +142,8 @@ fn ratio(part: u64, whole: u64) -> String {
 }
 
 /// `# CPU`
-pub(super) fn processor(page: &mut Page, _: &Server) {
-    let time = process::processor_time();
+pub(super) fn cpu(page: &mut Page, _: &Server) {
+    let time = process::cpu_time();
     page.heading("CPU");
     page.line("used_cpu_sys", format_args!("{:.6}", time.system.as_secs_f64()));
     page.line("used_cpu_user", format_args!("{:.6}", time.user.as_secs_f64()));

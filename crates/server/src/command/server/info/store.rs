@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
+use aryavarth_cluster::Standings;
 use aryavarth_data::handles::all_keys::{self, KeyCounts};
-use aryavarth_node::Standings;
 use aryavarth_settings::Switch;
 
 use super::Page;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_values::rdb::Format;
 use aryavarth_write_path::BatchId;
 
@@ -130,10 +130,10 @@ impl Feed {
         self.acknowledged.notify_all();
     }
 
-    /// Waits at most for `patience` until a `WAIT` may be over. Returns the new ones.
-    pub fn await_news(&self, patience: Duration) -> Vec<Wait> {
+    /// Waits at most for `timeout` until a `WAIT` may be over. Returns the new ones.
+    pub fn await_news(&self, timeout: Duration) -> Vec<Wait> {
         let mut history = self.history.lock();
-        self.acknowledged.wait_while_for(&mut history, |history| !history.has_news, patience);
+        self.acknowledged.wait_while_for(&mut history, |history| !history.has_news, timeout);
         history.has_news = false;
         std::mem::take(&mut history.waits)
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_node::clock;
+use aryavarth_cluster::clock;
 use aryavarth_resp::cmd;
 
 use super::{Feed, History, MAX_REPLICAS, Phase, Progress};
@@ -59,11 +59,11 @@ impl Feed {
         }
     }
 
-    /// The next bytes for a replica: none if there are none within `patience`.
+    /// The next bytes for a replica: none if there are none within `timeout`.
     ///
     /// # Errors
     /// Why the replica was dropped.
-    pub fn read(&self, client: ClientId, patience: Duration) -> Result<Vec<u8>, &'static str> {
+    pub fn read(&self, client: ClientId, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         let must_wait = |history: &mut History| {
             let end = history.backlog.end();
@@ -72,7 +72,7 @@ impl Feed {
                 phase => phase.is_connected(),
             })
         };
-        self.grown.wait_while_for(&mut history, must_wait, patience);
+        self.grown.wait_while_for(&mut history, must_wait, timeout);
         let History { replicas, backlog, .. } = &mut *history;
         let replica = replicas.iter_mut().find(|it| it.client.id == client).ok_or("it has left")?;
         let bytes = match replica.phase {

@@ -1,0 +1,148 @@
+//! Why a node cannot start, join or go on. Each message says what the operator can do.
+
+use std::path::PathBuf;
+
+use aryavarth_topology::{Mode, NodeId, ShardId};
+
+use crate::data_dir::DataDir;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// The identity file or the version file cannot be read or written, or is invalid.
+    #[error("{path}: {detail}")]
+    IdentityFile { path: PathBuf, detail: String },
+    /// A setting is missing or wrong. Correct it.
+    #[error("`{setting}`: {detail}")]
+    Setting { setting: &'static str, detail: String },
+    /// The store has lost the node's replicas. The node must not go on under its id.
+    #[error(
+        "node {node} had replicas, and the store in {directory} has none: its log was lost. Remove the node from \
+         its cluster (`aryavarth cluster remove {node} --lost`), empty the directory and let it join again"
+    )]
+    LostStore { node: NodeId, directory: PathBuf },
+    /// The disk was rolled back: the node has forgotten writes that it acknowledged. It must not go
+    /// on under its id.
+    #[error(
+        "the disk of node {node} was rolled back: its log ends at {end}, but other nodes know that it was synced \
+         up to {synced}. Writes that the node acknowledged are missing. With `on-damage = \"replace\"` its next \
+         start makes it a new node, which the others fill; or empty the directory and let it join again"
+    )]
+    RolledBack {
+        node: NodeId,
+        /// The last sequence in the log.
+        end: u64,
+        /// The last sequence that was synced earlier.
+        synced: u64,
+    },
+    /// The leader of a shard lacks entries that are committed on this node.
+    #[error(
+        "node {node} has writes that its cluster has lost: entry {index} of shard {shard} is committed here, and \
+         the leader lacks it. The disk of another node was probably restored to an older state. To see \
+         these writes, run `aryavarth --dir {directory} export FILE.jsonl`; then move the directory away, remove \
+         the node (`aryavarth cluster remove {node} --lost`), and let it join again with an empty directory"
+    )]
+    Contradicted { node: NodeId, shard: ShardId, index: u64, directory: PathBuf },
+    /// The directory belongs to a node of a cluster.
+    #[error(
+        "{directory} belongs to a node of a cluster: start it with `serve --cluster` or `--replicated`, or talk to the node \
+         that runs (--addr). If it is a backup, bring its keys elsewhere with `aryavarth export` and `import`"
+    )]
+    OfCluster { directory: PathBuf },
+    /// The directory can no longer found or join a cluster.
+    #[error("{directory}: {detail}")]
+    NotNow { directory: PathBuf, detail: &'static str },
+    /// A member of the cluster refused. The text says why, and what to do.
+    #[error("{0}")]
+    Refused(String),
+    /// Not possible now. Try again.
+    #[error("{0}; try again")]
+    Later(String),
+    /// The topology does not allow it.
+    #[error(transparent)]
+    Topology(#[from] aryavarth_topology::Error),
+    /// The reserved key of the topology has another value. Start the node: it goes on with the last
+    /// valid topology.
+    #[error(
+        "the reserved key \\0aryavarth\\0topology was overwritten: {0}. The last valid topology is used, and is \
+         stored again with the next change of the cluster"
+    )]
+    OverwrittenTopology(aryavarth_topology::Error),
+    #[error(transparent)]
+    Replication(#[from] aryavarth_replication::Error),
+    /// The disk failed. What is on it is known only after a restart.
+    #[error(
+        "the disk failed, and the node stopped so that others lead its shards: {0}. Start it again; if the disk \
+         fails once more, replace it"
+    )]
+    DiskFailed(aryavarth::Error),
+    #[error(transparent)]
+    Store(#[from] aryavarth::Error),
+    /// The leader of the meta group cannot be reached. Try again.
+    #[error("the cluster has no leader: less than a majority of the meta group can be reached")]
+    NoLeader,
+    /// The node belongs to no cluster yet. Let it join one.
+    #[error("this node belongs to no cluster yet: let it join one")]
+    NoCluster,
+    /// The node has a list of all nodes, and none of them has admitted it.
+    #[error(
+        "this node belongs to no cluster yet: it waits for the nodes of `join`. For a new cluster, run \
+         `aryavarth cluster init` once"
+    )]
+    AwaitsInit,
+    /// The operating system refused something.
+    #[error("cannot {operation}: {detail}")]
+    System { operation: &'static str, detail: String },
+}
+
+impl NodeError {
+    /// The node was started for another mode than that of its cluster.
+    pub(crate) fn other_mode(of_cluster: Mode) -> NodeError {
+        let why = match of_cluster {
+            Mode::Sharded => {
+                "the cluster is sharded: start this node with --cluster, not --replicated"
+            }
+            Mode::Replicated => {
+                "the cluster is a replicated server: start this node with --replicated"
+            }
+        };
+        NodeError::Refused(why.to_owned())
+    }
+
+    /// The store waits to be replaced, and the settings do not allow it.
+    pub(crate) fn awaits_replacement(data_dir: &DataDir) -> NodeError {
+        NodeError::NotNow {
+            directory: data_dir.directory().to_owned(),
+            detail: "the store is corrupt and waits to be replaced: start the node with `on-damage` set to \
+                     `replace`",
+        }
+    }
+
+    /// Whether the topology in the store is unusable, so that another copy is needed: its record is
+    /// corrupt, or was overwritten.
+    pub(crate) fn is_lost_topology(&self) -> bool {
+        match self {
+            NodeError::Store(error) => error.is_corruption() || error.is_unreadable(),
+            NodeError::OverwrittenTopology(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the cluster or the directory forbids this start: the operator must start the node in
+    /// another way.
+    pub fn is_refusal(&self) -> bool {
+        use aryavarth_replication::Error;
+        use aryavarth_topology::Error::{ReleaseTooNew, ReleaseTooOld};
+        matches!(
+            self,
+            NodeError::Refused(_)
+                | NodeError::LostStore { .. }
+                | NodeError::RolledBack { .. }
+                | NodeError::Contradicted { .. }
+                | NodeError::OfCluster { .. }
+                | NodeError::NotNow { .. }
+                | NodeError::Topology(ReleaseTooOld { .. } | ReleaseTooNew { .. })
+                | NodeError::Replication(Error::Refused(_))
+        )
+    }
+}

@@ -1,0 +1,70 @@
+//! One member of a cluster: it joins, sends heartbeats, replicates its shards, and repairs and
+//! replaces what fails.
+//!
+//! The crate uses `aryavarth-replication` (Raft groups), `aryavarth-topology` (placement as pure
+//! functions), `aryavarth-settings` and the engine. It knows no commands, sessions or client
+//! sockets: what it needs of the server around it is the trait [`Host`].
+//!
+//! Begin reading at `node.rs` (from start to stop) and `member.rs` (the parts of a
+//! member). Each folder opens with a table of its files.
+
+#![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
+
+pub mod clock;
+pub mod reserved;
+#[cfg(feature = "simulated-cluster")]
+pub mod simulation;
+pub mod tasks;
+
+mod backup;
+mod clustered;
+mod data_dir;
+mod error;
+mod health;
+mod heartbeat;
+mod host;
+mod knowledge;
+mod leadership;
+mod lifetime;
+mod member;
+mod membership;
+mod meta_group;
+mod node;
+mod options;
+mod peers;
+mod placement;
+mod planted;
+mod recovery;
+mod repair;
+mod sentinel_addresses;
+mod shards;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+mod usage;
+mod view;
+
+pub use aryavarth_topology::{Start, status};
+
+pub use backup::shard_backup::{NoBackup, ShardBackup};
+pub use backup::store_backup::NotWhole;
+pub use clustered::{Clustered, Standings};
+pub use data_dir::DataDir;
+pub use error::NodeError;
+pub use health::local::LocalHealth;
+pub use host::{Host, Later};
+pub use member::Member;
+pub use membership::identity_file::refuse_directory_of_node;
+pub use node::{ClusterNode, NodeContext, runtime};
+pub use options::{ClusterOptions, Policy};
+pub use peers::client::Peers;
+pub use peers::messages::{
+    AdminRequest, CLIENT_REQUESTS, UNDERSTANDS_RETRY, reason_to_retry, retry_later,
+};
+pub use recovery::{Recovery, recover};
+pub use repair::replacement::open_or_replace;
+pub use sentinel_addresses::SentinelAddresses;
+pub use shards::local_shards::{Authority, LocalShard, LocalShards};
+pub use shards::slots::Slots;
+pub use status::{ClusterStatus, Summary};
+pub use view::{ClusterView, Views};

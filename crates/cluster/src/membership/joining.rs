@@ -1,0 +1,227 @@
+//! Joining: a new node asks to be admitted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use aryavarth_replication::{Error, JoinRequest, ProbeListener, Timeout, send_join_request};
+use aryavarth_topology::{ClusterId, Incarnation, NodeId, Topology, Zone};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::ClusterOptions;
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::membership::saved_topology;
+use crate::peers::messages::{
+    Applicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, Welcome, decode, encode,
+    retry_later,
+};
+
+/// How long a member may take to admit a node.
+const JOIN_TIMEOUT: Timeout = Timeout::from_secs(10);
+/// Delay before the next member is asked.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Most error texts that are remembered, so that each is logged once.
+const MAX_REMEMBERED: usize = 16;
+
+/// The peer addresses to ask, in turn. More may be added meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Contacts(Mutex<Vec<String>>);
+
+/// Whether there were addresses before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asked {
+    Already,
+    First,
+}
+
+impl Contacts {
+    /// Adds an address.
+    pub fn add(&self, address: String) -> Asked {
+        let mut contacts = self.0.lock();
+        let asked = if contacts.is_empty() { Asked::First } else { Asked::Already };
+        if !contacts.contains(&address) {
+            contacts.push(address);
+        }
+        asked
+    }
+
+    /// The address for this attempt, if there is any.
+    fn at(&self, turn: usize) -> Option<String> {
+        let contacts = self.0.lock();
+        contacts.get(turn % contacts.len().max(1)).cloned()
+    }
+}
+
+impl From<Vec<String>> for Contacts {
+    fn from(addresses: Vec<String>) -> Contacts {
+        Contacts(Mutex::new(addresses))
+    }
+}
+
+/// Asks `members` in turn until one admits the node.
+///
+/// # Errors
+/// Why the cluster refuses for good.
+pub(crate) async fn ask(
+    options: &ClusterOptions,
+    incarnation: Incarnation,
+    replaces: Option<ReplacedNode>,
+    members: &Contacts,
+) -> Result<Welcome, NodeError> {
+    let listener = listen(options, incarnation, || None).await;
+    let asked = ask_all(options, (incarnation, replaces), members, listener.is_some()).await;
+    if let Some(listener) = listener {
+        listener.stop().await;
+    }
+    asked
+}
+
+/// Lets members check that they can connect to this process, and reports its `state` to other
+/// processes without a cluster. `None` if the address cannot be used now: the node reports that when
+/// it starts.
+pub(crate) async fn listen(
+    options: &ClusterOptions,
+    incarnation: Incarnation,
+    state: impl Fn() -> Option<WaitingNode> + Send + Sync + 'static,
+) -> Option<ProbeListener> {
+    #[cfg(feature = "simulated-cluster")]
+    if options.simulated.is_some() {
+        return None;
+    }
+    let answer = move |body: Bytes| match (decode(&body), state()) {
+        (Some(PeerRequest::Waiting), Some(state)) => encode(&PeerResponse::Waiting(state)),
+        _ => retry_later("that node belongs to no cluster yet"),
+    };
+    let security = (options.tls.clone(), options.secret.clone());
+    let started =
+        ProbeListener::start(options.peer, security, options.timing, incarnation, Box::new(answer))
+            .await;
+    started.inspect_err(|error| tracing::warn!(%error, "peer address not usable")).ok()
+}
+
+pub(crate) async fn ask_all(
+    options: &ClusterOptions,
+    (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
+    members: &Contacts,
+    listens: bool,
+) -> Result<Welcome, NodeError> {
+    // A peer with a wrong certificate causes two different errors in turn.
+    let mut said = BTreeSet::new();
+    for turn in 0.. {
+        let Some(member) = members.at(turn) else { break };
+        let error = match ask_once(options, (incarnation, replaces), &member, listens).await {
+            Ok(welcome) => return Ok(welcome),
+            Err(error @ NodeError::Refused(_)) => return Err(error),
+            // A former node may know addresses that belong to another cluster by now, with another
+            // secret.
+            Err(error @ NodeError::Replication(Error::Refused(_))) if replaces.is_none() => {
+                return Err(error);
+            }
+            Err(error) => error.to_string(),
+        };
+        if !said.contains(&error) {
+            tracing::warn!(member, error, "join request not accepted yet; retrying");
+            if said.len() == MAX_REMEMBERED {
+                said.clear();
+            }
+            said.insert(error);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Err(NodeError::Refused("no member of the cluster is known".to_owned()))
+}
+
+async fn ask_once(
+    options: &ClusterOptions,
+    (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
+    member: &str,
+    listens: bool,
+) -> Result<Welcome, NodeError> {
+    let applicant = Applicant {
+        incarnation: incarnation.0,
+        client: options.client.to_string(),
+        peer: options.peer.to_string(),
+        zone: options.zone.as_ref().map(Zone::to_string),
+        replaces,
+        listens,
+        mode: options.mode,
+        newest_version: options.newest_version,
+    };
+    let body = encode(&PeerRequest::Join(applicant));
+    let answer = say(options, incarnation, member, body).await?;
+    match decode(&answer) {
+        Some(PeerResponse::Welcome(welcome)) => Ok(welcome),
+        Some(other) => Err(other.refusal()),
+        None => Err(NodeError::Refused("the member sent an unexpected response".to_owned())),
+    }
+}
+
+/// Sends a request to a member, as a process that is not a node yet.
+pub(crate) async fn say(
+    options: &ClusterOptions,
+    incarnation: Incarnation,
+    member: &str,
+    body: Bytes,
+) -> Result<Bytes, Error> {
+    #[cfg(feature = "simulated-cluster")]
+    if let Some(simulated) = &options.simulated {
+        return simulated.network.send_join_request(incarnation, member, body).await;
+    }
+    let introduced =
+        send_join_request(join_request(options, incarnation, JOIN_TIMEOUT), member, body).await;
+    introduced.map(|(_, answer)| answer)
+}
+
+/// How a process that is not a node yet introduces itself.
+pub(crate) fn join_request(
+    options: &ClusterOptions,
+    incarnation: Incarnation,
+    within: Timeout,
+) -> JoinRequest {
+    JoinRequest {
+        incarnation,
+        secret: options.secret.clone(),
+        tls: options.tls.clone(),
+        from: options.peer.ip(),
+        timing: options.timing,
+        within,
+    }
+}
+
+/// Retries `attempt` while the disk is full.
+pub(crate) async fn once_there_is_room<T>(
+    mut attempt: impl FnMut() -> Result<T, NodeError>,
+) -> Result<T, NodeError> {
+    let mut is_reported = false;
+    loop {
+        match attempt() {
+            Err(NodeError::Store(error @ aryavarth::Error::DiskFull { .. })) => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    tracing::warn!(%error, "disk full: the node joins once there is space");
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+/// Writes the files of a node that was admitted.
+pub(crate) fn settle(
+    data_dir: &DataDir,
+    incarnation: Incarnation,
+    welcome: &Welcome,
+) -> Result<(IdentityFile, Topology), NodeError> {
+    let topology = Topology::decode(&welcome.topology)?;
+    let (cluster, node) = (ClusterId(welcome.cluster), NodeId(welcome.node));
+    let (shards, replicas) = (topology.shards().sharding(), StoreContent::Nothing);
+    let identity_file =
+        IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } };
+    // First, so that a member always knows where the other nodes are.
+    saved_topology::write(data_dir, &topology);
+    identity_file.write(data_dir)?;
+    tracing::info!(%cluster, %node, "joined the cluster");
+    Ok((identity_file, topology))
+}

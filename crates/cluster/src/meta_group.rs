@@ -1,0 +1,259 @@
+//! The topology of the cluster: a record of the meta group, which its leader changes.
+//!
+//! ```text
+//!  change ─▶ entry of the meta group ─▶ applied ─▶ follow_topology ─┐
+//!  heartbeats of other nodes ───────────────────────────────────────┴─▶ note_topology ─▶ views, for clients
+//! ```
+
+use std::sync::Arc;
+
+use aryavarth::{KvStore, WriteBatch};
+use aryavarth_replication::{Basis, EntryIndex, Error, Group, Node, Roster};
+use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
+use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, Quantity, Topology};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::knowledge::Knowledge;
+use crate::membership::saved_topology;
+use crate::node::NodeContext;
+use crate::peers::client::Peers;
+use crate::peers::messages::PeerRequest;
+use crate::peers::requests::MAJORITY_TIMEOUT;
+use crate::recovery::exclusion;
+use crate::reserved;
+use crate::tasks::{all, spawn};
+use crate::upgrade::version_file::VersionFile;
+
+/// Follows the topology, and changes it if this node leads the meta group.
+pub(crate) struct MetaGroup {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    peers: Arc<Peers>,
+    pub version_file: VersionFile,
+    /// Held while the topology is changed: from reading it until the change is applied.
+    changing: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the reconciler.
+    pub reconcile_now: Notify,
+}
+
+impl MetaGroup {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        peers: &Arc<Peers>,
+        version_file: VersionFile,
+    ) -> MetaGroup {
+        MetaGroup {
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            peers: Arc::clone(peers),
+            version_file,
+            changing: Arc::default(),
+            reconcile_now: Notify::new(),
+        }
+    }
+
+    /// Reads the topology whenever the meta group has applied an entry.
+    pub(crate) async fn follow_topology(self: Arc<Self>, group: Group) {
+        loop {
+            let applied = group.applied().map_or(0, |id| id.index.0 + 1);
+            match stored_topology(&self.context.store) {
+                Ok(Some(topology)) => self.note_topology(topology),
+                Ok(None) => {}
+                Err(error) => tracing::error!(%error, "the topology cannot be read"),
+            }
+            match group
+                .wait_applied(EntryIndex(applied), self.knowledge.timing().of(MAJORITY_TIMEOUT))
+                .await
+            {
+                Ok(()) | Err(Error::Timeout) => {}
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Replaces the known topology by a newer one.
+    pub(crate) fn note_topology(&self, topology: Topology) {
+        // A node that was lost during the finalization has not confirmed the version, and may be too old.
+        let (release, version) = (self.context.options.newest_version, topology.version());
+        if release < version {
+            let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };
+            return self.context.host.end(too_old.into());
+        }
+        if let Err(error) = self.version_file.raise(version) {
+            tracing::warn!(%error, "cluster version not written");
+        }
+        self.node.roster().raise_version(version);
+        self.context.host.adopt(&topology);
+        let topology = Arc::new(topology);
+        {
+            let mut known = self.knowledge.lock();
+            if known.topology.as_ref().is_some_and(|known| known.epoch() >= topology.epoch()) {
+                return;
+            }
+            let gone = known.topology.iter().flat_map(|old| old.nodes()).map(|node| node.id);
+            let gone: Vec<NodeId> = gone.filter(|id| topology.node(*id).is_none()).collect();
+            gone.into_iter().for_each(|id| self.node.roster().forget(id));
+            known.last_seen.retain(|node| topology.node(node).is_some());
+            match &known.topology {
+                // A node may have reported an address that is newer than the topology.
+                Some(old) => refill(self.node.roster(), old, &topology),
+                None => fill(self.node.roster(), &topology),
+            }
+            known.noted.retain(|node, _| topology.node(*node).is_some());
+            for node in topology.nodes() {
+                known.noted.entry(node.id).or_insert_with(Instant::now);
+            }
+            self.context.shards.slots().open(topology.shards().shards());
+            known.topology = Some(Arc::clone(&topology));
+            self.knowledge.publish(&known);
+            // Under the lock, so that the newest topology is written last.
+            saved_topology::write(&self.context.options.data_dir, &topology);
+        }
+        self.knowledge.epoch.send_replace(topology.epoch().0);
+        self.reconcile_now.notify_one();
+        // The other way round is the first step towards a sharded cluster.
+        if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
+            self.context.host.end(NodeError::other_mode(Mode::Sharded));
+        }
+        if topology.node(self.knowledge.id()).is_none()
+            && topology.next_node() > self.knowledge.id()
+        {
+            let why =
+                "this node was removed from the cluster: empty the directory and let it join again";
+            self.context.host.end(NodeError::Refused(why.to_owned()));
+        }
+    }
+
+    /// Changes the topology. Returns once the change is applied here. Only the leader of the meta
+    /// group can do this.
+    pub(crate) async fn log(&self, change: &Change) -> Result<(), NodeError> {
+        self.change(|_| Ok(change.clone())).await.map(drop)
+    }
+
+    /// Changes the topology as `decide` says, which is given the newest one. Changes run one at a
+    /// time and are bound to the term in which the topology was read, so none overwrites another.
+    pub(crate) async fn change(
+        &self,
+        decide: impl FnOnce(&Topology) -> Result<Change, NodeError>,
+    ) -> Result<Topology, NodeError> {
+        let changing = Arc::clone(&self.changing).lock_owned().await;
+        let group = self.context.shards.of(META_GROUP).group().ok_or(NodeError::NoLeader)?;
+        let lease = group.lease().ok_or(NodeError::NoLeader)?;
+        // A leader with a lease has applied everything that was acknowledged.
+        let stored = stored_topology(&self.context.store);
+        let is_overwritten = matches!(stored, Err(NodeError::OverwrittenTopology(_)));
+        let topology = match is_overwritten {
+            true => self.knowledge.topology().map(|known| Topology::clone(&known)),
+            false => stored?,
+        };
+        let mut topology = topology.ok_or(NodeError::NoCluster)?;
+        let change = decide(&topology)?;
+        if topology.apply(&change)? == Applied::Changed || is_overwritten {
+            let mut batch = WriteBatch::new();
+            batch.set(reserved::TOPOLOGY, topology.encode());
+            // In a task of its own: the caller may be cancelled, and the next change must still see
+            // this one.
+            let proposed = spawn(async move {
+                let outcome = group.propose(Arc::new(batch), Basis::Term(lease.term)).await;
+                drop(changing);
+                outcome
+            });
+            proposed.await.map_err(|_| NodeError::NoLeader)??;
+            match &change {
+                // The code of functions is the users'.
+                Change::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
+                    tracing::info!(epoch = topology.epoch().0, "functions changed");
+                }
+                Change::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
+                    let phase =
+                        value.as_ref().and_then(|it| it.split(' ').next()).unwrap_or("ended");
+                    tracing::info!(epoch = topology.epoch().0, phase, "replacement of the data");
+                }
+                // The value has digests of passwords.
+                Change::SetSetting { name, .. } if name == SHARED_SETTING => {
+                    tracing::info!(epoch = topology.epoch().0, "cluster-wide settings changed");
+                }
+                Change::SetSetting { name, .. }
+                    if Quantity::ALL.iter().any(|it| it.setting() == name) =>
+                {
+                    tracing::info!(epoch = topology.epoch().0, name, "weights of shards changed");
+                }
+                _ => tracing::info!(epoch = topology.epoch().0, ?change, "topology changed"),
+            }
+        }
+        self.note_topology(topology.clone());
+        Ok(topology)
+    }
+
+    /// Sends the known topology to the other nodes, and waits for the reachable ones. A node that
+    /// misses it gets it with the answer to its next heartbeat.
+    pub async fn broadcast_topology(&self) {
+        let Some(topology) = self.knowledge.topology() else { return };
+        let request = Arc::new(PeerRequest::Adopt(topology.encode()));
+        let mut awaited = Vec::new();
+        for node in topology.nodes().map(|node| node.id).filter(|node| *node != self.knowledge.id())
+        {
+            let (peers, request) = (Arc::clone(&self.peers), Arc::clone(&request));
+            let sent = spawn(async move { peers.ask(node, &request, FAILURE_TIMEOUT).await });
+            if self.knowledge.lock().is_reachable(node) {
+                awaited.push(sent);
+            }
+        }
+        all(awaited).await;
+    }
+
+    /// Whether the known topology has all changes from before the start of this node.
+    pub fn confirm_topology(&self) -> bool {
+        // A leader with a lease has applied everything that was acknowledged.
+        if self.is_led_here()
+            && let Ok(Some(topology)) = stored_topology(&self.context.store)
+        {
+            self.note_topology(topology);
+            return true;
+        }
+        let has_leader_answered = self.knowledge.lock().summarized.is_some();
+        has_leader_answered || self.knowledge.is_alone()
+    }
+
+    pub(crate) fn is_led_here(&self) -> bool {
+        self.context.shards.of(META_GROUP).lease().is_some()
+    }
+}
+
+/// Accepts the nodes of a topology, and records where they are.
+pub(crate) fn fill(roster: &Roster, topology: &Topology) {
+    roster.exclude(exclusion::of(topology));
+    for node in topology.nodes() {
+        roster.expect(node.id, node.incarnation);
+        roster.set_address(node.id, node.peer.to_string());
+    }
+}
+
+/// As `fill`, for nodes that are new or have moved.
+fn refill(roster: &Roster, old: &Topology, new: &Topology) {
+    roster.exclude(exclusion::of(new));
+    for node in new.nodes() {
+        roster.expect(node.id, node.incarnation);
+        if old.node(node.id).is_none_or(|old| old.peer != node.peer) {
+            roster.set_address(node.id, node.peer.to_string());
+        }
+    }
+}
+
+/// The topology in the store.
+pub(crate) fn stored_topology(store: &KvStore) -> Result<Option<Topology>, NodeError> {
+    use aryavarth_topology::Error;
+    let record = store.get(reserved::TOPOLOGY)?;
+    let decoded = record.map(|bytes| Topology::decode(&bytes)).transpose();
+    decoded.map_err(|error| match error {
+        Error::Malformed { .. } | Error::Invalid { .. } => NodeError::OverwrittenTopology(error),
+        error => error.into(),
+    })
+}

@@ -1,0 +1,222 @@
+//! The options of a node, and those settings that may change while it runs.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use aryavarth_replication::{Secret, Timing, Tls};
+use aryavarth_settings::{Config, OnCorruption, warn_if_public};
+use aryavarth_topology::{Address, ClusterVersion, Mode, SplitLimits, UsageHistory, Zone};
+
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+
+/// A generated secret has at least this many bytes.
+const SHORTEST_SECRET: usize = 16;
+
+/// The options of a node, fixed at its start.
+#[derive(Clone, Debug)]
+pub struct ClusterOptions {
+    pub data_dir: DataDir,
+    /// The address where other nodes reach it, and from which it reaches them.
+    pub peer: SocketAddr,
+    /// The address where clients reach it.
+    pub client: Address,
+    /// The address where clients reach its Sentinel port, if it has one.
+    pub sentinel: Option<Address>,
+    /// How its clients see the cluster.
+    pub mode: Mode,
+    /// The failure domain. Replicas of a shard are spread over zones.
+    pub zone: Option<Zone>,
+    /// The secret of the cluster.
+    pub secret: Secret,
+    /// Certificates for connections between nodes; `None` without TLS.
+    pub tls: Option<Tls>,
+    /// The timeouts between nodes.
+    pub timing: Timing,
+    /// The cluster version of this release. Tests give other ones.
+    pub newest_version: ClusterVersion,
+    /// The simulated network, if any.
+    #[cfg(feature = "simulated-cluster")]
+    pub simulated: Option<crate::simulation::Simulated>,
+}
+
+/// Settings that may change while the node runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// After this long without a heartbeat, a node is removed; `None`: never.
+    pub lost_after: Option<Duration>,
+    /// Entries that each Raft log keeps for followers that fall behind.
+    pub log_keep: u64,
+    /// The time in which all records are read to find corruption; `None`: never.
+    pub scrub_period: Option<Duration>,
+    /// What to do with a store whose corruption cannot be repaired.
+    pub on_damage: OnCorruption,
+    /// After this long with a new release, the node agrees that the upgrade is finalized; `None`: never.
+    pub finalize_after: Option<Duration>,
+    /// Whether the server records a change stream.
+    pub records_changes: bool,
+    pub split_limits: SplitLimits,
+    /// Time between two samples of the usage of shards.
+    pub sample_interval: Duration,
+    /// The zone that is preferred for leaders.
+    pub leader_zone: Option<Zone>,
+}
+
+impl ClusterOptions {
+    /// The options as set.
+    ///
+    /// # Errors
+    /// [`NodeError::Setting`] if one is missing or wrong.
+    pub fn of(
+        data_dir: DataDir,
+        config: &Config,
+        tls: Option<Tls>,
+    ) -> Result<ClusterOptions, NodeError> {
+        let missing =
+            |setting, detail: &str| NodeError::Setting { setting, detail: detail.to_owned() };
+        let peer = config.peer_address.ok_or_else(|| {
+            missing("peer-address", "say where other nodes reach this one (--peer-addr HOST:PORT)")
+        })?;
+        if peer.ip().is_unspecified() {
+            return Err(missing(
+                "peer-address",
+                "name one address of this machine, not all of them",
+            ));
+        }
+        let client = match &config.announce_address {
+            Some(address) => address.clone(),
+            None => announced(config).ok_or_else(|| {
+                missing("announce-address", "say where clients reach this node (host:port)")
+            })?,
+        };
+        if config.announce_address.is_none() && config.port != 0 && config.tls_port != 0 {
+            tracing::warn!(
+                "clients are redirected to {client}, without TLS. For TLS, set `port` to 0, or `announce-address` \
+                 to the port with TLS"
+            );
+        }
+        let secret = match &config.cluster_secret_file {
+            Some(path) => read_secret(path)?,
+            None if tls.is_some() => Vec::new(),
+            None => secret_without_file(config)?,
+        };
+        if secret.is_empty() && tls.is_none() && !peer.ip().is_loopback() {
+            tracing::warn!(
+                "no `cluster-secret-file`: any process that reaches {peer} can join this cluster"
+            );
+        }
+        Ok(ClusterOptions {
+            data_dir,
+            peer,
+            sentinel: announced_sentinel(config, &client),
+            client,
+            mode: config.mode(),
+            zone: config.zone.clone(),
+            secret: Secret::new(secret),
+            tls,
+            timing: Timing::scaled_to(config.cluster_timeout.0),
+            newest_version: ClusterVersion::NEWEST,
+            #[cfg(feature = "simulated-cluster")]
+            simulated: None,
+        })
+    }
+
+    /// The timing of this node's groups. All clients of a replicated server wait for its one leader,
+    /// so a successor is elected promptly.
+    pub(crate) fn raft_timing(&self) -> Timing {
+        match self.mode {
+            Mode::Replicated => self.timing.with_prompt_elections(),
+            Mode::Sharded => self.timing,
+        }
+    }
+}
+
+impl Policy {
+    pub fn of(config: &Config) -> Policy {
+        Policy {
+            lost_after: config.node_lost_after.above_zero(),
+            log_keep: u64::from(config.raft_log_keep),
+            scrub_period: config.scrub_period.above_zero(),
+            on_damage: config.on_damage,
+            finalize_after: config.finalize_after.above_zero(),
+            records_changes: config.changes_kept().is_some(),
+            split_limits: SplitLimits {
+                bytes: Some(config.shard_split_size.0).filter(|limit| *limit > 0),
+                load: Some(u64::from(config.shard_split_load)).filter(|limit| *limit > 0),
+            },
+            sample_interval: config.balance_period.0 / (UsageHistory::SAMPLES as u32 - 1),
+            leader_zone: config.leader_zone.clone(),
+        }
+    }
+}
+
+/// The secret of a node with neither a file nor certificates; empty if clients are unrestricted.
+fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
+    let Some(protection) = config.client_protection() else { return Ok(Vec::new()) };
+    // In Redis Cluster, this password lets a node copy the data of another.
+    let Some(password) = config.masterauth.reveal() else {
+        let detail = format!(
+            "`{protection}` restricts clients, but any process could join as a node and read all \
+             data: give all nodes the same file, made with `openssl rand -base64 32`"
+        );
+        return Err(NodeError::Setting { setting: "cluster-secret-file", detail });
+    };
+    tracing::warn!(
+        "no `cluster-secret-file`: `masterauth` is the secret, and must stay the same on all nodes"
+    );
+    Ok(password.into())
+}
+
+/// Reads the secret of the cluster, without surrounding white space.
+#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
+fn read_secret(path: &Path) -> Result<Vec<u8>, NodeError> {
+    let wrong = |why: &dyn std::fmt::Display| NodeError::Setting {
+        setting: "cluster-secret-file",
+        detail: format!("{}: {why}", path.display()),
+    };
+    let secret = std::fs::read(path).map_err(|error| wrong(&error))?.trim_ascii().to_vec();
+    if secret.is_empty() {
+        return Err(wrong(&"no secret is in it; make one with: openssl rand -base64 32"));
+    }
+    if secret.len() < SHORTEST_SECRET {
+        tracing::warn!("cluster secret shorter than {SHORTEST_SECRET} bytes: it can be guessed");
+    }
+    warn_if_public("cluster-secret-file", path);
+    Ok(secret)
+}
+
+/// The address where clients reach the server, as far as the settings name one.
+fn announced(config: &Config) -> Option<Address> {
+    let named = config.bind.iter().find(|bind| !bind.address.is_unspecified())?;
+    let port = if config.port == 0 { config.tls_port } else { config.port };
+    Address::new(&named.address.to_string(), port).ok()
+}
+
+/// The address where clients reach the Sentinel port, if there is one.
+fn announced_sentinel(config: &Config, client: &Address) -> Option<Address> {
+    if config.sentinel_port == 0 {
+        return None;
+    }
+    let beside_clients = || Address::new(client.host(), config.sentinel_port).ok();
+    config.sentinel_announce_address.clone().or_else(beside_clients)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the file of an operator")]
+    fn a_blank_secret_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("secret");
+        for blank in ["", "\n", " \t\r\n"] {
+            std::fs::write(&path, blank).unwrap();
+            let error = read_secret(&path).unwrap_err().to_string();
+            assert!(error.contains("no secret is in it"), "{blank:?}: {error}");
+        }
+        std::fs::write(&path, "the secret of a cluster\n").unwrap();
+        assert_eq!(read_secret(&path).unwrap(), b"the secret of a cluster");
+    }
+}

@@ -1,0 +1,330 @@
+//! Replacement of a node whose store cannot be repaired: the cluster removes the node, and its
+//! directory becomes a new, empty one, which the other nodes fill.
+//!
+//! ```text
+//!  member ─▶ replacing ─ a member removes the old node, and admits the new one
+//!               │            └─ not now: ask again; refused: the node stays what it was
+//!               └─▶ the store is moved aside ─▶ member with a new id and an empty store
+//! ```
+//!
+//! # Invariants
+//! - The corrupt store is moved aside as a whole, with its identity file, after the other nodes
+//!   have agreed. Nothing of it is deleted.
+//! - An interrupted replacement continues at the next start: a node that asks twice gets the same
+//!   id, and a store is moved only once.
+//! - The other nodes agree only if every shard of the node has other voters, and a majority of them
+//!   answers.
+//! - From the first request on, no process opens the store as the old node: a removed node never
+//!   votes again. Only an operator can revert this (`on-damage = "stop"`), and then the complete
+//!   old store votes.
+
+use std::io;
+use std::sync::Arc;
+
+use aryavarth::{KvStore, Options, Timekeeper};
+use aryavarth_settings::OnCorruption;
+use aryavarth_topology::{Incarnation, NodeId, ShardId, Topology};
+
+use crate::ClusterOptions;
+use crate::Start;
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+use crate::membership::admission::only_replica;
+use crate::membership::identity_file::{FILE, IdentityFile, Phase};
+use crate::membership::{joining, saved_topology};
+use crate::peers::messages::ReplacedNode;
+use crate::repair::rollback;
+use crate::upgrade::version_file;
+
+/// Opens the store of a node. A corrupt store is replaced first, if the other nodes have all its
+/// data.
+///
+/// # Errors
+/// As [`KvStore::open_with`], or why the node cannot be replaced.
+pub async fn open_or_replace(
+    options: &ClusterOptions,
+    on_damage: OnCorruption,
+    store: Options,
+    start: &Start,
+) -> Result<KvStore, NodeError> {
+    version_file::check_directory(options)?;
+    // Nothing may expire by the clock of this host alone.
+    let store = store.timekeeper(Timekeeper::Cluster);
+    let data_dir = &options.data_dir;
+    let replaces = on_damage == OnCorruption::Replace;
+    match IdentityFile::read(data_dir)?.and_then(former) {
+        Some(_) if replaces => {
+            replace(options, &store, start, "found while the node ran").await?;
+        }
+        // The node goes on with what is intact.
+        Some(identity_file) if has_store(data_dir) => identity_file.write(data_dir)?,
+        Some(_) => return Err(NodeError::awaits_replacement(data_dir)),
+        None => {}
+    }
+    let opened = match KvStore::open_with(data_dir.directory(), store.clone()) {
+        // A device may fail once. What it cannot read twice is lost.
+        Err(error) if error.is_unreadable() => {
+            KvStore::open_with(data_dir.directory(), store.clone())
+        }
+        opened => opened,
+    };
+    match opened {
+        Err(damage) if (damage.is_corruption() || damage.is_unreadable()) && replaces => {
+            if let Err(error) = replace(options, &store, start, &damage.place()).await {
+                tracing::error!(%error, "corrupt store not replaced");
+                return Err(damage.into());
+            }
+            Ok(KvStore::open_with(data_dir.directory(), store)?)
+        }
+        opened => {
+            let opened = opened?;
+            match rollback::check(options, &opened, start).await {
+                Err(rolled_back @ NodeError::RolledBack { .. }) if replaces => {
+                    opened.close()?;
+                    if let Err(error) =
+                        replace(options, &store, start, &rolled_back.to_string()).await
+                    {
+                        tracing::error!(%error, "node with a rolled-back disk not replaced");
+                        return Err(rolled_back);
+                    }
+                    Ok(KvStore::open_with(data_dir.directory(), store)?)
+                }
+                checked => checked.map(|()| opened),
+            }
+        }
+    }
+}
+
+/// The identity file before the replacement began; `None` if none has begun.
+fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
+    let Phase::Replacing { cluster, shards, former: node, incarnation, replicas } =
+        identity_file.phase
+    else {
+        return None;
+    };
+    Some(IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } })
+}
+
+/// Marks the directory of a member for replacement, and returns the new identity file.
+///
+/// # Errors
+/// [`NodeError::Refused`] if the node cannot be replaced. Nothing has changed then.
+pub(crate) fn prepare(
+    data_dir: &DataDir,
+    identity_file: IdentityFile,
+    topology: &Topology,
+) -> Result<IdentityFile, NodeError> {
+    let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+        return Err(NodeError::NoCluster);
+    };
+    // If there are other nodes, they know better whether this replica is still the only one.
+    if let Some(shard) = alone(topology, node).filter(|_| topology.nodes().len() == 1) {
+        return Err(NodeError::Refused(only_replica(node, shard)));
+    }
+    let incarnation = Incarnation(data_dir.draw());
+    let former = identity_file.incarnation;
+    let phase = Phase::Replacing { cluster, shards, former: node, incarnation: former, replicas };
+    let identity_file = IdentityFile { incarnation, phase };
+    identity_file.write(data_dir)?;
+    Ok(identity_file)
+}
+
+/// A shard of which a node has the only replica.
+pub(crate) fn alone(topology: &Topology, node: NodeId) -> Option<ShardId> {
+    let mut groups = topology.groups();
+    groups.find(|(_, group)| group.voters.contains(&node) && group.voters.len() == 1).map(|g| g.0)
+}
+
+/// Turns the directory of a corrupt node into a new node. Waits for the other nodes until they
+/// agree or refuse.
+///
+/// # Errors
+/// Why they refuse. The directory is then unchanged.
+async fn replace(
+    options: &ClusterOptions,
+    store: &Options,
+    start: &Start,
+    damage: &str,
+) -> Result<(), NodeError> {
+    let data_dir = &options.data_dir;
+    // Another process could still act as the old node.
+    let _shut = KvStore::lock_directory(data_dir.directory(), store)?;
+    let found = IdentityFile::read(data_dir)?.ok_or(NodeError::NoCluster)?;
+    let known = saved_topology::read(data_dir).ok_or(NodeError::NoCluster)?;
+    let identity_file = match found.phase {
+        Phase::Member { .. } => prepare(data_dir, found, &known)?,
+        _ => found,
+    };
+    let before = former(identity_file).ok_or(NodeError::NoCluster)?;
+    let Phase::Member { cluster, node, .. } = before.phase else {
+        return Err(NodeError::NoCluster);
+    };
+    tracing::error!(
+        %node,
+        damage,
+        "store not usable: asking the other nodes to replace this one"
+    );
+    let former =
+        ReplacedNode { node: node.0, incarnation: before.incarnation.0, cluster: cluster.0 };
+    let members = asked(&known, node, start);
+    let welcome =
+        match joining::ask(options, identity_file.incarnation, Some(former), &members.into()).await
+        {
+            Ok(welcome) => welcome,
+            Err(error) => {
+                // If the store was moved aside before a crash, the old node cannot go on.
+                if has_store(data_dir) {
+                    before.write(data_dir)?;
+                }
+                return Err(error);
+            }
+        };
+    put_aside(data_dir, node, &before)?;
+    let settle = || joining::settle(data_dir, identity_file.incarnation, &welcome);
+    joining::once_there_is_room(settle).await.map(drop)
+}
+
+/// Whether the store has not been moved aside yet.
+fn has_store(data_dir: &DataDir) -> bool {
+    matches!(KvStore::folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
+}
+
+/// The peer addresses to ask: all other known nodes, then the operator's addresses, as all of them
+/// may have moved.
+pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
+    let others = known.nodes().filter(|other| other.id != node);
+    let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
+    for contact in start.contacts() {
+        if !asked.contains(contact) {
+            asked.push(contact.clone());
+        }
+    }
+    asked
+}
+
+/// Moves the corrupt store aside, for the operator to inspect and delete.
+fn put_aside(
+    data_dir: &DataDir,
+    node: NodeId,
+    identity_file: &IdentityFile,
+) -> Result<(), NodeError> {
+    let (disk, directory) = (data_dir.disk(), data_dir.directory());
+    let to = directory.join(format!("damaged-node-{node}"));
+    let put = || -> io::Result<()> {
+        disk.create_directory(&to)?;
+        if let Some(from) = KvStore::folder(&**disk, directory)? {
+            disk.rename(&from, &to.join(from.file_name().unwrap_or_default()))?;
+        }
+        // Both are synced before the identity file names the new node, which must never find the
+        // old store. An earlier attempt may have moved the store, and ended before these syncs.
+        disk.sync_directory(&to)?;
+        disk.sync_directory(directory)
+    };
+    let failed = |error: io::Error| NodeError::System {
+        operation: "move the corrupt store aside",
+        detail: format!("{}: {error}", to.display()),
+    };
+    put().map_err(failed)?;
+    identity_file.write(&DataDir::on(Arc::clone(disk), &to))?;
+    tracing::warn!(
+        directory = %to.display(),
+        "corrupt store moved aside, with its {FILE}: delete it once you no longer need it"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+    use aryavarth_topology::{
+        Change, ClusterId, NewNode, NodeSet, ReplicationFactor, ShardCount, ShardMap,
+    };
+
+    use super::*;
+    use crate::membership::identity_file::StoreContent;
+
+    fn node(id: u64) -> NewNode {
+        let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
+        let (client, peer) = (address(6379), address(16379));
+        NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
+    }
+
+    #[test]
+    fn a_cancelled_replacement_restores_the_old_identity_and_remembers_the_corruption() {
+        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        data_dir.disk().create_directory(data_dir.directory()).unwrap();
+        let shards = ShardCount::new(2).unwrap();
+        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let voters = (1..=3).map(NodeId).collect();
+        for id in 2..=3 {
+            known.apply(&Change::AddNode(node(id))).unwrap();
+        }
+        for shard in ShardMap::from(shards).groups() {
+            known.apply(&Change::AdoptVoters { shard, voters: NodeSet::clone(&voters) }).unwrap();
+        }
+        let shards = known.shards().sharding();
+        for replicas in [StoreContent::Replicas, StoreContent::Corrupt] {
+            let phase = Phase::Member { cluster: ClusterId(7), node: NodeId(1), shards, replicas };
+            let before = IdentityFile { incarnation: Incarnation(1), phase };
+            let identity_file = prepare(&data_dir, before, &known).unwrap();
+            assert_ne!(identity_file.incarnation, before.incarnation);
+            assert_eq!(IdentityFile::read(&data_dir).unwrap().and_then(former), Some(before));
+        }
+    }
+
+    #[test]
+    fn a_store_that_was_moved_aside_does_not_return_after_a_power_failure() {
+        let disk = SimDisk::new();
+        let data_dir = DataDir::on(Arc::new(disk.clone()), "/node");
+        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
+        let shards = ShardCount::new(2).unwrap();
+        let known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let (cluster, replicas) = (ClusterId(7), StoreContent::Corrupt);
+        let shards = known.shards().sharding();
+        let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
+        let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
+        // The first attempt ends between the rename and the syncs.
+        disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Kept));
+        put_aside(&data_dir, NodeId(1), &identity_file).unwrap_err();
+        assert!(!has_store(&data_dir));
+        put_aside(&data_dir, NodeId(1), &identity_file).unwrap();
+        let restarted = disk.crashed_image(CrashPlan::LoseUnsynced);
+        assert!(!has_store(&DataDir::on(Arc::new(restarted), "/node")));
+    }
+
+    #[test]
+    fn a_node_that_may_be_alone_looks_for_others() {
+        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        data_dir.disk().create_directory(data_dir.directory()).unwrap();
+        let shards = ShardCount::new(2).unwrap();
+        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let (cluster, replicas) = (ClusterId(7), StoreContent::Corrupt);
+        let shards = known.shards().sharding();
+        let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
+        let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
+        let refused = prepare(&data_dir, identity_file, &known).unwrap_err();
+        assert!(refused.to_string().contains("the only replica of shard 0"), "{refused}");
+        // The known topology may be old. Other nodes may have replicas by now.
+        known.apply(&Change::AddNode(node(2))).unwrap();
+        prepare(&data_dir, identity_file, &known).unwrap();
+    }
+
+    #[test]
+    fn all_known_nodes_and_the_configured_one_are_asked() {
+        let shards = ShardCount::new(2).unwrap();
+        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        for id in 2..=3 {
+            known.apply(&Change::AddNode(node(id))).unwrap();
+        }
+        let asked = |start: &Start| asked(&known, NodeId(2), start);
+        let join = |member: &str| Start::Join { member: member.to_owned() };
+        let others = ["10.0.0.1:16379", "10.0.0.3:16379"];
+        assert_eq!(asked(&Start::Resume), others);
+        assert_eq!(asked(&join(others[1])), others);
+        let moved = "10.0.0.9:16379";
+        assert_eq!(asked(&join(moved)), [others[0], others[1], moved]);
+    }
+}

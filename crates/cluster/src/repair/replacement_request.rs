@@ -1,0 +1,153 @@
+//! A running node with corrupt keys asks to be replaced. It serves what is intact until the other
+//! nodes can do without it. Several such nodes leave one after the other.
+//!
+//! ```text
+//!  corruption hides a key ─▶ noted in the identity file ─▶ may I leave? ─ not yet ─▶ serves on, and asks again
+//!                                                              │ yes: in the log of the meta group
+//!                                                              ▼
+//!                                      identity file: replacing ─▶ ends ─▶ replaced at its next start
+//! ```
+//!
+//! Meanwhile it leads no shard, if an intact node can: a leader sends the snapshots for new
+//! replicas, and it is unknown which shard a hidden key belongs to.
+//!
+//! # Invariants
+//! - A node that is allowed to leave counts as offline from then on, so two nodes never leave if a
+//!   shard needs one of them. It may revoke that.
+//! - A node asks to be removed only after its identity file says *replacing*, and only an operator
+//!   can revert that. So a removed node never votes again.
+//! - Only a store with replicas can be marked as corrupt, and the mark implies that it has them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_settings::OnCorruption;
+use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology};
+
+use crate::error::NodeError;
+use crate::knowledge::Knowledge;
+use crate::member::Member;
+use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::meta_group::MetaGroup;
+use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::repair::replacement;
+
+/// Delay before the node asks again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Whether the identity file notes corruption that hides keys.
+pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
+    matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
+}
+
+/// The task that asks for the replacement of this node.
+pub(crate) struct ReplacementSeeker {
+    member: Arc<Member>,
+    /// The last error in the log, which is not logged again.
+    logged: String,
+}
+
+impl ReplacementSeeker {
+    pub(crate) fn new(member: &Arc<Member>) -> ReplacementSeeker {
+        ReplacementSeeker { member: Arc::clone(member), logged: String::new() }
+    }
+
+    /// While corruption hides keys, asks for permission to leave, and then leaves.
+    pub(crate) async fn run(mut self) {
+        while !self.member.lifetime.is_stopping() {
+            if let Err(error) = self.request_replacement().await {
+                let error = error.to_string();
+                if error != self.logged {
+                    tracing::warn!(error, "waiting to be replaced; still serving");
+                    self.logged = error;
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.member.corruption.repairs.hidden.notified() => {}
+                () = self.member.lifetime.rest(RETRY_DELAY) => {}
+            }
+        }
+    }
+
+    async fn request_replacement(&self) -> Result<(), NodeError> {
+        let Some(topology) = self.member.topology() else { return Ok(()) };
+        let goes = self.member.corruption.waits_to_be_replaced()
+            && self.member.context.host.policy().on_damage == OnCorruption::Replace;
+        let question = match (goes, topology.corruption(self.member.id())) {
+            (true, _) => PeerRequest::MayGo,
+            (false, Some(_)) => PeerRequest::Stays,
+            (false, None) => return Ok(()),
+        };
+        if goes {
+            self.transfer_to_intact_nodes().await;
+        }
+        match self.member.ask_meta(question).await {
+            PeerResponse::Done if goes => self.end_for_replacement(&topology),
+            PeerResponse::Done => Ok(()),
+            other => Err(other.refusal()),
+        }
+    }
+
+    /// Transfers leaderships to intact nodes.
+    async fn transfer_to_intact_nodes(&self) {
+        for group in self.member.node.groups() {
+            let Some(to) = self.member.transfers.fitness.intact_successor(&group).await else {
+                continue;
+            };
+            let shard = group.shard();
+            if let Err(error) = self.member.transfers.transfer(shard, to).await {
+                tracing::warn!(%shard, %to, %error, "leadership not transferred to an intact node yet");
+            }
+        }
+    }
+
+    /// Ends the process. The next start replaces the node.
+    fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
+        let mut identity_file = self.member.identity_file.lock();
+        // It may be ending already.
+        if is_corrupt(&identity_file) {
+            *identity_file = replacement::prepare(
+                &self.member.context.options.data_dir,
+                *identity_file,
+                topology,
+            )?;
+            let why = "corruption hides keys on this node, and the other nodes can do without it: start the node \
+                       again, and a new one replaces it, which the other nodes fill";
+            self.member.context.host.end(NodeError::Refused(why.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+// --- as the leader of the meta group ---
+
+/// Allows a node to leave, if every shard can do without it and all nodes that were allowed
+/// before. Otherwise notes that it waits.
+pub(crate) async fn allow_leave(
+    meta: &MetaGroup,
+    knowledge: &Knowledge,
+    node: NodeId,
+) -> Result<(), NodeError> {
+    let mut may_go = Ok(());
+    let decide = |topology: &Topology| {
+        let unknown = aryavarth_topology::Error::UnknownNode { node };
+        let state = topology.node(node).ok_or(unknown)?.state;
+        if state != NodeState::Gone {
+            may_go = knowledge.lock().can_do_without(topology, node);
+        }
+        // A node that was allowed before may be gone already: this request may be late.
+        let damage = match (topology.corruption(node), &may_go) {
+            (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
+            _ => Corruption::Waits,
+        };
+        Ok(Change::note_corruption(node, Some(damage)))
+    };
+    meta.change(decide).await?;
+    may_go
+}
+
+/// Revokes the permission of a node to leave.
+pub(crate) async fn revoke_leave(meta: &MetaGroup, node: NodeId) -> Result<(), NodeError> {
+    meta.log(&Change::note_corruption(node, None)).await
+}

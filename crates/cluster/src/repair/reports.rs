@@ -1,0 +1,125 @@
+//! Takes reports of corruption, and passes each one to the task that repairs, quarantines or replaces.
+
+use std::sync::Arc;
+
+use aryavarth::Error;
+use aryavarth_settings::OnCorruption;
+use parking_lot::Mutex;
+
+use crate::error::NodeError;
+use crate::knowledge::Knowledge;
+use crate::membership::admission::only_replica;
+use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::node::NodeContext;
+use crate::repair::replacement_request::is_corrupt;
+use crate::repair::{Repairs, replacement};
+
+/// Most places that wait. The next scrub finds the others.
+const MAX_PLACES: usize = 256;
+
+/// Notes corruption. The identity file keeps it if the node needs a replacement.
+pub(crate) struct CorruptionReports {
+    context: NodeContext,
+    knowledge: Arc<Knowledge>,
+    pub repairs: Arc<Repairs>,
+    identity_file: Arc<Mutex<IdentityFile>>,
+}
+
+impl CorruptionReports {
+    pub(crate) fn new(
+        context: &NodeContext,
+        knowledge: &Arc<Knowledge>,
+        repairs: &Arc<Repairs>,
+        identity_file: &Arc<Mutex<IdentityFile>>,
+    ) -> CorruptionReports {
+        CorruptionReports {
+            context: context.clone(),
+            knowledge: Arc::clone(knowledge),
+            repairs: Arc::clone(repairs),
+            identity_file: Arc::clone(identity_file),
+        }
+    }
+
+    /// Reports that a read found a corrupt record.
+    pub(crate) fn note_corruption(&self, key: &[u8]) {
+        if self.repairs.note(key) {
+            tracing::error!("corrupt record found by a read; repairing it from another replica");
+        }
+    }
+
+    /// Reports that a record could not be read. A part of the disk may be bad.
+    pub(crate) fn note_unreadable(&self) {
+        if !self.waits_to_be_replaced() {
+            self.repairs.look();
+        }
+    }
+
+    /// Whether this node needs a replacement.
+    pub(crate) fn waits_to_be_replaced(&self) -> bool {
+        is_corrupt(&self.identity_file.lock())
+    }
+
+    /// Adds a corrupt place. Returns whether it is new.
+    pub(crate) fn quarantine_later(&self, damage: &Error) -> bool {
+        let mut places = self.repairs.to_quarantine.lock();
+        let is_new = places.len() < MAX_PLACES
+            && places.iter().all(|known| known.place() != damage.place())
+            && !self.context.store.is_quarantined(damage).unwrap_or(true);
+        if is_new {
+            places.push(damage.clone());
+            self.repairs.quarantine_wanted.notify_one();
+        }
+        is_new
+    }
+
+    /// Asks for a replacement because corruption hides unknown keys. Until then the store can be
+    /// reopened: the index has the key, and a start need not read the record.
+    pub(crate) fn want_replacement(&self, damage: &Error) {
+        self.quarantine_later(damage);
+        self.ask_for_replacement(damage);
+    }
+
+    /// Asks for a replacement because corruption cannot be repaired in place.
+    pub(crate) fn ask_for_replacement(&self, damage: &Error) {
+        let damage = damage.place();
+        match self.note_damaged() {
+            Ok(Noted::Anew) => {
+                tracing::error!(
+                    damage,
+                    "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
+                 intact until it can be replaced"
+                );
+                self.repairs.hidden.notify_one();
+            }
+            Ok(Noted::Before) => {}
+            Err(error) => tracing::error!(damage, %error, "corruption not repaired"),
+        }
+    }
+
+    fn note_damaged(&self) -> Result<Noted, NodeError> {
+        if self.context.host.policy().on_damage == OnCorruption::Stop {
+            return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
+        }
+        let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
+        if let Some(shard) = replacement::alone(&topology, self.knowledge.id()) {
+            return Err(NodeError::Refused(only_replica(self.knowledge.id(), shard)));
+        }
+        let mut identity_file = self.identity_file.lock();
+        let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+            return Ok(Noted::Before);
+        };
+        if replicas == StoreContent::Corrupt {
+            return Ok(Noted::Before);
+        }
+        let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
+        let noted = IdentityFile { phase, ..*identity_file };
+        noted.write(&self.context.options.data_dir)?;
+        *identity_file = noted;
+        Ok(Noted::Anew)
+    }
+}
+
+enum Noted {
+    Anew,
+    Before,
+}

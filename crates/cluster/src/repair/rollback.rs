@@ -1,0 +1,480 @@
+//! Detects a disk that was rolled back to an older state, for example by restoring a virtual
+//! machine.
+//!
+//! Such a node has forgotten votes and entries that it acknowledged. If it went on, acknowledged
+//! writes could be lost. Its log reveals it: sequences only grow, and what was synced survives
+//! every crash.
+//!
+//! ```text
+//!  node 3 ── heartbeat: my log is synced up to 9000 ──▶ the voters of the meta group: in memory, and in a file
+//!  node 3 starts: its log ends at 7000 ── how far was it? ──▶ 9000: the disk was rolled back
+//!                                                              └─▶ replaced by a new node, or ends
+//! ```
+//!
+//! # Invariants
+//! - A node reports only what is synced, so a power failure never looks like a rollback.
+//! - The end of the log is read at the start, so new writes hide nothing.
+//! - No clock is involved.
+//! - Heartbeats of a restarted process count before the failure detector accepts the process: it
+//!   may end before that. They do not count against the process that was accepted, as the other one
+//!   may run on a copy of the directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{KvStore, Sequence, WriteBatch};
+use aryavarth_replication::{Node, Timeout};
+use aryavarth_topology::{ClusterId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::ClusterOptions;
+use crate::Start;
+use crate::data_dir::DataDir;
+use crate::error::NodeError;
+use crate::heartbeat::FAILURE_TIMEOUT;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::membership::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::membership::{joining, saved_topology};
+use crate::node::NodeContext;
+use crate::peers::messages::{PeerRequest, PeerResponse, decode, encode};
+use crate::recovery::exclusion;
+use crate::repair::replacement::{alone, asked};
+use crate::tasks::{blocking, spawn};
+
+const FILE: &str = "cluster.marks";
+/// Interval between two writes of the file, while the logs of other nodes grow.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between two checks whether the file must be written.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long other nodes may take to answer.
+const TIMEOUT: Timeout = Timeout::from_secs(3);
+/// How long the previous process of a node may seem to run: other nodes notice its end only by its
+/// silence.
+const GHOST: Timeout = Timeout::from_secs(5);
+
+const GOES_ON: &str =
+    "the node goes on, because it has the only replica of a shard: later writes are lost";
+
+/// How far the logs of the other nodes have come.
+#[derive(Debug, Default)]
+pub(crate) struct LogPositions {
+    cluster: u64,
+    nodes: BTreeMap<NodeId, NodePositions>,
+    /// The content of the file.
+    saved: BTreeMap<NodeId, NodePositions>,
+    saved_at: Option<Instant>,
+    /// Whether the log already says that this node was rolled back and goes on.
+    is_reported: bool,
+}
+
+/// How far the log of one node has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct NodePositions {
+    /// As reported by the accepted process of the node, and those before it.
+    #[serde(flatten)]
+    accepted: LogPosition,
+    /// As reported by later processes, which were not accepted yet.
+    #[serde(default)]
+    restarted: LogPosition,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct LogPosition {
+    /// The last known process of the node. It may outlive a restart of this one.
+    run: u64,
+    /// Up to where that process has synced its log.
+    synced: u64,
+    /// Up to where all processes before it had.
+    before: u64,
+}
+
+impl LogPosition {
+    fn highest(self) -> u64 {
+        self.synced.max(self.before)
+    }
+
+    fn before(self, run: u64) -> u64 {
+        if self.run == run { self.before } else { self.highest() }
+    }
+
+    fn note(&mut self, run: u64, synced: u64) {
+        if self.run != run {
+            *self = LogPosition { run, synced: 0, before: self.highest() };
+        }
+        self.synced = self.synced.max(synced);
+    }
+}
+
+impl NodePositions {
+    fn before(self, run: u64) -> u64 {
+        if self.accepted.run == run {
+            self.accepted.before
+        } else {
+            self.accepted.highest().max(self.restarted.before(run))
+        }
+    }
+
+    fn accept(&mut self, run: u64, synced: u64) {
+        if self.accepted.run != run {
+            // The accepted process may be any of the restarted ones, or a later one.
+            let restarted = std::mem::take(&mut self.restarted);
+            let before = restarted.before.max(self.accepted.highest());
+            self.accepted = LogPosition { before, ..restarted };
+        }
+        self.accepted.note(run, synced);
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Written {
+    cluster: u64,
+    nodes: BTreeMap<u64, NodePositions>,
+}
+
+impl LogPositions {
+    /// Reads the file. A file of another cluster is ignored.
+    pub fn read(data_dir: &DataDir, cluster: ClusterId) -> LogPositions {
+        let bytes = data_dir.read(FILE).ok().flatten();
+        let written = bytes.and_then(|bytes| serde_json::from_slice::<Written>(&bytes).ok());
+        let written = written.filter(|written| written.cluster == cluster.0);
+        let nodes = written.into_iter().flat_map(|written| written.nodes);
+        let nodes: BTreeMap<_, _> =
+            nodes.map(|(node, position)| (NodeId(node), position)).collect();
+        let saved = nodes.clone();
+        LogPositions { cluster: cluster.0, nodes, saved, ..LogPositions::default() }
+    }
+
+    /// Records that the process `run` of a node has synced its log up to `synced`.
+    pub fn note(&mut self, node: NodeId, run: u64, synced: u64) {
+        self.nodes.entry(node).or_default().accept(run, synced);
+    }
+
+    /// As `note`, for a process that is not accepted as the node yet.
+    pub fn note_restart(&mut self, node: NodeId, run: u64, synced: u64) {
+        let positions = self.nodes.entry(node).or_default();
+        // Otherwise this is a late heartbeat of the accepted process.
+        if positions.accepted.run != run {
+            positions.restarted.note(run, synced);
+        }
+    }
+
+    /// Forgets what `note_restart` recorded: the accepted process still runs.
+    pub fn forget_restarts(&mut self, node: NodeId) {
+        if let Some(positions) = self.nodes.get_mut(&node) {
+            positions.restarted = LogPosition::default();
+        }
+    }
+
+    /// How far the log of a node had come before its process `run`.
+    pub fn before(&self, node: NodeId, run: u64) -> u64 {
+        self.nodes.get(&node).copied().unwrap_or_default().before(run)
+    }
+
+    /// What must be written now, if anything. The position of a silent node is written at once: the
+    /// node may return with an older disk.
+    fn take_unsaved(
+        &mut self,
+        now: Instant,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) -> Option<Written> {
+        let is_due = self.saved_at.is_none_or(|at| now.duration_since(at) >= SAVE_INTERVAL);
+        let has_grown = |(node, position): (&NodeId, &NodePositions)| {
+            self.saved.get(node) != Some(position) && (is_due || is_silent(*node))
+        };
+        if !self.nodes.iter().any(has_grown) {
+            return None;
+        }
+        self.saved = self.nodes.clone();
+        self.saved_at = Some(now);
+        let nodes = self.saved.iter().map(|(node, position)| (node.0, *position)).collect();
+        Some(Written { cluster: self.cluster, nodes })
+    }
+}
+
+pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
+    // An empty batch writes nothing, and returns the last sequence.
+    store.write_unsynced(&WriteBatch::new())
+}
+
+/// What other nodes know of a node's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// Up to where the log was synced.
+    pub synced: u64,
+    /// Whether a process of the node is running.
+    pub is_running: bool,
+    /// Whether the node has the only replica of a shard.
+    pub is_alone: bool,
+    /// The cluster that was recovered without the node, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub excluded_from: Option<u64>,
+}
+
+/// Asks the other nodes how far the log of this node had come, before it takes part in the cluster.
+/// If none answers in time, it learns that from the answer to its first heartbeat.
+///
+/// # Errors
+/// [`NodeError::RolledBack`]; [`NodeError::Refused`] if the cluster was recovered without this node.
+pub(crate) async fn check(
+    options: &ClusterOptions,
+    store: &KvStore,
+    start: &Start,
+) -> Result<(), NodeError> {
+    let Some(identity_file) = IdentityFile::read(&options.data_dir)? else { return Ok(()) };
+    let Phase::Member { cluster, node, replicas, .. } = identity_file.phase else { return Ok(()) };
+    let Some(known) = saved_topology::read(&options.data_dir) else { return Ok(()) };
+    // The loss of the whole store is detected elsewhere.
+    if replicas == StoreContent::Nothing || !store.is_replicated() {
+        return Ok(());
+    }
+    let end = end_of_log(store)?.0;
+    let others = asked(&known, node, start);
+    let begun = Instant::now();
+    loop {
+        let reported = ask_all(options, &identity_file, node, &others).await;
+        if reported.iter().any(|reported| reported.excluded_from == Some(cluster.0)) {
+            return Err(NodeError::Refused(exclusion::notice(node)));
+        }
+        let Some(furthest) = reported.into_iter().max_by_key(|reported| reported.synced) else {
+            return Ok(());
+        };
+        if furthest.synced <= end {
+            return Ok(());
+        }
+        if furthest.is_running {
+            if begun.elapsed() >= options.timing.of(GHOST) {
+                // This directory is a copy, and the original runs. The other nodes refuse this
+                // process.
+                return Ok(());
+            }
+            tokio::time::sleep(INTERVAL / 2).await;
+            continue;
+        }
+        let rolled_back = NodeError::RolledBack { node, end, synced: furthest.synced };
+        if furthest.is_alone {
+            tracing::error!(%rolled_back, "{GOES_ON}");
+            return Ok(());
+        }
+        return Err(rolled_back);
+    }
+}
+
+async fn ask_all(
+    options: &ClusterOptions,
+    identity_file: &IdentityFile,
+    node: NodeId,
+    others: &[String],
+) -> Vec<Progress> {
+    let question = encode(&PeerRequest::Progress(node.0));
+    let asking = others.iter().map(|other| {
+        let (options, incarnation) = (options.clone(), identity_file.incarnation);
+        let (other, question) = (other.clone(), question.clone());
+        spawn(async move {
+            let asked = joining::say(&options, incarnation, &other, question);
+            match decode(&tokio::time::timeout(options.timing.of(TIMEOUT), asked).await.ok()?.ok()?)
+            {
+                Some(PeerResponse::Progress(progress)) => Some(progress),
+                _ => None,
+            }
+        })
+    });
+    let asking: Vec<_> = asking.collect();
+    let mut reported = Vec::new();
+    for answer in asking {
+        reported.extend(answer.await.ok().flatten());
+    }
+    reported
+}
+
+/// Compares logs with how far they had come, while the node runs.
+pub(crate) struct RollbackDetector {
+    context: NodeContext,
+    node: Arc<Node>,
+    knowledge: Arc<Knowledge>,
+    cluster: ClusterId,
+    positions: Mutex<LogPositions>,
+    /// The last sequence of the log when the store was opened.
+    log_at_start: u64,
+}
+
+impl RollbackDetector {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        knowledge: &Arc<Knowledge>,
+        positions: LogPositions,
+        log_at_start: u64,
+    ) -> RollbackDetector {
+        RollbackDetector {
+            context: context.clone(),
+            node: Arc::clone(node),
+            knowledge: Arc::clone(knowledge),
+            cluster: ClusterId(positions.cluster),
+            positions: Mutex::new(positions),
+            log_at_start,
+        }
+    }
+
+    pub(crate) fn positions(&self) -> MutexGuard<'_, LogPositions> {
+        self.positions.lock()
+    }
+
+    /// Writes the file from time to time, for a restart of all nodes at once.
+    pub(crate) async fn save_positions(self: Arc<Self>, lifetime: Arc<Lifetime>) {
+        while !lifetime.is_stopping() {
+            let now = Instant::now();
+            let silent = self.knowledge.lock().silent_nodes.clone();
+            let written = self.positions().take_unsaved(now, |node| silent.contains(&node));
+            if let Some(written) = written {
+                let data_dir = self.context.options.data_dir.clone();
+                let save = move || {
+                    data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default())
+                };
+                match blocking("write a file", save).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) | Err(error) => {
+                        tracing::warn!(%error, "{FILE} cannot be written");
+                    }
+                }
+            }
+            lifetime.rest(INTERVAL).await;
+        }
+    }
+
+    /// What this node knows of another node's log.
+    pub(crate) fn progress_of(&self, node: NodeId) -> Progress {
+        let synced = self.positions().before(node, 0);
+        let known = self.knowledge.lock();
+        let is_running =
+            known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
+        let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
+        let excluded_from = self.node.roster().is_excluded(node).then_some(self.cluster.0);
+        Progress { synced, is_running, is_alone, excluded_from }
+    }
+
+    /// Ends this node if another one knew a longer log of it before the start.
+    pub(crate) fn compare_log(&self, synced: u64) {
+        if synced <= self.log_at_start {
+            return;
+        }
+        let rolled_back =
+            NodeError::RolledBack { node: self.knowledge.id(), end: self.log_at_start, synced };
+        let is_alone =
+            self.knowledge.topology().is_some_and(|it| alone(&it, self.knowledge.id()).is_some());
+        if !is_alone {
+            self.context.host.end(rolled_back);
+        } else if !std::mem::replace(&mut self.positions().is_reported, true) {
+            tracing::error!(%rolled_back, "{GOES_ON}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::disk::sim::SimDisk;
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(3);
+
+    #[test]
+    fn a_position_reported_by_the_same_process_is_no_rollback() {
+        let mut log_positions = LogPositions::default();
+        log_positions.note(NODE, 7, 0);
+        assert_eq!(log_positions.before(NODE, 7), 0);
+        log_positions.note(NODE, 7, 100);
+        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (0, 100));
+        log_positions.note(NODE, 8, 120);
+        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 120));
+        // A rollback is reported at each start.
+        log_positions.note(NODE, 9, 50);
+        log_positions.note(NODE, 10, 50);
+        assert_eq!(log_positions.before(NODE, 10), 120);
+    }
+
+    #[test]
+    fn a_process_that_ended_before_it_was_accepted_counts() {
+        let mut log_positions = LogPositions::default();
+        log_positions.note(NODE, 7, 100);
+        log_positions.note_restart(NODE, 8, 200);
+        assert_eq!(log_positions.before(NODE, 7), 0, "process 8 may run on a copy");
+        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 200));
+        // The disk is rolled back, and process 9 ends early, too.
+        log_positions.note_restart(NODE, 9, 150);
+        assert_eq!((log_positions.before(NODE, 9), log_positions.before(NODE, 10)), (200, 200));
+        log_positions.note(NODE, 10, 160);
+        assert_eq!((log_positions.before(NODE, 10), log_positions.before(NODE, 11)), (200, 200));
+    }
+
+    #[test]
+    fn a_restarted_process_that_is_accepted_is_not_compared_with_itself() {
+        let mut log_positions = LogPositions::default();
+        log_positions.note(NODE, 7, 100);
+        log_positions.note_restart(NODE, 8, 200);
+        log_positions.note(NODE, 8, 210);
+        // A late heartbeat.
+        log_positions.note_restart(NODE, 8, 205);
+        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 210));
+    }
+
+    #[test]
+    fn a_copy_of_the_directory_does_not_count() {
+        let mut log_positions = LogPositions::default();
+        log_positions.note(NODE, 7, 100);
+        log_positions.note_restart(NODE, 8, 200);
+        log_positions.forget_restarts(NODE);
+        log_positions.note(NODE, 7, 110);
+        assert_eq!(log_positions.before(NODE, 9), 110);
+    }
+
+    #[test]
+    fn positions_of_restarted_processes_are_saved_and_older_files_are_read() {
+        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        data_dir.disk().create_directory(data_dir.directory()).unwrap();
+        let old = br#"{"cluster":5,"nodes":{"3":{"run":7,"synced":100,"before":40}}}"#;
+        data_dir.replace(FILE, old).unwrap();
+        let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
+        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (40, 100));
+        log_positions.note_restart(NODE, 8, 200);
+        let written = log_positions.take_unsaved(Instant::now(), |_| false).unwrap();
+        data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap()).unwrap();
+        let log_positions = LogPositions::read(&data_dir, ClusterId(5));
+        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 200));
+    }
+
+    #[test]
+    fn positions_of_running_processes_survive_a_restart_of_this_node() {
+        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        data_dir.disk().create_directory(data_dir.directory()).unwrap();
+        let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
+        log_positions.note(NODE, 6, 40);
+        log_positions.note(NODE, 7, 100);
+        let written = log_positions.take_unsaved(Instant::now(), |_| false).unwrap();
+        data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap()).unwrap();
+        let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
+        log_positions.note(NODE, 7, 110);
+        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (40, 110));
+        assert_eq!(LogPositions::read(&data_dir, ClusterId(6)).before(NODE, 8), 0);
+    }
+
+    #[test]
+    fn positions_are_saved_periodically_and_when_a_node_becomes_silent() {
+        let (mut log_positions, now) = (LogPositions::default(), Instant::now());
+        log_positions.note(NODE, 7, 100);
+        let written = log_positions.take_unsaved(now, |_| false).unwrap();
+        assert_eq!(written.nodes[&3].accepted.synced, 100);
+        log_positions.note(NODE, 7, 110);
+        assert!(log_positions.take_unsaved(now, |_| false).is_none());
+        assert!(log_positions.take_unsaved(now, |node| node != NODE).is_none());
+        let written = log_positions.take_unsaved(now, |node| node == NODE).unwrap();
+        assert_eq!(written.nodes[&3].accepted.synced, 110);
+        assert!(log_positions.take_unsaved(now + SAVE_INTERVAL, |_| true).is_none());
+        log_positions.note(NODE, 7, 120);
+        assert!(log_positions.take_unsaved(now + SAVE_INTERVAL, |_| false).is_some());
+    }
+}

@@ -1,0 +1,301 @@
+//! Nodes for tests.
+#![expect(clippy::disallowed_methods, reason = "a test waits by the clock")]
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{KvStore, WriteBatch};
+use aryavarth_replication::Messages;
+use aryavarth_replication::{Basis, Secret, Timing};
+use aryavarth_settings::OnCorruption;
+use aryavarth_testkit::{free_port, poll};
+use aryavarth_topology::{
+    META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+
+use crate::member::Member;
+use crate::reserved::group_of;
+use crate::{
+    ClusterNode, ClusterOptions, DataDir, Host, Later, LocalShards, NodeError, Policy, Start,
+    Views, runtime,
+};
+
+/// How long anything may take before a test fails.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+pub const SHARDS: u16 = 3;
+
+/// A server without clients.
+pub struct FakeHost {
+    pub lost_after: Option<Duration>,
+    pub ended: Mutex<Option<String>>,
+}
+
+impl Host for FakeHost {
+    fn adopt(&self, _: &aryavarth_topology::Topology) {}
+
+    fn profile(&self) -> aryavarth_topology::shared::Profile {
+        aryavarth_topology::shared::Profile::default()
+    }
+
+    fn profile_digest(&self) -> Option<u64> {
+        None
+    }
+
+    fn renew(&self, _: ShardId) {}
+
+    fn is_quiet(&self, _shard: ShardId) -> bool {
+        true
+    }
+
+    fn answer(&self, _from: NodeId, requests: Bytes) -> Later<Bytes> {
+        Box::pin(std::future::ready(requests))
+    }
+
+    fn accept_pipe(&self, _: Messages) -> Option<Messages> {
+        None
+    }
+
+    fn ask_leader(&self, _shard: ShardId, _request: Vec<u8>) -> Later<Vec<u8>> {
+        Box::pin(std::future::ready(b"-CLUSTERDOWN There are no clients here".to_vec()))
+    }
+
+    fn restricts_clients(&self) -> bool {
+        false
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            lost_after: self.lost_after,
+            log_keep: 100,
+            scrub_period: None,
+            on_damage: OnCorruption::Replace,
+            finalize_after: None,
+            ..Policy::of(&aryavarth_settings::Config::default())
+        }
+    }
+
+    fn end(&self, why: NodeError) {
+        self.ended.lock().get_or_insert_with(|| why.to_string());
+    }
+
+    fn note_sync(&self, _took: Duration, _outcome: &aryavarth::Result<()>) {}
+}
+
+/// A node's directory and settings, and the node while it runs.
+pub struct Place {
+    pub directory: TempDir,
+    pub peer: SocketAddr,
+    pub client: SocketAddr,
+    pub secret: &'static str,
+    pub lost_after: Option<Duration>,
+    pub running: Option<Running>,
+}
+
+pub struct Running {
+    pub node: Arc<ClusterNode>,
+    pub store: KvStore,
+    pub shards: Arc<LocalShards>,
+    pub host: Arc<FakeHost>,
+}
+
+/// A free address.
+pub fn free() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], free_port("127.0.0.1")))
+}
+
+pub fn found() -> Start {
+    let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
+    Start::Found { shards, factor: ReplicationFactor::Three }
+}
+
+impl Place {
+    pub fn new() -> Place {
+        Place {
+            directory: tempfile::tempdir().unwrap(),
+            peer: free(),
+            client: free(),
+            secret: "open sesame",
+            lost_after: None,
+            running: None,
+        }
+    }
+
+    pub fn data_dir(&self) -> DataDir {
+        DataDir::new(self.directory.path())
+    }
+
+    pub fn options(&self) -> ClusterOptions {
+        ClusterOptions {
+            mode: aryavarth_topology::Mode::Sharded,
+            data_dir: self.data_dir(),
+            peer: self.peer,
+            client: self.client.to_string().parse().unwrap(),
+            sentinel: None,
+            zone: None,
+            secret: Secret::new(self.secret),
+            tls: None,
+            timing: Timing { connect: 1_000, ..Timing::quick() },
+            newest_version: aryavarth_topology::ClusterVersion::NEWEST,
+            #[cfg(feature = "simulated-cluster")]
+            simulated: None,
+        }
+    }
+
+    pub fn start(&mut self, start: Start) -> Result<&Running, NodeError> {
+        let store = KvStore::open(self.directory.path()).unwrap();
+        self.start_on(store, start)
+    }
+
+    /// As `start`, with an open store.
+    pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running, NodeError> {
+        let (shards, views) = (Arc::<LocalShards>::default(), Arc::<Views>::default());
+        let host = Arc::new(FakeHost { lost_after: self.lost_after, ended: Mutex::default() });
+        let parts = (store.clone(), Arc::clone(&shards), views);
+        let started = ClusterNode::start(
+            runtime().unwrap(),
+            self.options(),
+            parts,
+            Arc::clone(&host) as Arc<dyn Host>,
+            start,
+        );
+        match started {
+            Ok(node) => {
+                self.running = Some(Running { node, store, shards, host });
+                Ok(self.running.as_ref().unwrap())
+            }
+            Err(error) => {
+                store.close().unwrap();
+                Err(error)
+            }
+        }
+    }
+
+    pub fn join(&mut self, member: &Place) -> &Running {
+        let member = member.peer.to_string();
+        self.start(Start::Join { member }).unwrap();
+        let running = self.running();
+        eventually("it is admitted", || running.node.member().map(|_| ()));
+        running
+    }
+
+    pub fn running(&self) -> &Running {
+        self.running.as_ref().unwrap()
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.running().member().id()
+    }
+
+    /// Crashes the node.
+    pub fn kill(&mut self) {
+        let Running { node, store, .. } = self.running.take().unwrap();
+        node.kill();
+        store.close().unwrap();
+    }
+
+    /// Stops the node gracefully.
+    pub fn stop(&mut self) {
+        let Running { node, store, .. } = self.running.take().unwrap();
+        node.transfer_leaderships();
+        node.stop();
+        store.close().unwrap();
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if self.running.is_some() {
+            self.kill();
+        }
+    }
+}
+
+impl Running {
+    pub fn member(&self) -> &Arc<Member> {
+        self.node.member().unwrap()
+    }
+
+    pub fn topology(&self) -> Arc<Topology> {
+        self.member().topology().unwrap()
+    }
+
+    pub fn ended(&self) -> Option<String> {
+        self.host.ended.lock().clone()
+    }
+
+    pub fn leads(&self, shard: ShardId) -> bool {
+        self.shards.of(shard).lease().is_some()
+    }
+
+    pub fn value(&self, key: &str) -> Option<String> {
+        self.store.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
+    }
+}
+
+/// Waits until `found` returns a value.
+pub fn eventually<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
+    poll(TIMEOUT, found).unwrap_or_else(|| panic!("timeout: {what}"))
+}
+
+/// Writes a key through the leader of its shard.
+pub fn write(places: &[&Place], key: &str, value: &str) {
+    eventually("a write goes through", || {
+        let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
+        let leader = places.iter().find(|place| place.running().leads(shard))?.running();
+        let group = leader.shards.of(shard).group()?;
+        let mut batch = WriteBatch::new();
+        batch.set(key, value);
+        let proposed = group.propose(Arc::new(batch), Basis::Anything);
+        leader.node.handle().block_on(proposed).ok()
+    });
+}
+
+/// Waits until the cluster is stable: no replica moves, each group has a leader and this number of
+/// voters, and leaderships are balanced.
+pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
+    eventually("the cluster comes to rest", || {
+        let topology = places[0].running().topology();
+        let agreed =
+            places.iter().all(|place| place.running().topology().epoch() == topology.epoch());
+        let right = |(shard, group): (ShardId, &aryavarth_topology::Replicas)| {
+            let wanted = if shard == META_GROUP { meta } else { voters };
+            group.running.is_none()
+                && group.voters.len() == wanted
+                && places.iter().filter(|place| place.running().leads(shard)).count() == 1
+        };
+        let here = places.iter().all(|place| {
+            let running = place.running();
+            let mine: Vec<_> = topology.groups_of(place.id()).collect();
+            running.shards.groups().map(|(shard, _)| shard).eq(mine)
+        });
+        let active: Vec<_> = places
+            .iter()
+            .filter(|place| {
+                topology.node(place.id()).is_some_and(|node| node.state == NodeState::Active)
+            })
+            .collect();
+        let led = active.iter().map(|place| {
+            let shards = topology.groups().filter(|(shard, _)| *shard != META_GROUP);
+            shards.filter(|(shard, _)| place.running().leads(*shard)).count()
+        });
+        let (least, most) = led.fold((usize::MAX, 0), |(l, m), n| (l.min(n), m.max(n)));
+        (agreed && topology.groups().all(right) && here && most <= least + 1).then_some(())
+    });
+}
+
+/// Waits until all replicas of its shard have a key.
+pub fn replicated(places: &[&Place], key: &str, value: &str) {
+    eventually("a key is on all replicas", || {
+        let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
+        let mut holders = places
+            .iter()
+            .filter(|place| place.running().shards.of(shard).group().is_some())
+            .peekable();
+        holders.peek()?;
+        holders.all(|p| p.running().value(key).as_deref() == Some(value)).then_some(())
+    });
+}

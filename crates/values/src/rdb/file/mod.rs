@@ -1,0 +1,367 @@
+//! RDB files: the files that `SAVE` and `BGSAVE` of Redis and Valkey write, such as `dump.rdb`.
+//!
+//! ```text
+//!  REDIS0011 │ settings │ libraries │ database, keys … │ database, keys … │ 255 │ CRC64
+//!  └ version, or VALKEY080                                          └ since version 5
+//!
+//!  key   [252 deadline] │ [248 idle time] │ type │ name │ value
+//! ```
+//!
+//! Only one value at a time is in memory. The format does not contain the length of a value, so
+//! [`extent`] finds its end. Then the parser of `RESTORE` reads these bytes. Values that are too
+//! long, arrays, and the data of unknown modules are named and passed over: the caller decides on the loss.
+
+mod extent;
+mod input;
+mod module;
+mod unsupported;
+mod writer;
+
+use std::borrow::Cow;
+use std::io::{self, BufRead};
+
+use self::extent::{N, Part, pass};
+use self::input::Input;
+use super::object::Object;
+use super::read::{self, Dialect};
+use super::string::Reader;
+
+pub use unsupported::Unsupported;
+pub use writer::RdbWriter;
+
+/// Opcodes. They have the place of a value's type.
+mod opcode {
+    /// Redis 8.6: metadata of modules about the next key.
+    pub const KEY_METADATA: u8 = 243;
+    /// Valkey 9: slots that a node is receiving.
+    pub const SLOT_IMPORT: u8 = 243;
+    /// Redis 7.4: number of keys in a slot of a cluster.
+    pub const SLOT: u8 = 244;
+    pub const LIBRARY: u8 = 245;
+    pub const MODULE: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const SETTING: u8 = 250;
+    pub const SIZES: u8 = 251;
+    pub const MILLISECONDS: u8 = 252;
+    pub const SECONDS: u8 = 253;
+    pub const DATABASE: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+/// The type of arrays, since Redis 8.8.
+const ARRAY: u8 = 28;
+/// Length of the header in bytes.
+const HEADER: usize = 9;
+/// The first version with a checksum at the end, that of Redis 2.6.
+const FIRST_WITH_CHECKSUM: u16 = 5;
+
+/// Why the rest of an RDB file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum RdbError {
+    #[error("not a dump file of Redis")]
+    Foreign,
+    #[error("truncated at offset {offset}")]
+    Truncated { offset: u64 },
+    #[error("corrupt at offset {offset}")]
+    Corrupt { offset: u64 },
+    #[error("corrupt: the checksum at offset {offset} does not match")]
+    Checksum { offset: u64 },
+    #[error("unknown type {number} at offset {offset}: corrupt, or written by a newer release")]
+    Unknown { number: u8, offset: u64 },
+    /// The later writes are behind the RDB file, or in other files.
+    #[error("the beginning of an append-only file, without the later writes")]
+    AppendOnly,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// A part of an RDB file.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Item {
+    /// The next keys belong to the database with this number.
+    Database(u64),
+    /// The code of a library of functions.
+    Library(Vec<u8>),
+    Entry(Box<Entry>),
+    Unsupported(Unsupported),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    pub key: Vec<u8>,
+    pub value: Value,
+    /// In milliseconds since 1970.
+    pub expires_at: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value {
+    Object(Object),
+    /// A value of a type that only Redis has, with its name, such as `array` or `ReJSON-RL`.
+    Unsupported(String),
+    TooLong,
+    /// The value is malformed or empty, but its end is known.
+    Malformed,
+}
+
+/// Whether a file that begins with these bytes is an RDB file.
+pub fn is_rdb_file(start: &[u8]) -> bool {
+    dialect(start).is_some()
+}
+
+/// The dialect and the version of a file that begins with these bytes. Types and opcodes have the same
+/// meaning in all versions.
+fn dialect(start: &[u8]) -> Option<(Dialect, u16)> {
+    let (dialect, version) = match start.strip_prefix(b"VALKEY") {
+        Some(rest) => (Dialect::Valkey, rest.get(..3)?),
+        None => (Dialect::Redis, start.strip_prefix(b"REDIS")?.get(..4)?),
+    };
+    let version = version.iter().try_fold(0, |number, digit| {
+        digit.is_ascii_digit().then(|| 10 * number + u16::from(digit - b'0'))
+    });
+    Some((dialect, version?))
+}
+
+/// Reads an RDB file.
+pub struct RdbReader<R> {
+    input: Input<R>,
+    dialect: Dialect,
+    has_checksum: bool,
+    longest: usize,
+    /// Maximum memory for a value, in bytes.
+    memory: u64,
+    role: Role,
+    stream_database: u64,
+    /// Number of keys with metadata of modules. They are reported together, at the end.
+    keys_with_metadata: u64,
+    /// Number of streams with idempotent producers, and of their ids. They are reported in the same way.
+    producers: (u64, u64),
+    has_ended: bool,
+}
+
+/// Whether later writes follow in an append-only file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// They would be lost, so the RDB file is refused.
+    Alone,
+    /// The caller reads them.
+    Base,
+}
+
+impl<R: BufRead> RdbReader<R> {
+    /// Reads the header. A value that takes more than `longest` bytes in the file is
+    /// [`TooLong`](Value::TooLong).
+    ///
+    /// # Errors
+    /// [`RdbError`].
+    pub fn open(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
+        let mut input = Input::new(from);
+        let header = input.array::<HEADER>()?;
+        let (dialect, version) = dialect(&header).ok_or(RdbError::Foreign)?;
+        let has_checksum = version >= FIRST_WITH_CHECKSUM;
+        Ok(RdbReader {
+            input,
+            dialect,
+            has_checksum,
+            longest,
+            memory: u64::MAX,
+            role: Role::Alone,
+            stream_database: 0,
+            keys_with_metadata: 0,
+            producers: (0, 0),
+            has_ended: false,
+        })
+    }
+
+    /// Like [`open`](RdbReader::open), for the beginning of an append-only file. The caller reads the later
+    /// writes, which may be behind the RDB file in the same file.
+    ///
+    /// # Errors
+    /// [`RdbError`].
+    pub fn open_base(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
+        Ok(RdbReader { role: Role::Base, ..RdbReader::open(from, longest)? })
+    }
+
+    /// A value that needs more bytes of memory is [`TooLong`](Value::TooLong). Compressed elements
+    /// can take 2,000 times their length in the file.
+    pub fn within(self, memory: u64) -> RdbReader<R> {
+        let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
+        RdbReader { memory, longest, ..self }
+    }
+
+    /// What follows the end of the RDB file.
+    pub fn into_rest(self) -> R {
+        self.input.into_rest()
+    }
+
+    /// The database of the commands that follow in a replication stream. A replica passes on the stream
+    /// of its primary, so it cannot begin with `SELECT`. Known once the first item was read.
+    pub fn stream_database(&self) -> u64 {
+        self.stream_database
+    }
+
+    /// Number of bytes that were read.
+    pub fn offset(&self) -> u64 {
+        self.input.offset()
+    }
+
+    /// The next item. `None` at the end, if the checksum matches or the version has none.
+    ///
+    /// # Errors
+    /// [`RdbError`]. Nothing can be read after it.
+    pub fn read(&mut self) -> Result<Option<Item>, RdbError> {
+        if self.has_ended {
+            return self.read_end();
+        }
+        let mut expires_at = None;
+        loop {
+            let offset = self.input.offset();
+            match self.input.byte()? {
+                opcode::END => {
+                    self.has_ended = true;
+                    return self.read_end();
+                }
+                opcode::DATABASE => return Ok(Some(Item::Database(self.input.length()?))),
+                opcode::LIBRARY => return Ok(Some(Item::Library(self.string()?))),
+                opcode::SECONDS => {
+                    let seconds = i32::from_le_bytes(self.input.array()?);
+                    expires_at = Some(u64::try_from(seconds).unwrap_or(0) * 1000);
+                }
+                opcode::MILLISECONDS => {
+                    let millis = i64::from_le_bytes(self.input.array()?);
+                    expires_at = Some(u64::try_from(millis).unwrap_or(0));
+                }
+                opcode::SETTING => self.setting()?,
+                opcode::SIZES => pass(&[N, N], &mut self.input)?,
+                opcode::SLOT => pass(&[N, N, N], &mut self.input)?,
+                opcode::IDLE => pass(&[N], &mut self.input)?,
+                opcode::FREQUENCY => self.input.pass(1)?,
+                opcode::MODULE => {
+                    let name = super::module::name(self.input.length()?);
+                    pass(&[N, N], &mut self.input)?;
+                    let outline = module::pass(&mut self.input)?;
+                    if outline.has_content {
+                        let data = Unsupported::of_module(name, outline.first_number);
+                        return Ok(Some(Item::Unsupported(data)));
+                    }
+                }
+                opcode::SLOT_IMPORT if self.dialect == Dialect::Valkey => {
+                    pass(&[Part::Text, Part::Each(&[N, N])], &mut self.input)?;
+                    return Ok(Some(Item::Unsupported(Unsupported::SlotImport)));
+                }
+                opcode::KEY_METADATA if self.dialect == Dialect::Redis => {
+                    let classes = self.input.length()?;
+                    self.keys_with_metadata += u64::from(classes > 0);
+                    for _ in 0..classes {
+                        self.input.pass(4)?;
+                        module::pass(&mut self.input)?;
+                    }
+                }
+                number => {
+                    let (key, value) = self.entry(number, offset)?;
+                    return Ok(Some(Item::Entry(Box::new(Entry { key, value, expires_at }))));
+                }
+            }
+        }
+    }
+
+    /// Reports each sum of unsupported data, and then checks the checksum.
+    fn read_end(&mut self) -> Result<Option<Item>, RdbError> {
+        if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
+            return Ok(Some(Item::Unsupported(Unsupported::KeyMetadata(keys))));
+        }
+        if let (streams @ 1.., ids) = std::mem::take(&mut self.producers) {
+            return Ok(Some(Item::Unsupported(Unsupported::Producers { streams, ids })));
+        }
+        self.finish().map(|()| None)
+    }
+
+    fn entry(&mut self, number: u8, offset: u64) -> Result<(Vec<u8>, Value), RdbError> {
+        if number == read::kind::MODULE {
+            return Ok((self.string()?, self.module_value()?));
+        }
+        if number == ARRAY && self.dialect == Dialect::Redis {
+            let key = self.string()?;
+            extent::pass_array(&mut self.input)?;
+            return Ok((key, Value::Unsupported("array".to_owned())));
+        }
+        let kind = self.dialect.kind(number);
+        let parts = kind.and_then(|kind| Some((kind, extent::parts(kind)?)));
+        let (kind, parts) = parts.ok_or(RdbError::Unknown { number, offset })?;
+        let key = self.string()?;
+        self.input.keep(self.longest);
+        pass(parts, &mut self.input)?;
+        Ok((key, self.kept_value(|reader| read::object(kind, reader))))
+    }
+
+    fn module_value(&mut self) -> Result<Value, RdbError> {
+        let id = self.input.length()?;
+        let name = super::module::name(id);
+        if super::module::known(id).is_none() {
+            return module::pass(&mut self.input).map(|_| Value::Unsupported(name));
+        }
+        self.input.keep(self.longest);
+        module::pass(&mut self.input)?;
+        Ok(match self.kept_value(|reader| super::module::read(id, reader).map(Object::Module)) {
+            // Its fields are intact, so another release of the module has probably written it.
+            Value::Malformed => Value::Unsupported(format!("{name} in another encoding")),
+            value => value,
+        })
+    }
+
+    /// Parses the bytes that the input has kept.
+    fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
+        let Some(bytes) = self.input.kept() else { return Value::TooLong };
+        let mut room = self.memory;
+        let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
+        // Compressed strings become longer.
+        let mut reader = Reader::charged(bytes, self.longest.saturating_mul(2), &mut take);
+        let object = parse(&mut reader);
+        if reader.lacks_memory() {
+            return Value::TooLong;
+        }
+        if let Some(ids) = object.as_ref().and_then(Object::producer_ids) {
+            self.producers = (self.producers.0 + 1, self.producers.1 + ids);
+        }
+        object.map_or(Value::Malformed, Value::Object)
+    }
+
+    fn string(&mut self) -> Result<Vec<u8>, RdbError> {
+        let offset = self.input.offset();
+        self.input.keep(self.longest);
+        self.input.pass_string()?;
+        let bytes = self.input.kept();
+        let string = bytes.and_then(|bytes| Reader::new(bytes, self.longest).string());
+        string.map(Cow::into_owned).ok_or(RdbError::Corrupt { offset })
+    }
+
+    /// Reads a setting. Unknown ones have no effect on the keys.
+    fn setting(&mut self) -> Result<(), RdbError> {
+        let (name, value) = (self.string()?, self.string()?);
+        if name == b"repl-stream-db" {
+            let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
+            self.stream_database = number.unwrap_or(0);
+        }
+        let is_base = matches!(&name[..], b"aof-preamble" | b"aof-base") && value != b"0";
+        let has_more = is_base && self.role == Role::Alone;
+        if has_more { Err(RdbError::AppendOnly) } else { Ok(()) }
+    }
+
+    fn finish(&mut self) -> Result<(), RdbError> {
+        if !self.has_checksum {
+            let offset = self.input.offset();
+            return match self.input.byte() {
+                Err(RdbError::Truncated { .. }) => Ok(()),
+                // The version is corrupt, as there is a checksum.
+                Ok(_) => Err(RdbError::Corrupt { offset }),
+                Err(error) => Err(error),
+            };
+        }
+        let (offset, expected) = (self.input.offset(), self.input.checksum());
+        let checksum = u64::from_le_bytes(self.input.array()?);
+        // Redis writes 0 with `rdbchecksum no`.
+        let matches = checksum == expected || checksum == 0;
+        if matches { Ok(()) } else { Err(RdbError::Checksum { offset }) }
+    }
+}

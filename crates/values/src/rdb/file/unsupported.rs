@@ -1,0 +1,48 @@
+//! Data of an RDB file that is no key, and that only Redis or Valkey can use.
+
+use std::fmt;
+
+/// The type with which the search module of Redis writes its indexes, after their number.
+const SEARCH_INDEXES: &str = "ft_index0";
+
+/// Data that a load would lose. The keys can be read without it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unsupported {
+    /// This number of search indexes.
+    SearchIndexes(u64),
+    /// Other data of a module, with the name of its type.
+    ModuleData(String),
+    /// What modules have attached to this number of keys.
+    KeyMetadata(u64),
+    /// The state of idempotent producers. The entries of these streams are not affected.
+    Producers { streams: u64, ids: u64 },
+    /// A node of a Valkey cluster was receiving slots.
+    SlotImport,
+}
+
+impl Unsupported {
+    pub(super) fn of_module(name: String, first_number: Option<u64>) -> Unsupported {
+        match first_number {
+            Some(count @ 1..) if name == SEARCH_INDEXES => Unsupported::SearchIndexes(count),
+            _ => Unsupported::ModuleData(name),
+        }
+    }
+}
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unsupported::SearchIndexes(1) => f.write_str("1 search index"),
+            Unsupported::SearchIndexes(count) => write!(f, "{count} search indexes"),
+            Unsupported::ModuleData(name) => write!(f, "the data of the module type {name}"),
+            Unsupported::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
+            Unsupported::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),
+            Unsupported::Producers { streams, ids } => {
+                write!(f, "the state of idempotent producers (streams: {streams}, ids: {ids})")
+            }
+            Unsupported::SlotImport => {
+                f.write_str("an unfinished import of slots, whose keys may be incomplete")
+            }
+        }
+    }
+}
