@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
+use aryavarth_cluster::{clock, Clustered};
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::{BatchId, QueueId, State};
+use aryavarth_data::Data;
 
 use super::jobs::Recipient;
 use crate::notify::expired_keys;
 use crate::server::Server;
+use crate::rdb_files::state::Checkpoints;
 
 /// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
 const TICK: Duration = Duration::from_millis(100);
@@ -95,7 +97,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
     }
     let is_over = consumer.until.is_some_and(|until| clock::monotonic() >= until)
         || server.data.shutdown.is_closing();
-    let page = match read(server, stream, &consumer.query).transpose() {
+    let page = match read(server.cluster.as_deref(), stream, &consumer.query).transpose() {
         Some(Ok(page)) if page.changes.is_empty() && !is_over => {
             consumer.query.start = Start::After(page.position);
             if page.has_more {
@@ -104,7 +106,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
             return Served::Waiting;
         }
         Some(page) => page,
-        None => match begin_stream(server, consumer.query.shard) {
+        None => match begin_stream(&server.data, &server.checkpoints, consumer.query.shard) {
             Ok(_) if !server.data.shutdown.is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
@@ -118,11 +120,11 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
 }
 
 fn read(
-    server: &Server,
+    cluster: Option<&Clustered>,
     stream: &ChangeStream,
     query: &Query,
 ) -> Result<Option<Page>, CommandError> {
-    let term = |shard: ShardId| match &server.cluster {
+    let term = |shard: ShardId| match cluster {
         Some(cluster) => cluster.shards.of(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
         None => Ok(None),
     };
@@ -139,32 +141,32 @@ fn read(
 
 /// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
 /// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
-pub(crate) fn begin_stream(server: &Server, shard: ShardId) -> Result<bool, CommandError> {
-    let mut state = server.data.write_queues.of(QueueId::of(shard)).lock();
+pub(crate) fn begin_stream(data: &Data, checkpoints: &Checkpoints, shard: ShardId) -> Result<bool, CommandError> {
+    let mut state = data.write_queues.of(QueueId::of(shard)).lock();
     if state.locks().cover_all() {
         return Ok(false);
     }
-    if !server.data.leads(&mut state) {
+    if !data.leads(&mut state) {
         return Err(NOT_LED);
     }
-    commit_bookkeeping(server, state, |state| state.propose_head(Vec::new()))?;
+    commit_bookkeeping(data, checkpoints, state, |state| state.propose_head(Vec::new()))?;
     Ok(true)
 }
 
 /// Commits the batch of `propose`, which has no data of clients, and so needs no new RDB file.
 pub(crate) fn commit_bookkeeping(
-    server: &Server,
+    data: &Data, checkpoints: &Checkpoints,
     mut state: impl DerefMut<Target = State>,
     propose: impl FnOnce(&mut State) -> BatchId,
 ) -> Result<(), CommandError> {
-    let before = state.is_quiet().then(|| server.data.store.last_version());
+    let before = state.is_quiet().then(|| data.store.last_version());
     let (batch, next) = (propose(&mut state), state.open_batch());
     drop(state);
-    server.data.await_commit(batch)?;
-    let state = server.data.write_queues.of(batch.queue_id).lock();
-    let was_alone = state.is_quiet() && state.open_batch() == next && !server.data.is_sharded();
+    data.await_commit(batch)?;
+    let state = data.write_queues.of(batch.queue_id).lock();
+    let was_alone = state.is_quiet() && state.open_batch() == next && !data.is_sharded();
     if let Some(before) = before.filter(|_| was_alone) {
-        server.checkpoints.note_no_changes(before, server.data.store.last_version());
+        checkpoints.note_no_changes(before, data.store.last_version());
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_cluster::Start;
 use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
 use aryavarth_settings::{Bytes, Config, Sources};
+use aryavarth_data::Data;
 
 pub use self::backup::backup;
 pub use self::data_files::{aof, rdb, replication};
@@ -33,7 +34,7 @@ use self::parse::End;
 pub use self::redis_conf::redis_conf;
 use self::script::{Script, random};
 pub use self::tunnel::tunnel;
-use crate::server::Server;
+use crate::server::{Server, LogState};
 use crate::startup::{assemble, start_committer};
 use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
@@ -122,18 +123,18 @@ pub fn conversation(bytes: &[u8]) {
     let (output, end) = connection.finish();
     let is_whole = idle_state == IdleState::Listening && end == IdleState::Closed;
     check_output(&script, &output, is_whole);
-    stop(&server, committer);
+    stop(&server.data, &server.log, committer);
 }
 
 /// Closes the store of a server, and checks that it is readable.
-fn stop(server: &Server, committer: JoinHandle<()>) {
-    server.data.write_queues.flush();
-    server.log.sync_queue.stop();
+fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
+    data.write_queues.flush();
+    log.sync_queue.stop();
     committer.join().expect("the committer does not panic");
     // Scanning a nearly empty index takes most of the time, so once is enough.
-    let readable = server.data.store.iter().filter(Result::is_ok).count();
-    assert_eq!(readable as u64, server.data.store.len(), "entries that can be read");
-    server.data.store.clone().close().expect("nothing fails on a machine without faults");
+    let readable = data.store.iter().filter(Result::is_ok).count();
+    assert_eq!(readable as u64, data.store.len(), "entries that can be read");
+    data.store.clone().close().expect("nothing fails on a machine without faults");
 }
 
 /// Sends bytes to the Sentinel port. Returns the number of replies.

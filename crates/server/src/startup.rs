@@ -87,12 +87,12 @@ impl Running {
         let node = self.server.cluster.as_deref().and_then(|cluster| cluster.node.get());
         if let Some(node) = node {
             node.transfer_leaderships();
-            drain::await_client_migration(&self.server);
+            drain::await_client_migration(self.server.cluster.as_deref(), &self.server.stats);
         }
         // Its subscribers have learned of the new leader by now.
         drop(self.sentinel);
         self.server.data.begin_closing();
-        drain::recall_forwarded(&self.server);
+        drain::recall_forwarded(&self.server.data);
         for worker in self.server.workers.all() {
             worker.send(Message::Stop);
         }
@@ -295,7 +295,7 @@ fn launch(
     prepare(&server);
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
-    cluster_wide::start::hold_clients(&server);
+    cluster_wide::start::hold_clients(server.cluster.as_deref(), &server.shared);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
@@ -457,7 +457,7 @@ fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
 }
 
 fn start_workers(server: &Arc<Server>, listeners: Vec<Listener>) -> Result<Vec<JoinHandle<()>>> {
-    let prepared = prepare_workers(server, worker_count(&server.config.current()))?;
+    let prepared = prepare_workers(&server.workers, worker_count(&server.config.current()))?;
     let mut listeners = Some(listeners);
     let mut threads = Vec::new();
     for (number, (poll, handle)) in prepared.into_iter().enumerate() {

@@ -69,7 +69,7 @@ use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
 use crate::error::{Error, Result};
-use crate::net::ColdReads;
+use crate::net::{ColdReads, Workers};
 use crate::net::handle::{Message, Waker, WorkerHandle};
 use crate::net::listener::Listener;
 use crate::run::Turn;
@@ -124,7 +124,7 @@ pub fn start(worker: Worker) -> io::Result<JoinHandle<()>> {
 
 /// Creates the event loops of the workers, and registers their handles.
 pub(crate) fn prepare_workers(
-    server: &Arc<Server>,
+    workers: &Workers,
     count: usize,
 ) -> Result<Vec<(Poll, Arc<WorkerHandle>)>> {
     let prepare = |_| {
@@ -135,7 +135,7 @@ pub(crate) fn prepare_workers(
     let prepared = (0..count).map(prepare).collect::<io::Result<Vec<_>>>();
     let prepared = prepared.map_err(Error::io("create an event loop"))?;
     let handles = prepared.iter().map(|(_, handle)| Arc::clone(handle)).collect();
-    server.workers.set(handles);
+    workers.set(handles);
     Ok(prepared)
 }
 

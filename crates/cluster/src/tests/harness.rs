@@ -1,5 +1,4 @@
 //! Nodes for tests.
-#![expect(clippy::disallowed_methods, reason = "a test waits by the clock")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;

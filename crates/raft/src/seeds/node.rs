@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
-use aryavarth_testkit::linearizability::{Request, Response};
+use aryavarth_testkit::linearizability::{Request, Answer};
 use aryavarth_topology::NodeId;
 
 use crate::log::after;
@@ -44,7 +44,7 @@ pub struct Applied {
 
 impl Applied {
     /// Applies the next entry. Returns its call and the reply.
-    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Response)> {
+    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
         self.last = Some(entry.id);
         match &entry.payload {
             Payload::NoOp => {}

@@ -172,7 +172,7 @@ impl World {
         let (earlier, end) =
             (self.calls.len(), self.now + RECOVERY * if is_delayed { 4 } else { 1 });
         let is_written =
-            |it: &&Call<usize>| it.request != check::Request::ReadIndex && it.end.is_some();
+            |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
         while self.calls[earlier..].iter().filter(is_written).count() < 10
             || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
         {
@@ -414,7 +414,7 @@ impl World {
         let request = match kind {
             0 => check::Request::Set(call as u64 * 1_000),
             1 => check::Request::Add(1),
-            _ => check::Request::ReadIndex,
+            _ => check::Request::Read,
         };
         self.calls.push(Call { client: call as u64, key, request, begun: self.now, end: None });
         let (process, leader) = (self.process(node), &self.nodes[node]);
@@ -425,7 +425,7 @@ impl World {
             }
             2 | 3 if leader.has_lease(self.now) => {
                 self.calls[call].end =
-                    Some((check::Response::Value(leader.applied.values[key]), self.now));
+                    Some((check::Answer::Value(leader.applied.values[key]), self.now));
             }
             4 | 5 => {
                 let Some(Some(read)) = self.step(node, Raft::begin_read)? else { return Ok(()) };
@@ -451,7 +451,7 @@ impl World {
             let (applied, call) =
                 (&self.nodes[pending.node].applied, &mut self.calls[pending.call]);
             if after(applied.last) > pending.index {
-                call.end = Some((check::Response::Value(applied.values[call.key]), self.now));
+                call.end = Some((check::Answer::Value(applied.values[call.key]), self.now));
             }
             call.end.is_none() && self.now < call.begun + 200
         });

@@ -185,7 +185,7 @@ pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
     proto::Answer { id: 0, body, fullness: fullness as u32 }
 }
 
-pub(crate) fn to_answer(answer: &proto::Answer) -> Answer {
+pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
     match answer.body {
         Some(answer::Body::Accepted(_)) => Response::Accepted,
         Some(answer::Body::Mismatch(mismatch)) => {

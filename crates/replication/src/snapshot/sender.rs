@@ -68,7 +68,7 @@ async fn send(
     mut peer: Arc<Peer>,
     ticket: Ticket,
     outgoing: &mut Option<Outgoing>,
-) -> Answer {
+) -> Response {
     let shard = replica.shard;
     if outgoing.is_none() {
         let begun = Outgoing::begin(replica).await;

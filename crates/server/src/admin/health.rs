@@ -7,9 +7,10 @@ use aryavarth_cluster::{Clustered, NodeError};
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::META_GROUP;
 use aryavarth_write_path::BatchError;
+use aryavarth_data::Data;
 
 use super::ServerSlot;
-use crate::server::Server;
+use crate::server::LogState;
 
 /// Maximum number of shards that a message names.
 const MAX_NAMED: usize = 16;
@@ -73,7 +74,7 @@ impl Health {
         }
         let cluster_problem = server.cluster.as_deref().and_then(cluster_problem);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
-        let trouble = trouble(&server).or_else(of_backup);
+        let trouble = trouble(&server.data, &server.log).or_else(of_backup);
         Health { phase: Phase::Serving, trouble, cluster_problem }
     }
 
@@ -141,16 +142,16 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
     }
 }
 
-pub fn trouble(server: &Server) -> Option<Trouble> {
-    let member = server.cluster.as_deref().and_then(Clustered::member);
+pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
+    let member = data.cluster.as_deref().and_then(Clustered::member);
     if member.is_some_and(|member| member.health.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    if server.data.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {
+    if data.store.space().is_ok_and(|space| space.fullness == Fullness::Full) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }
-    let mut queue_ids = server.data.write_queues.queue_ids();
-    match queue_ids.find_map(|queue_id| server.data.write_queues.of(queue_id).lock().trouble()) {
+    let mut queue_ids = data.write_queues.queue_ids();
+    match queue_ids.find_map(|queue_id| data.write_queues.of(queue_id).lock().trouble()) {
         Some(BatchError::DiskFull) => {
             return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
         }
@@ -158,7 +159,7 @@ pub fn trouble(server: &Server) -> Option<Trouble> {
         None => {}
     }
     // If no write waits for syncs, only the next write would report the failure.
-    let failed = server.log.metrics.failed_syncs.load(Ordering::Relaxed);
+    let failed = log.metrics.failed_syncs.load(Ordering::Relaxed);
     (failed > 0)
         .then(|| Trouble::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))
 }

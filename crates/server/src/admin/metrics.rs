@@ -31,15 +31,19 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 pub(super) use shards::behind;
+use aryavarth_data::Data;
+use aryavarth_settings::LiveConfig;
 
 use super::ServerSlot;
 use super::health::Health;
 use crate::command::registry;
 use crate::command::server::info;
 use crate::os::process;
-use crate::server::Server;
-use crate::stats::CommandTotals;
+use crate::server::{Server, LogState};
+use crate::stats::{CommandTotals, Stats};
 use crate::tls::expiry::Expiry;
+use crate::rdb_files::state::Checkpoints;
+use crate::backup::state::BackupProgress;
 
 /// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
@@ -61,10 +65,10 @@ impl Collector for Figures {
         of_process(&mut page)?;
         of_health(&mut page, &Health::of(&self.slot))?;
         let Some(server) = self.slot.server() else { return Ok(()) };
-        of_commands(&mut page, &server)?;
+        of_commands(&mut page,&server.stats)?;
         waits::of_waits(&mut page, &server.stats)?;
-        of_log(&mut page, &server)?;
-        of_store(&mut page, &server)?;
+        of_log(&mut page,&server.log)?;
+        of_store(&mut page,&server.data, &server.checkpoints)?;
         of_clients(&mut page, &server)?;
         redis_names::of_info(&mut page, &info::everything(&server))?;
         match &server.cluster {
@@ -235,8 +239,8 @@ fn of_health(page: &mut Page<'_>, health: &Health) -> fmt::Result {
     )
 }
 
-fn of_commands(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let totals = registry::all().map(|spec| (spec.full_name, server.stats.totals(spec.id)));
+fn of_commands(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
+    let totals = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
     let asked: Vec<(&str, CommandTotals)> =
         totals.filter(|(_, totals)| totals.calls + totals.rejected > 0).collect();
     let ran = || asked.iter().filter(|(_, totals)| totals.calls > 0);
@@ -262,9 +266,9 @@ fn of_commands(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         "aryavarth_commands_unknown",
         "Requests for unknown commands",
         None,
-        server.stats.unknown(),
+        stats.unknown(),
     )?;
-    let errors = server.stats.errors();
+    let errors = stats.errors();
     page.counters(
         "aryavarth_errors",
         "Error replies, by the first word of their text",
@@ -292,8 +296,8 @@ fn is_plain(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn of_log(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let log = &server.log.metrics;
+fn of_log(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
+    let log = &log.metrics;
     page.histogram(
         "aryavarth_sync_duration",
         "Time that syncs of the log took",
@@ -323,8 +327,8 @@ fn of_log(page: &mut Page<'_>, server: &Server) -> fmt::Result {
     )
 }
 
-fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let stats = server.data.store.stats();
+fn of_store(page: &mut Page<'_>, data: &Data, checkpoints: &Checkpoints) -> fmt::Result {
+    let stats = data.store.stats();
     let bytes = Some(&Unit::Bytes);
     let mut bytes_of = |name, help, value: u64| page.gauge(name, help, bytes, value);
     bytes_of("aryavarth_index", "Memory of the index", stats.index_bytes)?;
@@ -336,21 +340,21 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         "Stale records beyond what is allowed: what compaction has yet to do",
         stats.compaction_debt,
     )?;
-    let limit = server.config.current().maxmemory.0;
+    let limit = data.config.current().maxmemory.0;
     bytes_of("aryavarth_maxmemory", "Limit of current records; 0 for none", limit)?;
     page.gauge(
         "aryavarth_over_maxmemory",
         "1 while commands that store something are refused because of maxmemory",
         None,
-        u64::from(server.data.limit.is_exceeded()),
+        u64::from(data.limit.is_exceeded()),
     )?;
     page.counter(
         "aryavarth_evicted_keys",
         "Keys removed because of maxmemory",
         None,
-        server.data.eviction.evicted.load(Ordering::Relaxed),
+        data.eviction.evicted.load(Ordering::Relaxed),
     )?;
-    if let Ok(space) = server.data.store.space() {
+    if let Ok(space) = data.store.space() {
         page.gauge(
             "aryavarth_disk_free",
             "Free space on the disk of the store",
@@ -366,8 +370,8 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
     }
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
-    for database in server.data.databases.all() {
-        let keys = server.data.databases.keyspace(database).len();
+    for database in data.databases.all() {
+        let keys = data.databases.keyspace(database).len();
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;
@@ -387,7 +391,7 @@ fn of_store(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         bytes,
         stats.user_bytes_written,
     )?;
-    let saved = Duration::from_secs(server.checkpoints.last_save.load(Ordering::Relaxed));
+    let saved = Duration::from_secs(checkpoints.last_save.load(Ordering::Relaxed));
     page.gauge(
         "aryavarth_checkpoint_age",
         "Time since the last checkpoint that was asked for, or since the start",
@@ -443,12 +447,12 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
     let uptime = clock::monotonic().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
-    of_backups(page, server)?;
+    of_backups(page,&server.backups, &server.config)?;
     of_certificates(page, &server.tls.expiries.all())
 }
 
-fn of_backups(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let (config, seconds) = (server.config.current(), Some(&Unit::Seconds));
+fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig) -> fmt::Result {
+    let (config, seconds) = (config.current(), Some(&Unit::Seconds));
     if config.backup_to.reveal().is_none() {
         return Ok(());
     }
@@ -456,11 +460,11 @@ fn of_backups(page: &mut Page<'_>, server: &Server) -> fmt::Result {
         "aryavarth_backup_age",
         "Age of the newest moment in the backup, for the shard of this leader that lags most",
         seconds,
-        server.backups.age().as_secs_f64(),
+        backups.age().as_secs_f64(),
     )?;
     let lag = config.backup_lag.0.as_secs_f64();
     page.gauge("aryavarth_backup_lag", "The setting backup-lag", seconds, lag)?;
-    let failures = server.backups.failures.load(Ordering::Relaxed);
+    let failures = backups.failures.load(Ordering::Relaxed);
     page.counter("aryavarth_backup_failures", "Steps of backups that failed", None, failures)
 }
 

@@ -5,13 +5,20 @@ use std::sync::atomic::Ordering;
 use aryavarth_cluster::clock;
 use aryavarth_write_path::metrics::Histogram;
 use serde_json::{Map, Value, json};
+use aryavarth_data::Data;
+use aryavarth_settings::LiveConfig;
 
 use super::health::{Health, Trouble};
 use super::{ServerSlot, shards};
 use crate::command::registry;
 use crate::os::process;
-use crate::server::Server;
+use crate::server::{Server, LogState};
 use crate::tls::expiry::Expiry;
+use crate::rdb_files::state::Checkpoints;
+use crate::backup::state::BackupProgress;
+use crate::stats::Stats;
+use crate::clients::Clients;
+use crate::tls::Tls;
 
 /// Contains only the phase and the process while there is no server.
 pub fn object(slot: &ServerSlot) -> Value {
@@ -57,12 +64,12 @@ fn server_object(server: &Server) -> Map<String, Value> {
         "directory": config.dir.display().to_string(),
         "durability": server.durability_text(),
         "addresses": server.instance.addresses(),
-        "tls": certificates(server),
-        "backup": config.backup_to.reveal().map(|_| backup(server)),
-        "store": store(server),
-        "log": log(server),
-        "clients": clients(server),
-        "commands": commands(server),
+        "tls": certificates(&server.tls),
+        "backup": config.backup_to.reveal().map(|_| backup(&server.backups, &server.config)),
+        "store": store(&server.data, &server.checkpoints),
+        "log": log(&server.log),
+        "clients": clients(&server.data, &server.clients),
+        "commands": commands(&server.stats),
         "errors": server.stats.errors(),
     });
     let mut object = match object {
@@ -75,17 +82,17 @@ fn server_object(server: &Server) -> Map<String, Value> {
     object
 }
 
-fn backup(server: &Server) -> Value {
+fn backup(backups: &BackupProgress, config: &LiveConfig) -> Value {
     json!({
-        "problem": server.backups.problem(&server.config.current()),
-        "history": server.backups.history(),
-        "age_seconds": server.backups.age().as_secs_f64(),
-        "failures": server.backups.failures.load(Ordering::Relaxed),
+        "problem": backups.problem(&config.current()),
+        "history": backups.history(),
+        "age_seconds": backups.age().as_secs_f64(),
+        "failures": backups.failures.load(Ordering::Relaxed),
     })
 }
 
-fn certificates(server: &Server) -> Value {
-    let files = server.tls.expiries.all();
+fn certificates(tls: &Tls) -> Value {
+    let files = tls.expiries.all();
     let own = files.iter().find(|(setting, _)| *setting == "tls-cert-file");
     let file = |(setting, expiry): &(&str, Expiry)| json!({ "setting": setting, "file": expiry.path, "expires": expiry.at.as_secs() });
     json!({
@@ -94,10 +101,10 @@ fn certificates(server: &Server) -> Value {
     })
 }
 
-fn store(server: &Server) -> Value {
-    let (stats, space) = (server.data.store.stats(), server.data.store.space().ok());
+fn store(data: &Data, checkpoints: &Checkpoints) -> Value {
+    let (stats, space) = (data.store.stats(), data.store.space().ok());
     json!({
-        "keys": server.data.databases.key_count(),
+        "keys": data.databases.key_count(),
         "live_bytes": stats.live_bytes,
         "stale_bytes": stats.stale_bytes,
         "log_bytes": stats.log_bytes,
@@ -109,12 +116,12 @@ fn store(server: &Server) -> Value {
         "user_bytes_written": stats.user_bytes_written,
         "bytes_written": stats.bytes_written,
         "compaction_debt": stats.compaction_debt,
-        "last_save": server.checkpoints.last_save.load(Ordering::Relaxed),
+        "last_save": checkpoints.last_save.load(Ordering::Relaxed),
     })
 }
 
-fn log(server: &Server) -> Value {
-    let metrics = &server.log.metrics;
+fn log(log: &LogState) -> Value {
+    let metrics = &log.metrics;
     json!({
         "syncs": metrics.sync_micros.count(),
         "failed_syncs": metrics.failed_syncs.load(Ordering::Relaxed),
@@ -130,27 +137,27 @@ fn mean(histogram: &Histogram) -> Option<f64> {
     (count > 0).then(|| histogram.sum() as f64 / count as f64)
 }
 
-fn clients(server: &Server) -> Value {
-    let traffic = server.clients.traffic();
+fn clients(data: &Data, clients: &Clients) -> Value {
+    let traffic = clients.traffic();
     json!({
-        "connected": server.clients.count(),
-        "most": server.config.hot().max_clients(),
-        "accepted": server.clients.accepted.load(Ordering::Relaxed),
-        "refused": server.clients.refused.load(Ordering::Relaxed),
-        "evicted": server.clients.eviction.evicted.load(Ordering::Relaxed),
-        "over_output_limit": server.clients.over_output_limit.load(Ordering::Relaxed),
-        "over_query_limit": server.clients.over_query_limit.load(Ordering::Relaxed),
-        "buffer_bytes": server.data.memory.total(),
+        "connected": clients.count(),
+        "most": data.config.hot().max_clients(),
+        "accepted": clients.accepted.load(Ordering::Relaxed),
+        "refused": clients.refused.load(Ordering::Relaxed),
+        "evicted": clients.eviction.evicted.load(Ordering::Relaxed),
+        "over_output_limit": clients.over_output_limit.load(Ordering::Relaxed),
+        "over_query_limit": clients.over_query_limit.load(Ordering::Relaxed),
+        "buffer_bytes": data.memory.total(),
         "received_bytes": traffic.received,
         "sent_bytes": traffic.sent,
     })
 }
 
 /// The commands that clients have sent.
-fn commands(server: &Server) -> Value {
+fn commands(stats: &Stats) -> Value {
     let mut commands = Map::new();
     for spec in registry::all() {
-        let totals = server.stats.totals(spec.id);
+        let totals = stats.totals(spec.id);
         if totals.calls + totals.rejected == 0 {
             continue;
         }

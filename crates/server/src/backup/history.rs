@@ -15,10 +15,11 @@ use aryavarth_backup::{Error, Result};
 use aryavarth_cluster::reserved::BACKUP_HISTORY_SETTING as SETTING;
 use aryavarth_topology::CHANGES;
 use aryavarth_write_path::QueueId;
+use aryavarth_data::Data;
 
 use crate::consumers;
-use crate::server::Server;
 use crate::topology_settings;
+use crate::rdb_files::state::Checkpoints;
 
 /// The key in the keyspace of changes. Its value is `ID GENERATION`.
 const KEY: &[u8] = b"\0aryavarth\0backup-history";
@@ -28,39 +29,39 @@ fn new_id() -> Result<String> {
 }
 
 /// The id, if there is one yet.
-pub(super) fn current(server: &Server) -> Result<Option<String>> {
-    let Some(cluster) = &server.cluster else { return Ok(stored(server)?.map(|(id, _)| id)) };
+pub(super) fn current(data: &Data) -> Result<Option<String>> {
+    let Some(cluster) = &data.cluster else { return Ok(stored(data)?.map(|(id, _)| id)) };
     let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 
 /// Begins a new history, unless another leader has replaced `old` already.
-pub(super) fn replace(server: &Server, old: Option<&str>) -> Result<()> {
-    let Some(cluster) = &server.cluster else { return store(server, &new_id()?, 0) };
+pub(super) fn replace(data: &Data, checkpoints: &Checkpoints, old: Option<&str>) -> Result<()> {
+    let Some(cluster) = &data.cluster else { return store(data, checkpoints, &new_id()?, 0) };
     let setting = topology_settings::get(cluster, SETTING);
-    if old.is_none() || current(server)?.as_deref() != old {
+    if old.is_none() || current(data)?.as_deref() != old {
         return Ok(());
     }
     topology_settings::replace(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
 }
 
 /// The generation that a single server uses next.
-pub(super) fn next_generation(server: &Server) -> Result<u64> {
-    Ok(stored(server)?.map_or(0, |(_, generation)| generation) + 1)
+pub(super) fn next_generation(data: &Data) -> Result<u64> {
+    Ok(stored(data)?.map_or(0, |(_, generation)| generation) + 1)
 }
 
 /// Makes the id and the generation of a single server durable.
-pub(super) fn store(server: &Server, id: &str, generation: u64) -> Result<()> {
+pub(super) fn store(data: &Data, checkpoints: &Checkpoints, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
-    let queue = server.data.write_queues.of(QueueId::FIRST);
+    let queue = data.write_queues.of(QueueId::FIRST);
     let state = queue.lock_when(|state| !state.locks().cover_all());
-    consumers::commit_bookkeeping(server, state, |state| state.propose(batch)).map_err(failed)?;
-    server.data.store.sync().map_err(failed)
+    consumers::commit_bookkeeping(data, checkpoints, state, |state| state.propose(batch)).map_err(failed)?;
+    data.store.sync().map_err(failed)
 }
 
-fn stored(server: &Server) -> Result<Option<(String, u64)>> {
-    let value = server.data.change_stream().map_or(Ok(None), |it| it.keyspace().get(KEY));
+fn stored(data: &Data) -> Result<Option<(String, u64)>> {
+    let value = data.change_stream().map_or(Ok(None), |it| it.keyspace().get(KEY));
     Ok(value.map_err(failed)?.and_then(|value| {
         let (id, generation) = str::from_utf8(&value).ok()?.split_once(' ')?;
         Some((id.to_owned(), generation.parse().ok()?))

@@ -36,7 +36,7 @@ impl<'s> LedShard<'s> {
         if server.loading.is_active() {
             return Vec::new();
         }
-        let history = history::current(server).ok().flatten();
+        let history = history::current(&server.data).ok().flatten();
         let Some(cluster) = &server.cluster else {
             return vec![LedShard { server, id: ShardId(1), term: None, history }];
         };
@@ -56,7 +56,7 @@ impl<'s> LedShard<'s> {
 
     /// Fails if the leadership or the history has ended. A follower may lack changes.
     pub fn check(&self) -> Result<()> {
-        if history::current(self.server)? != self.history {
+        if history::current(&self.server.data)? != self.history {
             return Err(self.failed("a new history has begun"));
         }
         let lease =
@@ -113,7 +113,7 @@ impl<'s> LedShard<'s> {
         // The replica may have been removed meanwhile.
         self.check()?;
         tracing::info!(shard = %self.id, keys, %position, "keys copied for a full backup");
-        Ok(Some(Copied { position, time, slots, settings: settings_of_data(self.server) }))
+        Ok(Some(Copied { position, time, slots, settings: settings_of_data(&self.server.config) }))
     }
 
     fn failed(&self, error: impl Display) -> Error {
@@ -129,7 +129,7 @@ impl Shard for LedShard<'_> {
     /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
     fn mark(&self) -> Result<Mark> {
         let time = time_of_store(self.server).saturating_sub(1);
-        while !consumers::begin_stream(self.server, self.id).map_err(|error| self.failed(error))? {
+        while !consumers::begin_stream(&self.server.data, &self.server.checkpoints, self.id).map_err(|error| self.failed(error))? {
             if self.server.data.shutdown.is_requested_within(RETRY_DELAY) {
                 return Err(self.failed("the server stops"));
             }
@@ -170,7 +170,7 @@ impl Shard for LedShard<'_> {
     }
 
     fn functions(&self) -> Result<Vec<u8>> {
-        let libraries = self.server.functions.libraries(self.server);
+        let libraries = self.server.functions.libraries(&self.server.data);
         let dump = libraries.map_err(|error| self.failed(error))?.dump();
         Ok(records::functions(Some(&dump)).packed())
     }

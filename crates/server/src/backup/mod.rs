@@ -22,7 +22,7 @@ use std::time::Duration;
 use aryavarth_backup::{Archive, Error, Result, Schedule, upkeep};
 use aryavarth_cluster::clock;
 use aryavarth_object_storage::ObjectStorage;
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, LiveConfig};
 
 use self::led_shard::LedShard;
 pub(crate) use self::shard_dump::Stopped;
@@ -91,8 +91,8 @@ fn time_of_store(server: &Server) -> u64 {
 }
 
 /// The values of [`SETTINGS_OF_DATA`], one in each line.
-pub(crate) fn settings_of_data(server: &Server) -> String {
-    let config = server.config.current();
+pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
+    let config = config.current();
     let values = [u64::from(config.databases), config.max_key_length.0];
     SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
 }

@@ -12,6 +12,7 @@ use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_values::dump::{ALL_SLOTS, library_commands};
 use aryavarth_write_path::{QueueId, QueueIds};
+use aryavarth_data::Data;
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
@@ -60,13 +61,13 @@ impl ShardDump {
     }
 
     /// Blocks. After an error, the parts so far are useless.
-    pub(crate) fn next(&self, server: &Server) -> Result<Next, Stopped> {
+    pub(crate) fn next(&self, data: &Data) -> Result<Next, Stopped> {
         let next = match self.parts.recv_timeout(HEARTBEAT) {
             Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
             received => received.map_err(io::Error::other)??,
         };
-        if let Some((cluster, replica)) = server.cluster.as_deref().zip(self.replica.as_ref()) {
-            cluster.check_backup(&server.data.store, replica)?;
+        if let Some((cluster, replica)) = data.cluster.as_deref().zip(self.replica.as_ref()) {
+            cluster.check_backup(&data.store, replica)?;
         }
         Ok(next)
     }

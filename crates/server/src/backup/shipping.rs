@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
-use aryavarth_cluster::{Authority, clock};
+use aryavarth_cluster::{Authority, clock, Clustered};
 use aryavarth_topology::ShardId;
 
 use super::led_shard::LedShard;
 use super::{Destination, TICK, history, now};
-use crate::backup::state::ShardProgress;
+use crate::backup::state::{ShardProgress, BackupProgress};
 use crate::server::Server;
 
 /// The log of a shard during one leadership and one history.
@@ -38,9 +38,9 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
         if is_last && server.cluster.is_some() {
             return;
         }
-        forget_lost_shards(server);
+        forget_lost_shards(&server.backups, server.cluster.as_deref());
         // Functions get the time of the part that they are written with, so that one is due at once.
-        let libraries = server.functions.libraries(server).ok();
+        let libraries = server.functions.libraries(&server.data).ok();
         if libraries.as_ref().map(Arc::as_ptr) != known_libraries.as_ref().map(Arc::as_ptr) {
             logs.entry(ShardId(1)).or_default().due = Duration::ZERO;
         }
@@ -67,11 +67,11 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) {
 }
 
 /// Forgets the shards that other nodes lead. Those without a leader still count for the age of the backup.
-fn forget_lost_shards(server: &Server) {
-    let Some(cluster) = &server.cluster else { return };
+fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&Clustered>) {
+    let Some(cluster) = cluster else { return };
     let is_kept =
         |id| matches!(cluster.shards.of(id).authority(), Authority::Leads(_) | Authority::Unsure);
-    server.backups.shards.lock().retain(|id, _| is_kept(*id));
+    backups.shards.lock().retain(|id, _| is_kept(*id));
 }
 
 impl Shipping {
@@ -128,14 +128,14 @@ impl Shipping {
                 shipped => return shipped.map(Some),
             }
         }
-        history::replace(shard.server, shard.history.as_deref()).map(|()| None)
+        history::replace(&shard.server.data, &shard.server.checkpoints, shard.history.as_deref()).map(|()| None)
     }
 
     fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {
         let (log, number) = (self.log.take(), shard.id.0);
         let generation = match shard.term {
             Some(term) => term.0,
-            None => history::next_generation(shard.server)?,
+            None => history::next_generation(&shard.server.data)?,
         };
         let first = *self.writer.get_or_insert(Writer { generation, process: fastrand::u64(..) });
         archive.check_writer(number, first)?;
@@ -143,7 +143,7 @@ impl Shipping {
         let mut log = log.map_or_else(|| Log::resume(archive, number), Ok)?;
         let shipped = log.ship(archive, shard)?;
         if shard.term.is_none() {
-            history::store(shard.server, id, generation)?;
+            history::store(&shard.server.data, &shard.server.checkpoints, id, generation)?;
         }
         if shard.term.is_none() || is_new {
             archive.set_writer(number, Writer { generation, ..first })?;

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_acl::{Saved, Update};
-use aryavarth_settings::Switch;
+use aryavarth_acl::{Saved, Update, AclStore};
+use aryavarth_settings::{Switch, LiveConfig};
 use aryavarth_topology::shared::{Entry, Shared};
 use aryavarth_topology::{Epoch, Topology};
 
 use super::{peer_port, redacted};
-use crate::clients::Origin;
-use crate::net::Message;
+use crate::clients::{Origin, Clients};
+use crate::net::{Message, Workers};
 use crate::server::Server;
 
 #[derive(Default)]
@@ -40,11 +40,11 @@ pub(crate) fn adopt(server: &Server, topology: &Topology) {
     }
     let old = &adopted.shared;
     if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
-        adopt_users(server, old, &new);
+        adopt_users(&server.acl, &server.config, old, &new);
         peer_port::check_adopted_users(server);
         server.workers.all().iter().for_each(|worker| worker.send(Message::CheckLogins));
         if is_first {
-            close_early_clients(server);
+            close_early_clients(&server.clients, &server.workers);
             server.warn_of_overridden_users();
         }
     }
@@ -83,14 +83,14 @@ fn adopt_settings(server: &Server, adopted: &mut Adopted, new: &Shared) {
     adopted.own_values.retain(|setting, _| new.settings.contains_key(setting));
 }
 
-fn adopt_users(server: &Server, old: &Shared, new: &Shared) {
+fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &Shared, new: &Shared) {
     let update = |name: &str, entry: &Entry<Option<String>>| {
         let old = old.users.get(name);
         if old == Some(entry) {
             return Update::Unchanged;
         }
         let Some(line) = &entry.value else { return Update::Deleted };
-        match server.acl.parse_shared(name, line) {
+        match acl.parse_shared(name, line) {
             Ok(user) if entry.deleted > old.and_then(|old| old.deleted) => Update::Recreated(user),
             Ok(user) => Update::Changed(user),
             // A newer release may have stored rules that this one does not know. Older rules could
@@ -106,15 +106,15 @@ fn adopt_users(server: &Server, old: &Shared, new: &Shared) {
     };
     let entries = new.users.iter().map(|(name, entry)| (name.as_bytes(), update(name, entry)));
     // The way out of a lockout: the node admits a user that the operator has added to its file.
-    let obeys = server.config.current().cluster_wide_settings == Switch::Yes;
-    server.acl.set_shared(entries.collect(), new.own_users.clone().filter(|_| obeys));
+    let obeys = config.current().cluster_wide_settings == Switch::Yes;
+    acl.set_shared(entries.collect(), new.own_users.clone().filter(|_| obeys));
 }
 
 /// Closes connections from before the node joined. Their logins were checked against its own users.
-fn close_early_clients(server: &Server) {
-    for client in server.clients.all() {
+fn close_early_clients(clients: &Clients, workers: &Workers) {
+    for client in clients.all() {
         if matches!(client.origin, Origin::Network { .. } | Origin::File(_)) {
-            server.workers.kill(&client);
+            workers.kill(&client);
         }
     }
 }

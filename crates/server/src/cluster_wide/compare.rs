@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, LiveConfig};
 use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Variant};
 use xxhash_rust::xxh3::xxh3_64;
+use aryavarth_cluster::Clustered;
+use aryavarth_acl::AclStore;
 
 use super::redacted;
 use crate::server::Server;
@@ -17,10 +19,10 @@ pub(super) struct CachedDigest {
     digest: u64,
 }
 
-pub(crate) fn profile(server: &Server) -> Profile {
-    let config = server.config.current();
+pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
+    let config = config.current();
     let settings = config.shareable().map(|(name, value)| (name.to_owned(), value));
-    let users = server.acl.all().into_iter();
+    let users = acl.all().into_iter();
     let users = users
         .map(|user| (String::from_utf8_lossy(user.name()).into_owned(), xxh3_64(&user.line())));
     Profile { settings: settings.collect(), users: users.collect() }
@@ -32,15 +34,15 @@ pub(crate) fn digest(server: &Server) -> u64 {
     let mut cached = server.shared.digest.lock();
     cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
     let compute = || {
-        let digest = xxh3_64(&serde_json::to_vec(&profile(server)).unwrap_or_default());
+        let digest = xxh3_64(&serde_json::to_vec(&profile(&server.acl, &server.config)).unwrap_or_default());
         CachedDigest { config, generation, digest }
     };
     cached.get_or_insert_with(compute).digest
 }
 
 /// The cluster-wide entries as this node knows them, and the differences between `groups`.
-pub(crate) fn status(server: &Server, groups: &[ProfileGroup]) -> SharedStatus {
-    let topology = server.cluster.as_deref().and_then(|it| it.views.newest().topology.clone());
+pub(crate) fn status(cluster: Option<&Clustered>, groups: &[ProfileGroup]) -> SharedStatus {
+    let topology = cluster.and_then(|it| it.views.newest().topology.clone());
     let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
     let (users, deleted_users) =
         shared.users.keys().cloned().partition(|name| shared.users[name].value.is_some());

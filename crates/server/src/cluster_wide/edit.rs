@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::Login;
+use aryavarth_acl::{Login, AclStore};
 use aryavarth_acl::spec::Spec;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
@@ -121,7 +121,7 @@ fn encode(server: &Server, shared: &mut Shared, users: usize) -> Result<String, 
     // Applications create and delete users without end. The nodes of a sharded cluster may have
     // different users, so one of them cannot list those of all.
     if text.len() > MAX_BYTES && server.replicated.is_some() {
-        forget_deleted_users(server, shared);
+        forget_deleted_users(&server.acl, shared);
         text = serde_json::to_string(shared).map_err(CommandError::because)?;
     }
     let limit = if shared.users.len() > users { MAX_BYTES } else { MAX_BYTES + RESERVE };
@@ -129,9 +129,9 @@ fn encode(server: &Server, shared: &mut Shared, users: usize) -> Result<String, 
 }
 
 /// Replaces the entries of deleted users by the list of the own users that remain.
-fn forget_deleted_users(server: &Server, shared: &mut Shared) {
+fn forget_deleted_users(acl: &AclStore, shared: &mut Shared) {
     let own = shared.own_users.get_or_insert_with(|| {
-        server.acl.names().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+        acl.names().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     });
     own.retain(|name| !shared.users.contains_key(name));
     shared.users.retain(|_, entry| entry.value.is_some());

@@ -4,7 +4,7 @@
 use aryavarth_acl::User;
 use aryavarth_cluster::NodeError;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, Declined, Switch};
+use aryavarth_settings::{Config, Declined, Switch, LiveConfig};
 
 use super::SharedState;
 use crate::server::Server;
@@ -25,11 +25,11 @@ impl SharedState {
 }
 
 /// Called before a setting gets a value.
-pub(crate) fn check_setting(server: &Server, name: &str, value: &str) -> Result<(), Declined> {
+pub(crate) fn check_setting(config: &LiveConfig, shared: &SharedState, name: &str, value: &str) -> Result<(), Declined> {
     let is_remote =
-        || server.config.current().peer_address.is_some_and(|it| !it.ip().is_loopback());
+        || config.current().peer_address.is_some_and(|it| !it.ip().is_loopback());
     let setting = match name {
-        _ if !server.shared.is_peer_port_open || value.is_empty() => return Ok(()),
+        _ if !shared.is_peer_port_open || value.is_empty() => return Ok(()),
         "requirepass" => "requirepass",
         "sentinel-password" => "sentinel-password",
         "protected-mode" if value == "yes" && is_remote() => "protected-mode",
@@ -39,9 +39,9 @@ pub(crate) fn check_setting(server: &Server, name: &str, value: &str) -> Result<
 }
 
 /// Called before a user gets these rules. Only `default` matters: each client can be that user.
-pub(crate) fn check_user(server: &Server, user: &User) -> CommandResult {
+pub(crate) fn check_user(shared: &SharedState, user: &User) -> CommandResult {
     let is_open = user.is_enabled() && user.needs_no_password() && user.is_unrestricted();
-    match server.shared.is_peer_port_open && user.name() == b"default" && !is_open {
+    match shared.is_peer_port_open && user.name() == b"default" && !is_open {
         true => Err(CommandError::because(NO_SECRET)),
         false => Ok(()),
     }
@@ -49,7 +49,7 @@ pub(crate) fn check_user(server: &Server, user: &User) -> CommandResult {
 
 /// Stops a node that was restarted without the secret, if the cluster's users restrict clients.
 pub(super) fn check_adopted_users(server: &Server) {
-    if check_user(server, server.acl.default_login().last_seen()).is_err() {
+    if check_user(&server.shared, server.acl.default_login().last_seen()).is_err() {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");
         server.shutdown_because(NodeError::Setting { setting: "cluster-secret-file", detail });
     }

@@ -1,17 +1,18 @@
 //! The changes of cluster-wide settings that commands make.
 
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Assignments, Changes, SetError};
+use aryavarth_settings::{Assignments, Changes, SetError, LiveConfig};
 use aryavarth_topology::shared::{Entry, Shared};
 
 use super::edit::{Author, update};
 use super::{peer_port, users};
 use crate::server::Server;
 use crate::server::reconfigure::room_for_clients;
+use crate::cluster_wide::SharedState;
 
 /// `CONFIG CLUSTER-SET`. Nodes apply each value again, even if it is the same.
 pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -> CommandResult {
-    check_protections(server, values)?;
+    check_protections(&server.config, &server.shared, values)?;
     update(server, author, |shared, epoch| {
         values.iter().for_each(|(name, value)| put(shared, epoch, name, value));
         Ok(())
@@ -31,8 +32,8 @@ pub(crate) fn unset(
 
 /// `CONFIG SET` on a replicated server: all values, or none.
 pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> CommandResult {
-    check_max_clients(server, &values.shared)?;
-    check_protections(server, &values.shared)?;
+    check_max_clients(&server.config, &values.shared)?;
+    check_protections(&server.config, &server.shared, &values.shared)?;
     // First, as these can be undone, and shared values may need them.
     let before = set_local(server, &values.local)?.before;
     if let Err(error) = update(server, author, |shared, epoch| edit(server, shared, epoch, values))
@@ -70,16 +71,16 @@ fn put(shared: &mut Shared, epoch: u64, name: &str, value: &str) {
 }
 
 /// Refuses a protection that the peer port would bypass.
-fn check_protections(server: &Server, values: &[(&str, String)]) -> Result<(), SetError> {
-    let checked = values.iter().try_for_each(|it| peer_port::check_setting(server, it.0, &it.1));
+fn check_protections(config: &LiveConfig, shared: &SharedState, values: &[(&str, String)]) -> Result<(), SetError> {
+    let checked = values.iter().try_for_each(|it| peer_port::check_setting(config, shared, it.0, &it.1));
     checked.map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 
 /// Refuses a `maxclients` that this node cannot apply.
-fn check_max_clients(server: &Server, values: &[(&str, String)]) -> Result<(), SetError> {
+fn check_max_clients(config: &LiveConfig, values: &[(&str, String)]) -> Result<(), SetError> {
     let wanted = values.iter().find(|(name, _)| *name == "maxclients");
     let Some(wanted) = wanted.and_then(|(_, value)| value.parse().ok()) else { return Ok(()) };
-    room_for_clients(&server.config.current(), wanted)
+    room_for_clients(&config.current(), wanted)
         .map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 

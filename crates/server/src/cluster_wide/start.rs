@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
+use aryavarth_cluster::{clock, Clustered};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 
@@ -27,8 +27,8 @@ impl SharedState {
 }
 
 /// Called before the workers start.
-pub(crate) fn hold_clients(server: &Server) {
-    server.shared.holds_clients.store(server.cluster.is_some(), Ordering::Release);
+pub(crate) fn hold_clients(cluster: Option<&Clustered>, shared: &SharedState) {
+    shared.holds_clients.store(cluster.is_some(), Ordering::Release);
 }
 
 /// Called after the node has started. Blocks until its topology is current, or the time is over.

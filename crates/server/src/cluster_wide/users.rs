@@ -43,7 +43,7 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
         None => acl.get(name.as_bytes()).map_or(Basis::New, Basis::Existing),
     };
     let user = acl.draft(name.as_bytes(), basis, rules).map_err(CommandError::because)?;
-    peer_port::check_user(server, &user)?;
+    peer_port::check_user(&server.shared, &user)?;
     put(acl, shared, epoch, &user)
 }
 

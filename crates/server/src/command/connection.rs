@@ -12,7 +12,7 @@ pub(crate) mod client;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::{Special, arg};
-use aryavarth_acl::{LogContext, LogEvent, Reason};
+use aryavarth_acl::{LogContext, LogEvent, Reason, AclStore};
 use aryavarth_cluster::clock;
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::{CommandError, CommandResult};
@@ -23,7 +23,6 @@ use aryavarth_values::integer;
 
 use crate::command::{Command, Registered};
 use crate::run::{ServerContext, transaction};
-use crate::server::Server;
 use crate::session::{LoginState, ReplyMode};
 use crate::version::REDIS_VERSION;
 
@@ -178,15 +177,15 @@ fn log_in(
 }
 
 /// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
-pub(crate) fn is_wrong_login(server: &Server, spec: &Registered, args: Args<'_>) -> bool {
+pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) -> bool {
     if spec.special == Special::Auth
         && args.len() == 2
-        && server.acl.default_login().last_seen().needs_no_password()
+        && acl.default_login().last_seen().needs_no_password()
     {
         return true;
     }
     credentials(spec, args)
-        .is_some_and(|(name, password)| server.acl.authenticate(name, password).is_err())
+        .is_some_and(|(name, password)| acl.authenticate(name, password).is_err())
 }
 
 /// The user and the password, if the request is a login.

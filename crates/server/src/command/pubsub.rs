@@ -176,7 +176,7 @@ fn subscribe(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if args[1] == *sentinels::HELLO_CHANNEL {
-        sentinels::note_connected(cx.server());
+        sentinels::note_connected(cx.server().cluster.as_deref(), &cx.server().replica);
     }
     begin(cx, args, Kind::Channel, reply)
 }

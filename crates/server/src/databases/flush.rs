@@ -6,8 +6,10 @@ use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::all_keys::{Led, remove_all};
 use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
+use aryavarth_data::Data;
 
 use crate::server::Server;
+use crate::notify::Notifier;
 
 /// Removes all keys of these databases. Not for workers.
 pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
@@ -32,12 +34,12 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
 
 /// As [`remove`], but fails unless this node leads these shards all the time.
 pub(crate) fn remove_of_shards(
-    server: &Arc<Server>,
+    data: &Data, notifier: &Notifier,
     databases: &[Database],
     shards: &[Vec<u8>],
 ) -> CommandResult {
-    server.data.exclusively(|| {
-        let led = Led::with(&server.data, shards)?;
-        server.notifier.flush(|| remove_all(&server.data, &led, databases))
+    data.exclusively(|| {
+        let led = Led::with(data, shards)?;
+        notifier.flush(|| remove_all(data, &led, databases))
     })
 }

@@ -15,8 +15,10 @@ use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::{Database, ELEMENTS};
 use aryavarth_values::elements::{CollectionId, Part, owner};
 use aryavarth_write_path::{Commands, Note, QueueId, State};
+use aryavarth_data::Data;
 
 use crate::server::Server;
+use crate::psync::primary::state::Primary;
 
 /// Keys of one step of the scan.
 const STEP: usize = 1024;
@@ -33,8 +35,8 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
     server.data.exclusively(|| {
         server.checkpoints.note_unlogged_change();
         server.notifier.flush(|| match server.replicated {
-            Some(_) => swap_keys(server, databases, &command),
-            None => swap_keyspaces(server, databases, &command),
+            Some(_) => swap_keys(&server.data, &server.primary, databases, &command),
+            None => swap_keyspaces(&server.data, &server.primary, databases, &command),
         })
     })
 }
@@ -46,14 +48,14 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
 /// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
 /// written then.
 fn swap_keys(
-    server: &Arc<Server>,
+    data: &Data, primary: &Primary,
     databases: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    let queue = server.data.write_queues.of(QueueId::FIRST);
-    let led_in = |state: &mut State| server.data.leads(state).then(|| state.term());
+    let queue = data.write_queues.of(QueueId::FIRST);
+    let led_in = |state: &mut State| data.leads(state).then(|| state.term());
     let term = led_in(&mut queue.lock()).ok_or(LOST)?;
-    let [one, other] = databases.map(|database| server.data.databases.keyspace(database));
+    let [one, other] = databases.map(|database| data.databases.keyspace(database));
     let mut batch = WriteBatch::new();
     let of_one = copy_all(one, other.number(), &mut batch)?;
     let of_other = copy_all(other, one.number(), &mut batch)?;
@@ -71,15 +73,15 @@ fn swap_keys(
     if batch.is_empty() {
         return Ok(());
     }
-    server.primary.feed.described_as(std::slice::from_ref(description), || {
-        let notes = if server.data.change_stream().is_some() {
+    primary.feed.described_as(std::slice::from_ref(description), || {
+        let notes = if data.change_stream().is_some() {
             notes(description, &batch)
         } else {
             Vec::new()
         };
         let proposed = state.propose_noted(batch, notes);
         drop(state);
-        Ok(server.data.await_commit(proposed)?)
+        Ok(data.await_commit(proposed)?)
     })
 }
 
@@ -89,32 +91,32 @@ fn swap_keys(
 /// # Errors
 /// If the manifest or the change stream cannot be written.
 fn swap_keyspaces(
-    server: &Server,
+    data: &Data, primary: &Primary,
     [one, other]: [Database; 2],
     description: &Command,
 ) -> CommandResult {
     let exchange = || {
-        let before = [one, other].map(|database| server.data.databases.keyspace(database));
-        server.data.databases.swap(&server.data.store, one, other)?;
-        for queue_id in server.data.write_queues.queue_ids() {
-            server.data.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
+        let before = [one, other].map(|database| data.databases.keyspace(database));
+        data.databases.swap(&data.store, one, other)?;
+        for queue_id in data.write_queues.queue_ids() {
+            data.write_queues.of(queue_id).lock().swap_watched(before[0], before[1]);
         }
         Ok(())
     };
     let commit = |batch, notes| {
         let proposed =
-            server.data.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
-        server.data.await_commit(proposed)
+            data.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
+        data.await_commit(proposed)
     };
-    server.primary.feed.described_as(std::slice::from_ref(description), || {
-        let Some(stream) = server.data.change_stream() else { return exchange() };
+    primary.feed.described_as(std::slice::from_ref(description), || {
+        let Some(stream) = data.change_stream() else { return exchange() };
         let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
         commit(before, Vec::new())?;
         exchange()?;
         let notes = notes(description, &after);
         if let Err(error) = commit(after, notes) {
             tracing::warn!(?error, "change stream interrupted: SWAPDB is not recorded");
-            server.primary.feed.restart("SWAPDB is not recorded");
+            primary.feed.restart("SWAPDB is not recorded");
         }
         Ok(())
     })

@@ -6,11 +6,12 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_data::error::LOST;
 use aryavarth_settings::Reads;
 use aryavarth_write_path::QueueId;
+use aryavarth_data::Data;
+use aryavarth_cluster::Clustered;
 
 use super::evaluate::Wait;
 use super::route::{Route, RoutedRequest, wait};
 use crate::jobs::Job;
-use crate::server::Server;
 use crate::session::Session;
 use crate::session::waiting::{Leading, NeededLeadership};
 
@@ -30,8 +31,8 @@ impl RoutedRequest<'_, '_> {
         };
         // A change of the session cannot be repeated.
         let once = matches!(self.spec.special, Special::Exec | Special::Watch);
-        if !leads(self.server, leading) {
-            return if once { Confirmed::No } else { again(self.server, self.session) };
+        if !leads(self.server.cluster.as_deref(), leading) {
+            return if once { Confirmed::No } else { again(&self.server.data, self.session) };
         }
         // A command that only reads has asked before.
         let asks = self.spec.needs_lock()
@@ -57,10 +58,10 @@ impl RoutedRequest<'_, '_> {
             NeededLeadership::Of(leading)
                 if !self.spec.needs_lock()
                     && (self.turn.access.queue(queue_id).term() != leading.term
-                        || !leads(self.server, leading)) =>
+                        || !leads(self.server.cluster.as_deref(), leading)) =>
             {
                 self.turn.access.guard.release();
-                again(self.server, self.session)
+                again(&self.server.data, self.session)
             }
             _ => Confirmed::Yes,
         }
@@ -73,14 +74,14 @@ pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
     let NeededLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {
         job(server, reply)?;
-        if leads(server, leading) { Ok(()) } else { Err(LOST) }
+        if leads(server.cluster.as_deref(), leading) { Ok(()) } else { Err(LOST) }
     })
 }
 
 /// Whether this node still leads a shard: in the same term, with a valid lease, and without a split
 /// since.
-fn leads(server: &Server, leading: Leading) -> bool {
-    server.cluster.as_deref().is_some_and(|cluster| {
+fn leads(cluster: Option<&Clustered>, leading: Leading) -> bool {
+    cluster.is_some_and(|cluster| {
         let lease = cluster.shards.of(leading.shard).lease();
         lease.is_some_and(|lease| lease.term == leading.term)
             && cluster.shards.slots().splits() == leading.splits
@@ -89,8 +90,8 @@ fn leads(server: &Server, leading: Leading) -> bool {
 
 /// Whether a command can no longer wait for its keys here: another node leads their shard now, or
 /// has led it meanwhile; or the shard was split.
-pub(crate) fn has_lost_keys(server: &Server, needed: NeededLeadership) -> bool {
-    let (NeededLeadership::Of(leading), Some(cluster)) = (needed, &server.cluster) else {
+pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadership) -> bool {
+    let (NeededLeadership::Of(leading), Some(cluster)) = (needed, cluster) else {
         return false;
     };
     cluster.shards.of(leading.shard).has_lost(leading.term)
@@ -98,8 +99,8 @@ pub(crate) fn has_lost_keys(server: &Server, needed: NeededLeadership) -> bool {
 }
 
 /// As `wait`, for a command that was evaluated and has changed nothing.
-fn again(server: &Server, session: &mut Session) -> Confirmed {
-    match wait(server, session) {
+fn again(data: &Data, session: &mut Session) -> Confirmed {
+    match wait(data, session) {
         Route::Later(wait) => Confirmed::Later(wait),
         _ => Confirmed::No,
     }

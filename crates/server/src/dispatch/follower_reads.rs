@@ -34,7 +34,7 @@ impl RoutedRequest<'_, '_> {
         if fresh || self.session.waiting.take_confirmation(shard) {
             return Route::Here(NeededLeadership::None);
         }
-        let waited = wait(self.server, self.session);
+        let waited = wait(&self.server.data, self.session);
         let is_hopeless = local.is_receiving() || matches!(waited, Route::Refused(_));
         if let (true, Authority::Elsewhere(node)) = (is_hopeless, local.authority()) {
             return self.moved((shard, slot), node);
@@ -67,7 +67,7 @@ impl RoutedRequest<'_, '_> {
         if self.turn.access.records_lock.is_some() {
             return Route::Here(NeededLeadership::None);
         }
-        match (wait(self.server, self.session), local.authority()) {
+        match (wait(&self.server.data, self.session), local.authority()) {
             (Route::Refused(_), Authority::Elsewhere(node)) => self.moved((shard, slot), node),
             (route, _) => route,
         }

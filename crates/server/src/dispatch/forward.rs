@@ -24,7 +24,7 @@ use crate::command::Registered;
 use crate::proxy::scatter::{Joining, Part, gather};
 use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
 use crate::run::timing::kind_of;
-use crate::server::Server;
+use crate::scripting::Scripting;
 
 /// Interval between checks whether a client has left.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -57,11 +57,11 @@ impl RoutedRequest<'_, '_> {
     /// answered.
     pub(crate) fn forward(&mut self, shard: ShardId) -> Flow {
         let kind = kind_of(self.session, self.spec);
-        let mut forwarded = self.of_client(&portable(self.server, self.args));
+        let mut forwarded = self.of_client(&portable(&self.server.scripting, self.args));
         if self.spec.special == Special::Exec {
             let queue = self.session.transaction.take().unwrap_or_default();
             self.session.set_transaction(None);
-            let queued = queue.commands().map(|(_, queued)| portable(self.server, queued).packed());
+            let queued = queue.commands().map(|(_, queued)| portable(&self.server.scripting, queued).packed());
             forwarded = forwarded.after_queueing(queued);
         }
         if self.spec.special == Special::HimportSet
@@ -135,13 +135,13 @@ impl RoutedRequest<'_, '_> {
 
 /// The request as another node can run it. Each node knows only its own scripts, so `EVALSHA`
 /// becomes `EVAL`.
-fn portable(server: &Server, args: Args<'_>) -> Words {
+fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
     let name = match args.get(0) {
         Some(name) if name.eq_ignore_ascii_case(b"evalsha") => "EVAL",
         Some(name) if name.eq_ignore_ascii_case(b"evalsha_ro") => "EVAL_RO",
         _ => return args.iter().collect(),
     };
-    match args.get(1).and_then(|sha| server.scripting.find(sha)) {
+    match args.get(1).and_then(|sha| scripting.find(sha)) {
         Some(script) => {
             let words = [name.as_bytes(), script.body()].into_iter();
             words.chain(args.iter().skip(2)).collect()

@@ -14,7 +14,7 @@
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::{Clustered, clock};
-use aryavarth_data::ReadFrom;
+use aryavarth_data::{ReadFrom, Data};
 use aryavarth_data::error::CommandError;
 use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
@@ -30,6 +30,7 @@ use crate::proxy::replicated::{Replicated, SHARD};
 use crate::server::Server;
 use crate::session::handover::Handover;
 use crate::session::{Session, Tie};
+use crate::scripting::Scripting;
 
 /// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
@@ -55,7 +56,7 @@ enum Need {
     Data,
 }
 
-fn need(server: &Server, session: &Session, spec: &Registered) -> Need {
+fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
@@ -70,7 +71,7 @@ fn need(server: &Server, session: &Session, spec: &Registered) -> Need {
         | "shutdown" => Need::Node,
         // A follower runs the scripts of clients that read from it.
         "script|kill" | "function|kill" | "function|stats"
-            if server.scripting.running.oldest().is_some() =>
+            if scripting.running.oldest().is_some() =>
         {
             Need::Node
         }
@@ -100,7 +101,7 @@ impl<'s> Router<'s> {
         if session.tie.term().is_some_and(|term| !leadership.continues(term)) {
             return KeyLocation::Decided(close(session));
         }
-        let need = need(self.server, session, spec);
+        let need = need(&self.server.scripting, session, spec);
         if matches!(need, Need::Node | Need::Operation) {
             return self.locate_on_node(session, spec, args, need);
         }
@@ -117,7 +118,7 @@ impl<'s> Router<'s> {
             (_, Tie::Served(_)) => KeyLocation::Nowhere,
             _ => KeyLocation::Decided(match leadership.other_leader() {
                 Some(leader) => self.pass_on(session, leader),
-                None => wait(self.server, session),
+                None => wait(&self.server.data, session),
             }),
         }
     }
@@ -141,7 +142,7 @@ impl<'s> Router<'s> {
         // The leader may have users that this node lacks: newer ones, or those of its own file.
         if matches!(spec.special, Special::Auth | Special::Hello)
             && let Some(leader) = leadership.other_leader()
-            && is_wrong_login(self.server, spec, args)
+            && is_wrong_login(&self.server.acl, spec, args)
         {
             return KeyLocation::Decided(self.pass_on(session, leader));
         }
@@ -156,7 +157,7 @@ impl<'s> Router<'s> {
         match self.cluster.views.newest().topology.as_ref().map(|topology| topology.mode()) {
             Some(Mode::Replicated) if self.cluster.shards.slots().splits() == 0 => Ok(()),
             Some(_) => Err(NOT_REPLICATED),
-            None => Err(without_cluster(self.server)),
+            None => Err(without_cluster(self.server.cluster.as_deref())),
         }
     }
 
@@ -175,19 +176,19 @@ impl<'s> Router<'s> {
         if session.tunnel.is_some() {
             Route::Later(Wait::Tunnel)
         } else {
-            wait(self.server, session)
+            wait(&self.server.data, session)
         }
     }
 }
 
 /// The route of a command that has found no leader so far. In the end, its connection is closed, so
 /// that the client looks for another node.
-pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
+pub(super) fn without_leader(data: &Data, session: &mut Session) -> Route {
     let now = clock::monotonic();
     if session
         .waiting
         .since
-        .is_some_and(|since| now.saturating_sub(since) < server.data.timing().of(LEADER_TIMEOUT))
+        .is_some_and(|since| now.saturating_sub(since) < data.timing().of(LEADER_TIMEOUT))
     {
         return Route::Later(Wait::Until(now + POLL_INTERVAL));
     }

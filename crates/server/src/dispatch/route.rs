@@ -18,7 +18,7 @@ use aryavarth_cluster::{Authority, clock, reserved};
 use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::scope::Scope;
-use aryavarth_data::{ReadFrom, Sender};
+use aryavarth_data::{ReadFrom, Sender, Data};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
 use aryavarth_settings::{Reads, Routing};
@@ -112,7 +112,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
             Ok(KeyLocation::Decided(route)) => route,
-            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.server, self.session),
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(&self.server.data, self.session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(parts),
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
@@ -134,7 +134,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Route::Refused(CommandError::Retry(why))
                 if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
             {
-                replicated::without_leader(self.server, self.session)
+                replicated::without_leader(&self.server.data, self.session)
             }
             route => route,
         };
@@ -187,7 +187,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             let has_keys =
                 self.spec.special != Special::Exec && self.spec.keys(&self.args).next().is_some();
             return if has_keys {
-                Err(without_cluster(self.server))
+                Err(without_cluster(self.server.cluster.as_deref()))
             } else {
                 Ok(KeyLocation::Nowhere)
             };
@@ -256,11 +256,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             return Route::Here(NeededLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return wait(self.server, self.session);
+            return wait(&self.server.data, self.session);
         }
         let local = cluster.shards.of(shard);
         match local.authority() {
-            Authority::Leads(_) if self.misses_keys() => wait(self.server, self.session),
+            Authority::Leads(_) if self.misses_keys() => wait(&self.server.data, self.session),
             Authority::Leads(lease) => {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
                 // `EXEC` reads only once, so a majority is asked first.
@@ -278,7 +278,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     let state = self.turn.access.queue(queue_id);
                     if local.is_closed() || state.lead(lease.term) == Readiness::Pending {
                         self.turn.access.guard.release();
-                        return wait(self.server, self.session);
+                        return wait(&self.server.data, self.session);
                     }
                 }
                 if self.server.replicated.is_none() {
@@ -293,15 +293,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Authority::Elsewhere(_) | Authority::Absent
                 if !cluster.views.newest().may_be_led(shard) =>
             {
-                wait(self.server, self.session)
+                wait(&self.server.data, self.session)
             }
             Authority::Elsewhere(node) => self.moved((shard, slot), node),
-            Authority::Unsure => wait(self.server, self.session),
+            Authority::Unsure => wait(&self.server.data, self.session),
             Authority::Absent => {
                 let view = cluster.views.newest();
                 match view.leaders.get(&shard) {
                     Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
-                    _ => wait(self.server, self.session),
+                    _ => wait(&self.server.data, self.session),
                 }
             }
         }
@@ -312,10 +312,10 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if let Some(router) = self.router() {
             return router.pass_on(self.session, node);
         }
-        let Some(cluster) = &self.server.cluster else { return wait(self.server, self.session) };
+        let Some(cluster) = &self.server.cluster else { return wait(&self.server.data, self.session) };
         let view = cluster.views.newest();
         let Some(address) = view.client_address(node) else {
-            return wait(self.server, self.session);
+            return wait(&self.server.data, self.session);
         };
         let (host, port) = (address.host(), address.port());
         // Messages go to the connection that subscribes.
@@ -341,9 +341,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Asks a majority whether this node leads. The command is retried afterwards.
     pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
-        let Some(cluster) = &self.server.cluster else { return wait(self.server, self.session) };
+        let Some(cluster) = &self.server.cluster else { return wait(&self.server.data, self.session) };
         let Some(group) = cluster.shards.of(shard).group() else {
-            return wait(self.server, self.session);
+            return wait(&self.server.data, self.session);
         };
         let confirmation = self.session.waiting.request_confirmation(shard);
         let work = async move {
@@ -363,13 +363,13 @@ fn reads_often(spec: &Registered) -> bool {
 
 /// Retries the command soon, or refuses it after [`LEADER_TIMEOUT`]. Refuses it at once if its
 /// transaction has failed already: otherwise each command of a pipeline would wait that long.
-pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
+pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
     if session.transaction.as_ref().is_some_and(|transaction| transaction.has_errors) {
         return Route::Refused(LEADERLESS);
     }
     let now = clock::monotonic();
     let since = *session.waiting.since.get_or_insert(now);
-    match now.saturating_sub(since) < server.data.timing().of(LEADER_TIMEOUT) {
+    match now.saturating_sub(since) < data.timing().of(LEADER_TIMEOUT) {
         true => Route::Later(Wait::Until(now + POLL_INTERVAL)),
         false => Route::Refused(LEADERLESS),
     }

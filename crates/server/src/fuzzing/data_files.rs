@@ -81,7 +81,7 @@ pub fn replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
         let (packed, count) = follow(server, bytes).unwrap_or_default();
         check_count(&packed, count);
-        discover(server, bytes) + count as usize
+        discover(&server.config, bytes) + count as usize
     })
 }
 
@@ -126,7 +126,7 @@ impl Destination {
 
     fn stop(self) {
         self.connection.finish();
-        super::stop(&self.server, self.committer);
+        super::stop(&self.server.data, &self.server.log, self.committer);
     }
 
     /// The commands that write keys, and then those that read and remove these keys. Other commands

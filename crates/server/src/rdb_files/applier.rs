@@ -10,6 +10,7 @@ use aryavarth_values::rdb::{self, Entry, Item};
 
 use super::own_connection::{OwnConnection, connect_to_self};
 use crate::server::Server;
+use crate::net::Workers;
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
@@ -87,12 +88,12 @@ impl<'d> Applier<'d> {
     /// # Errors
     /// If there are too many open files.
     pub fn open(server: &Arc<Server>) -> io::Result<Applier<'d>> {
-        Applier::open_in(server, Database::FIRST)
+        Applier::open_in(&server.workers, Database::FIRST)
     }
 
     /// As [`open`](Applier::open), beginning in another database.
-    pub fn open_in(server: &Arc<Server>, database: Database) -> io::Result<Applier<'d>> {
-        let connection = connect_to_self(server, database)?;
+    pub fn open_in(workers: &Workers, database: Database) -> io::Result<Applier<'d>> {
+        let connection = connect_to_self(workers, database)?;
         Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
     }
 

@@ -86,7 +86,7 @@ impl Dump {
                 sequence: server.data.store.last_version(),
                 reader: Reader::new(&server.data.store)?,
                 databases: server.data.databases.all().map(keyspace).collect(),
-                libraries: server.functions.for_snapshot(server)?,
+                libraries: server.functions.for_snapshot(&server.data, &server.primary)?,
                 copy: None,
             };
             Ok((dump, observed))

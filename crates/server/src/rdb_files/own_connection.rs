@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_client::Connection;
@@ -11,7 +10,7 @@ use aryavarth_topology::Database;
 use crate::clients::Origin;
 use crate::net::handle::Message;
 use crate::net::socket::Socket;
-use crate::server::Server;
+use crate::net::Workers;
 
 /// Sends commands that need no permission, and waits for their replies.
 pub type OwnConnection = Connection<UnixStream>;
@@ -20,10 +19,10 @@ pub type OwnConnection = Connection<UnixStream>;
 ///
 /// # Errors
 /// If there are too many open files.
-pub fn connect_to_self(server: &Arc<Server>, database: Database) -> io::Result<OwnConnection> {
+pub fn connect_to_self(workers: &Workers, database: Database) -> io::Result<OwnConnection> {
     let (ours, theirs) = UnixStream::pair()?;
     theirs.set_nonblocking(true)?;
-    let workers = server.workers.all().iter();
+    let workers = workers.all().iter();
     let worker = workers.min_by_key(|worker| worker.connections().load(Ordering::Relaxed));
     let worker = worker.ok_or(io::ErrorKind::NotConnected)?;
     worker.connections().fetch_add(1, Ordering::Relaxed);

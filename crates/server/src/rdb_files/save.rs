@@ -18,6 +18,7 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
+use aryavarth_data::Data;
 
 use super::dump::Dump;
 use super::found::sync_directory;
@@ -84,7 +85,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     let replace = || {
         let unlogged = server.checkpoints.unlogged_changes();
         let (dump, ()) = Dump::begin(server, server.data.write_queues.queue_ids(), || ())?;
-        let keys = write_file(server, &dump, unfinished.as_ref(), at_shutdown)?;
+        let keys = write_file(&server.data, &dump, unfinished.as_ref(), at_shutdown)?;
         own_files::keep_original_dump(&config)?;
         fs::rename(&unfinished, &path)?;
         sync_directory(&path)?;
@@ -100,16 +101,16 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
 }
 
 fn write_file(
-    server: &Server,
+    data: &Data,
     dump: &Dump,
     path: &Path,
     at_shutdown: AtShutdown,
 ) -> io::Result<u64> {
-    let proceed = || match at_shutdown == AtShutdown::Abort && server.data.shutdown.is_requested() {
+    let proceed = || match at_shutdown == AtShutdown::Abort && data.shutdown.is_requested() {
         true => Err(io::Error::other("the server is shutting down")),
         false => Ok(()),
     };
-    let config = server.config.current();
+    let config = data.config.current();
     let header = Header { sequence: Some(dump.sequence), lineage: own_files::lineage(&config) };
     let format = format(&config, dump, proceed)?;
     let (now, (name, mark)) = (clock::wall().as_secs().to_string(), header.setting());

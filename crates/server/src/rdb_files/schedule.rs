@@ -15,12 +15,13 @@ use std::time::Duration;
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, SavePoints};
+use aryavarth_settings::{Config, SavePoints, LiveConfig};
 use aryavarth_topology::Mode;
+use aryavarth_data::Data;
 
 use super::own_files::{self, Header};
 use super::save::{AtShutdown, dump_path, save};
-use crate::rdb_files::state::FinalSave;
+use crate::rdb_files::state::{FinalSave, Checkpoints};
 use crate::server::Server;
 
 /// Interval at which the points are checked.
@@ -53,7 +54,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let path = dump_path(&config);
     let saved = match Header::of(&path).sequence {
         Some(sequence) => sequence,
-        None if path.exists() || has_points(server) => Sequence(0),
+        None if path.exists() || has_points(&server.config) => Sequence(0),
         None => server.data.store.last_version(),
     };
     server.checkpoints.set_saved(saved, 0);
@@ -76,15 +77,15 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 }
 
 /// About how many changes the RDB file lacks. Zero if the server writes none.
-pub(crate) fn unsaved_changes(server: &Server) -> u64 {
-    match server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
-        true => server.checkpoints.changes_until(server.data.store.last_version()),
+pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
+    match checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
+        true => checkpoints.changes_until(data.store.last_version()),
         false => 0,
     }
 }
 
-fn has_points(server: &Server) -> bool {
-    !server.config.current().save.is_empty()
+fn has_points(config: &LiveConfig) -> bool {
+    !config.current().save.is_empty()
 }
 
 fn is_due(server: &Server) -> bool {
@@ -92,14 +93,14 @@ fn is_due(server: &Server) -> bool {
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
     let config = server.config.current();
-    let reached = config.save.is_reached(seconds, unsaved_changes(server));
+    let reached = config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
     reached && !server.loading.is_active() && !server.is_starting()
 }
 
 /// As in Redis, the keys that `FLUSHALL` has removed do not stay in the RDB file.
 pub(crate) fn after_flush(server: &Server) {
     if server.checkpoints.writes_rdb_file.load(Ordering::Relaxed)
-        && has_points(server)
+        && has_points(&server.config)
         && !server.loading.is_active()
     {
         server.checkpoints.begin_next();
@@ -121,10 +122,10 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
     let is_wanted = match server.checkpoints.final_save() {
         FinalSave::Always => true,
         FinalSave::Never => false,
-        FinalSave::IfConfigured => has_points(server) || keeps_append_only,
+        FinalSave::IfConfigured => has_points(&server.config) || keeps_append_only,
     };
     let is_current = server.checkpoints.count() > 0
-        && unsaved_changes(server) == 0
+        && unsaved_changes(&server.data, &server.checkpoints) == 0
         && Header::of(&dump_path(&config)).sequence == Some(server.checkpoints.saved());
     // After `SAVE`, a Redis can continue here although no save is wanted now.
     if !is_wanted && (!is_current || keeps_append_only) {

@@ -41,7 +41,7 @@ impl<'s> Loader<'s> {
         if staging.has_ended() {
             return Err(super::ENDED);
         }
-        let mark = Mark::own(server, staging, Phase::Staging);
+        let mark = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
         let duty = InPhase { server, mark: mark.clone() };
         let applier = replay::applier(server, database.staged(), duty);
         Ok(Loader {
@@ -130,7 +130,7 @@ impl<'s> Loader<'s> {
     /// # Errors
     /// If it is unknown which commands were applied, or the replacement has ended.
     pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
-        mark::confirm(self.server, &self.mark)
+        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
             .map_err(|error| io::Error::other(error.to_string()))?;
         self.applier.flush(in_flight)
     }

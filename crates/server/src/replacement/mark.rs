@@ -12,10 +12,12 @@ use aryavarth_topology::{Database, NodeId};
 use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use aryavarth_data::Data;
+use aryavarth_cluster::Clustered;
 
 use super::ENDED;
 use crate::clients::UnblockReply;
-use crate::loading::Access;
+use crate::loading::{Access, Loading};
 use crate::server::Server;
 use crate::session::staging::Staging;
 use crate::topology_settings;
@@ -34,15 +36,15 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub fn own(server: &Server, staging: &Staging, phase: Phase) -> Mark {
-        Mark { id: staging.id, phase, owner: this_node(server), libraries: Vec::new() }
+    pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
+        Mark { id: staging.id, phase, owner: this_node(cluster), libraries: Vec::new() }
     }
 
     /// The mark as far as this node knows it. `None` unless a replacement is running.
-    pub fn current(server: &Server) -> Option<Mark> {
-        Mark::parse(&match &server.cluster {
+    pub fn current(cluster: Option<&Clustered>, loading: &Loading) -> Option<Mark> {
+        Mark::parse(&match cluster {
             Some(cluster) => topology_settings::get(cluster, REPLACEMENT_SETTING)?,
-            None => server.loading.stored_mark.lock().clone()?,
+            None => loading.stored_mark.lock().clone()?,
         })
     }
 
@@ -66,24 +68,24 @@ impl Mark {
     }
 }
 
-pub(super) fn this_node(server: &Server) -> NodeId {
-    server.cluster.as_deref().and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
+    cluster.and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
 }
 
 /// Changes when the data of a cluster is replaced. A backup of several shards compares it before and after.
-pub(crate) fn generation(server: &Server) -> Option<String> {
-    topology_settings::get(server.cluster.as_deref()?, GENERATION_SETTING)
+pub(crate) fn generation(cluster: Option<&Clustered>) -> Option<String> {
+    topology_settings::get(cluster?, GENERATION_SETTING)
 }
 
 /// Called before the first old key is removed.
-pub(super) fn begin_generation(server: &Server, mark: &Mark) -> CommandResult {
-    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
+pub(super) fn begin_generation(data: &Data, mark: &Mark) -> CommandResult {
+    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
         return Ok(());
     };
     topology_settings::replace(
         cluster,
         GENERATION_SETTING,
-        generation(server),
+        generation(data.cluster.as_deref()),
         Some(mark.id.to_string()),
     )
 }
@@ -92,17 +94,17 @@ pub(super) fn begin_generation(server: &Server, mark: &Mark) -> CommandResult {
 ///
 /// # Errors
 /// If the mark is corrupt.
-pub(super) fn read_stored(server: &Server) -> CommandResult {
-    let stored = server.data.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
+    let stored = data.databases.staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
             let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
             mark.ok_or(CommandError::text("ERR its mark is corrupt"))?
         }
-        None if server.data.databases.all_staged().is_empty() => return Ok(()),
+        None if data.databases.all_staged().is_empty() => return Ok(()),
         None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), libraries: Vec::new() },
     };
-    *server.loading.stored_mark.lock() = Some(mark.text());
+    *loading.stored_mark.lock() = Some(mark.text());
     Ok(())
 }
 
@@ -110,7 +112,7 @@ pub(super) fn read_stored(server: &Server) -> CommandResult {
 pub(super) fn observe(server: &Server) -> Option<Mark> {
     let mut mark = None;
     let has_begun_loading = server.loading.restrict(|| {
-        mark = Mark::current(server);
+        mark = Mark::current(server.cluster.as_deref(), &server.loading);
         match mark.as_ref().map(|mark| mark.phase) {
             None | Some(Phase::Discarding) => Access::Full,
             Some(Phase::Preparing | Phase::Staging) => Access::ReadOnly,
@@ -138,16 +140,16 @@ pub(super) fn replace(
     let (old, new) = (old.map(Mark::text), new.map(Mark::text));
     match &server.cluster {
         Some(cluster) => topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?,
-        None => replace_stored(server, old, new)?,
+        None => replace_stored(&server.data, &server.loading, old, new)?,
     }
     observe(server);
     Ok(())
 }
 
-fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>) -> CommandResult {
+fn replace_stored(data: &Data, loading: &Loading, old: Option<String>, new: Option<String>) -> CommandResult {
     // The lock of the keys orders the writers of the mark.
-    server.data.exclusively(|| {
-        if *server.loading.stored_mark.lock() != old {
+    data.exclusively(|| {
+        if *loading.stored_mark.lock() != old {
             return Err(ENDED);
         }
         let mut batch = WriteBatch::new();
@@ -158,12 +160,12 @@ fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>
             Some(text) => batch.set(REPLACEMENT, text),
             None => batch.remove(REPLACEMENT),
         };
-        let proposed = server.data.write_queues.of(QueueId::FIRST).lock().propose(batch);
-        server.data.await_commit(proposed)?;
-        *server.loading.stored_mark.lock() = new;
+        let proposed = data.write_queues.of(QueueId::FIRST).lock().propose(batch);
+        data.await_commit(proposed)?;
+        *loading.stored_mark.lock() = new;
         Ok(())
     })?;
-    Ok(server.data.store.sync()?)
+    Ok(data.store.sync()?)
 }
 
 /// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an
@@ -171,10 +173,10 @@ fn replace_stored(server: &Arc<Server>, old: Option<String>, new: Option<String>
 ///
 /// # Errors
 /// If the mark has changed, or the cluster has no majority.
-pub(super) fn confirm(server: &Server, mark: &Mark) -> CommandResult {
-    match &server.cluster {
+pub(super) fn confirm(cluster: Option<&Clustered>, loading: &Loading, mark: &Mark) -> CommandResult {
+    match cluster {
         Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
-        None if Mark::current(server).as_ref() == Some(mark) => Ok(()),
+        None if Mark::current(cluster, loading).as_ref() == Some(mark) => Ok(()),
         None => Err(ENDED),
     }
 }

@@ -25,8 +25,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::Switch;
+use aryavarth_settings::{Switch, LiveConfig};
 use aryavarth_topology::{Database, MAX_SETTING_VALUE};
+use aryavarth_data::Data;
+use aryavarth_cluster::Clustered;
 
 pub(crate) use self::loader::Loader;
 pub(crate) use self::mark::generation;
@@ -34,6 +36,7 @@ use self::mark::{Mark, Phase};
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::session::staging::Staging;
+use crate::loading::Loading;
 
 /// Interval between checks of the mark.
 const TICK: Duration = Duration::from_millis(5);
@@ -51,8 +54,8 @@ pub(crate) fn new_staging() -> Arc<Staging> {
 }
 
 /// Whether the data is being replaced, by any node.
-pub(crate) fn is_running(server: &Server) -> bool {
-    Mark::current(server).is_some_and(|mark| mark.phase != Phase::Discarding)
+pub(crate) fn is_running(cluster: Option<&Clustered>, loading: &Loading) -> bool {
+    Mark::current(cluster, loading).is_some_and(|mark| mark.phase != Phase::Discarding)
 }
 
 /// Makes clients read-only, and empties the staged databases. Waits for an earlier replacement while
@@ -65,7 +68,7 @@ pub(crate) fn begin(
     staging: &Arc<Staging>,
     mut keeps_waiting: impl FnMut() -> bool,
 ) -> CommandResult {
-    while Mark::current(server).is_some() || !server.loading.claim(staging) {
+    while Mark::current(server.cluster.as_deref(), &server.loading).is_some() || !server.loading.claim(staging) {
         if !keeps_waiting() || server.data.shutdown.is_requested_within(TICK) {
             staging.end();
             return Err(BUSY);
@@ -76,13 +79,13 @@ pub(crate) fn begin(
 
 fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     server.data.databases.open_staged(&server.data.store, Database::FIRST)?;
-    let preparing = Mark::own(server, staging, Phase::Preparing);
+    let preparing = Mark::own(server.cluster.as_deref(), staging, Phase::Preparing);
     mark::replace(server, None, Some(&preparing))?;
     // Jobs that began before may still write.
     server.jobs.writers().await_end();
-    await_propagation(server);
+    await_propagation(&server.data);
     step::run_everywhere(server, &preparing)?;
-    mark::replace(server, Some(&preparing), Some(&Mark::own(server, staging, Phase::Staging)))
+    mark::replace(server, Some(&preparing), Some(&Mark::own(server.cluster.as_deref(), staging, Phase::Staging)))
 }
 
 /// Replaces the old data by the staged data. Returns when clients can read the new data. Calls `heartbeat`
@@ -112,15 +115,15 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     if !staging.parts.lock().bytes.is_empty() {
         return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
     }
-    let old = Mark::own(server, staging, Phase::Staging);
-    let libraries = compile(server, staging)?.dump();
+    let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
+    let libraries = compile(&server.config, staging)?.dump();
     let new = Mark { phase: Phase::Removing, libraries, ..old.clone() };
     if server.cluster.is_some() && new.text().len() > MAX_SETTING_VALUE {
         return Err(CommandError::text(
             "ERR the libraries of the new data are too long for a cluster",
         ));
     }
-    check_room(server, staging)?;
+    check_room(&server.data, staging)?;
     mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
         CommandError::new(format!(
             "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
@@ -130,11 +133,11 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 
 /// After the commit, clients cannot free space. So the disk must have room to write the longest value again, and for
 /// the records of the change stream.
-fn check_room(server: &Server, staging: &Staging) -> CommandResult {
-    let is_recorded_here = server.data.change_stream().is_some() && !server.data.is_sharded();
+fn check_room(data: &Data, staging: &Staging) -> CommandResult {
+    let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.bytes.load(Ordering::Relaxed) } else { 0 };
     let (needed, free) =
-        (staging.longest.load(Ordering::Relaxed) + recorded, server.data.store.space()?.free);
+        (staging.longest.load(Ordering::Relaxed) + recorded, data.store.space()?.free);
     if needed <= free {
         return Ok(());
     }
@@ -144,11 +147,11 @@ fn check_room(server: &Server, staging: &Staging) -> CommandResult {
     )))
 }
 
-fn compile(server: &Server, staging: &Staging) -> Result<Libraries, CommandError> {
+fn compile(config: &LiveConfig, staging: &Staging) -> Result<Libraries, CommandError> {
     let mut libraries = Libraries::default();
     for code in staging.libraries.lock().iter() {
-        match libraries.add(&server.config, code, true) {
-            Err(error) if server.config.current().skip_unreadable == Switch::Yes => {
+        match libraries.add(config, code, true) {
+            Err(error) if config.current().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped: a library of functions");
             }
             outcome => outcome?,
@@ -185,8 +188,8 @@ fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) ->
     true
 }
 
-fn await_propagation(server: &Server) {
-    if server.cluster.is_some() {
-        server.data.shutdown.is_requested_within(PROPAGATION_DELAY);
+fn await_propagation(data: &Data) {
+    if data.cluster.is_some() {
+        data.shutdown.is_requested_within(PROPAGATION_DELAY);
     }
 }

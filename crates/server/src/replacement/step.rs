@@ -8,6 +8,7 @@ use aryavarth_data::handles::all_keys::{self, Led};
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
+use aryavarth_data::Data;
 
 use super::mark::{self, Mark, Phase};
 use crate::databases::swap::copy_entry;
@@ -29,12 +30,12 @@ pub(super) struct InPhase<'s> {
 
 impl Duty for InPhase<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.server, &self.mark).map_err(|error| error.to_string())
+        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark).map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
         self.server.data.shutdown.is_requested()
-            || Mark::current(self.server).as_ref() != Some(&self.mark)
+            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref() != Some(&self.mark)
     }
 }
 
@@ -61,15 +62,15 @@ fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
         let led = Led::with(&server.data, shards)?;
         // The next phase cannot run while this node holds the lock in this term. So a late request cannot
         // remove keys that were moved.
-        mark::confirm(server, mark)?;
+        mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
         let staged = server.data.databases.all_staged();
         match mark.phase {
             Phase::Staging => Err(OTHER_PHASE),
-            Phase::Preparing | Phase::Discarding => remove(server, &led, &staged),
+            Phase::Preparing | Phase::Discarding => remove(&server.data, &led, &staged),
             Phase::Removing => unannounced(server, || {
-                remove(server, &led, &server.data.databases.all().collect::<Vec<_>>())
+                remove(&server.data, &led, &server.data.databases.all().collect::<Vec<_>>())
             }),
-            Phase::Moving => unannounced(server, || move_staged(server, &led, &staged)),
+            Phase::Moving => unannounced(server, || move_staged(&server.data, &led, &staged)),
         }
     })
 }
@@ -81,27 +82,27 @@ fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> Command
     server.notifier.flush(work)
 }
 
-fn remove(server: &Arc<Server>, led: &Led, databases: &[Database]) -> CommandResult {
+fn remove(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
     // Nothing can read that record again, and its key is not wanted any more.
-    if let Some(error) = all_keys::remove_led(&server.data, led, databases)? {
+    if let Some(error) = all_keys::remove_led(data, led, databases)? {
         tracing::warn!(%error, "corrupt record among the replaced data");
     }
     Ok(())
 }
 
-fn move_staged(server: &Arc<Server>, led: &Led, staged: &[Database]) -> CommandResult {
+fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
     let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
-        if server.data.shutdown.is_requested() {
+        if data.shutdown.is_requested() {
             return Err(STOPS);
         }
-        let to = server.data.databases.keyspace(Database(from.number().0).unstaged()).number();
+        let to = data.databases.keyspace(Database(from.number().0).unstaged()).number();
         batch.in_keyspace(from.number()).remove(key);
         from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
         Ok(())
     };
-    match led.rewrite(&server.data, staged, MOVED_AT_ONCE, move_key)? {
+    match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {
         None => Ok(()),
-        Some(error) if server.config.current().skip_unreadable == Switch::Yes => {
+        Some(error) if data.config.current().skip_unreadable == Switch::Yes => {
             tracing::warn!(%error, "skipped: a corrupt record of the new data");
             Ok(())
         }

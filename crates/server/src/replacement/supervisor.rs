@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
+use aryavarth_cluster::{clock, Clustered};
 use aryavarth_data::error::CommandResult;
 use aryavarth_topology::Reachability;
+use aryavarth_settings::LiveConfig;
 
 use super::mark::{self, Mark, Phase};
 use super::{TICK, await_propagation, step};
@@ -28,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// If the state of that replacement cannot be read.
 pub(crate) fn resume(server: &Server) -> CommandResult {
     if server.cluster.is_none() {
-        mark::read_stored(server)?;
+        mark::read_stored(&server.data, &server.loading)?;
     }
     mark::observe(server);
     Ok(())
@@ -69,18 +70,18 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
             Some(Phase::Discarding)
         }
         Phase::Preparing | Phase::Staging => return Ok(()),
-        _ if !runs_steps(server) => return Ok(()),
+        _ if !runs_steps(server.cluster.as_deref()) => return Ok(()),
         Phase::Discarding => step::run_everywhere(server, mark).map(|()| None)?,
         Phase::Removing => {
-            mark::begin_generation(server, mark)?;
-            await_propagation(server);
+            mark::begin_generation(&server.data, mark)?;
+            await_propagation(&server.data);
             step::run_everywhere(server, mark)?;
             Some(Phase::Moving)
         }
         Phase::Moving => {
             step::run_everywhere(server, mark)?;
             server.functions.change(server, |libraries| {
-                mark::confirm(server, mark)?;
+                mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
                 *libraries = Libraries::restore(&server.config, &mark.libraries)?;
                 Ok(())
             })?;
@@ -91,17 +92,17 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
     mark::replace(server, Some(mark), next.map(|phase| Mark { phase, ..mark.clone() }).as_ref())
 }
 
-fn runs_steps(server: &Server) -> bool {
-    server.cluster.as_deref().is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
+fn runs_steps(cluster: Option<&Clustered>) -> bool {
+    cluster.is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
 }
 
 /// Whether the owner has abandoned the replacement or is unreachable. A wrong answer only makes its commit fail.
 fn is_abandoned(server: &Server, mark: &Mark) -> bool {
-    if mark.owner == mark::this_node(server) {
+    if mark.owner == mark::this_node(server.cluster.as_deref()) {
         let claimed = server.loading.claimed().filter(|staging| staging.id == mark.id);
-        return claimed.is_none_or(|staging| end_if_silent(server, &staging));
+        return claimed.is_none_or(|staging| end_if_silent(&server.config, &staging));
     }
-    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server)) else {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server.cluster.as_deref())) else {
         return false;
     };
     let view = cluster.views.newest();
@@ -110,8 +111,8 @@ fn is_abandoned(server: &Server, mark: &Mark) -> bool {
 }
 
 /// Ends the replacement of a client that has sent nothing for `repl-timeout`, as all other clients can only read.
-fn end_if_silent(server: &Server, staging: &Staging) -> bool {
-    let timeout = server.config.current().repl_timeout.duration();
+fn end_if_silent(config: &LiveConfig, staging: &Staging) -> bool {
+    let timeout = config.current().repl_timeout.duration();
     let is_late = |since: Duration| clock::monotonic() > since + timeout;
     if staging.idle_since.lock().is_some_and(is_late) {
         tracing::warn!(

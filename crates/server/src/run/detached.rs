@@ -16,14 +16,12 @@ use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::memory::Held;
-use aryavarth_data::{ReadFrom, Sender};
+use aryavarth_data::{ReadFrom, Sender, Data};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{
-    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
-    Readiness, TouchedQueues, WriteQueue,
-};
+use aryavarth_write_path::{Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId, Readiness, TouchedQueues, WriteQueue};
 use parking_lot::Mutex;
+use aryavarth_cluster::Clustered;
 
 use crate::clients::{Client, Publication, Receiver, TrackingMode};
 use crate::net::ColdReads;
@@ -148,8 +146,8 @@ impl Detached {
     }
 
     /// Fails if the commands began on the leader, and another leader may have written their keys.
-    pub fn confirm(&self, server: &Server) -> CommandResult {
-        let (Source::Leader(term), Some(cluster)) = (self.source, &server.cluster) else {
+    pub fn confirm(&self, cluster: Option<&Clustered>) -> CommandResult {
+        let (Source::Leader(term), Some(cluster)) = (self.source, cluster) else {
             return Ok(());
         };
         let leads =
@@ -164,20 +162,20 @@ impl Detached {
     /// they are not locked. Nothing is written then.
     pub fn propose(
         &self,
-        server: &Server,
+        data: &Data,
         keys: &[&[u8]],
         Effects { ahead, batch, notes, .. }: Effects,
     ) -> Result<Option<BatchId>, CommandError> {
-        let is_here = |key: &[u8]| server.data.write_queues.queue_of(key) == self.queue_id;
-        let mut state = server.data.write_queues.of(self.queue_id).lock();
-        if server.data.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
+        let is_here = |key: &[u8]| data.write_queues.queue_of(key) == self.queue_id;
+        let mut state = data.write_queues.of(self.queue_id).lock();
+        if data.write_queues.are_several() && !keys.iter().all(|key| is_here(key)) {
             return Err(LOST);
         }
-        self.confirm(server)?;
+        self.confirm(data.cluster.as_deref())?;
         if batch.is_empty() {
             return Ok(None);
         }
-        if let Some(cluster) = &server.cluster {
+        if let Some(cluster) = &data.cluster {
             let local = cluster.shards.of(self.queue_id.shard());
             let leads = local.lease().is_some_and(|lease| lease.term == self.term);
             if !leads
@@ -214,11 +212,11 @@ pub(super) fn publish_after_commit(
 /// # Errors
 /// If the records cannot be locked in time, as during a snapshot.
 pub(crate) fn lock_records(
-    server: &Server,
+    cluster: Option<&Clustered>,
     queue_id: QueueId,
 ) -> Result<RecordsLock, CommandError> {
     for _ in 0..LOCK_ATTEMPTS {
-        let shards = server.cluster.as_deref().map(|cluster| &cluster.shards);
+        let shards = cluster.map(|cluster| &cluster.shards);
         if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
             return Ok(lock);
         }

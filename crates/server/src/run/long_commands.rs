@@ -22,6 +22,7 @@ use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueIds};
+use aryavarth_data::Data;
 
 use super::detached::{Detached, Effects, lock_records};
 use super::observers;
@@ -78,7 +79,7 @@ impl LongCommand {
             lock = Some(self.lock(server)?);
             self.detached.snapshot = Some(server.data.store.snapshot()?);
         } else if !self.detached.spec.is_about_server {
-            self.detached.snapshot = Some(self.take_snapshot(server)?);
+            self.detached.snapshot = Some(self.take_snapshot(&server.data)?);
         }
         let mut evaluated = self.evaluate(server, reply);
         // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
@@ -90,10 +91,10 @@ impl LongCommand {
         }
         let (job, effects) = (evaluated.0?, evaluated.1);
         if lock.is_none() {
-            self.detached.confirm(server)?;
+            self.detached.confirm(server.cluster.as_deref())?;
         }
         if let Some(lock) = lock
-            && let Some(batch) = self.write(server, lock, effects)?
+            && let Some(batch) = self.write(&server.data, lock, effects)?
         {
             server.data.await_commit(batch)?;
         }
@@ -114,26 +115,26 @@ impl LongCommand {
     }
 
     /// The queues of the keys that the command may read.
-    fn queue_ids(&self, server: &Server) -> QueueIds {
+    fn queue_ids(&self, data: &Data) -> QueueIds {
         match self.has_other_keys {
-            true => server.data.write_queues.queue_ids(),
+            true => data.write_queues.queue_ids(),
             false => QueueIds::only(self.detached.queue_id),
         }
     }
 
     /// A snapshot that has all earlier writes.
-    fn take_snapshot(&self, server: &Server) -> Result<Snapshot, CommandError> {
-        let earlier = self.queue_ids(server).filter_map(|queue_id| {
-            let mut state = server.data.write_queues.of(queue_id).lock();
+    fn take_snapshot(&self, data: &Data) -> Result<Snapshot, CommandError> {
+        let earlier = self.queue_ids(data).filter_map(|queue_id| {
+            let mut state = data.write_queues.of(queue_id).lock();
             state.flush();
             state.newest_uncommitted()
         });
-        server.data.await_all(&earlier.collect::<Vec<BatchId>>())?;
+        data.await_all(&earlier.collect::<Vec<BatchId>>())?;
         // Long entries of a replicated log are applied in several steps.
-        let is_clustered = server.cluster.is_some();
+        let is_clustered = data.cluster.is_some();
         let _lock =
-            is_clustered.then(|| lock_records(server, self.detached.queue_id)).transpose()?;
-        Ok(server.data.store.snapshot()?)
+            is_clustered.then(|| lock_records(data.cluster.as_deref(), self.detached.queue_id)).transpose()?;
+        Ok(data.store.snapshot()?)
     }
 
     /// Locks the keys of the command, or all if they are unknown.
@@ -147,9 +148,9 @@ impl LongCommand {
             );
         }
         let locked = Locked::keys(keys.iter().copied());
-        let lock = WriteLock::take(&server.data, self.queue_ids(server), locked)?;
+        let lock = WriteLock::take(&server.data, self.queue_ids(&server.data), locked)?;
         if keys.len() <= MAX_LOOKED_UP
-            && let Ok(ids) = self.collections(server, &keys)
+            && let Ok(ids) = self.collections(&server.data, &keys)
         {
             lock.set_collections(
                 &mut server.data.write_queues.of(self.detached.queue_id).lock(),
@@ -160,8 +161,8 @@ impl LongCommand {
     }
 
     /// The large collections at these keys.
-    fn collections(&self, server: &Server, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
-        let reader = server.data.databases.keyspace(self.detached.database).reader();
+    fn collections(&self, data: &Data, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
+        let reader = data.databases.keyspace(self.detached.database).reader();
         let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
         keys.iter()
             .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())
@@ -171,23 +172,23 @@ impl LongCommand {
     /// Proposes the effects, and releases the lock. Returns the last batch, if there are any effects.
     fn write(
         &self,
-        server: &Server,
+        data: &Data,
         lock: WriteLock<'_>,
         mut effects: Effects,
     ) -> Result<Option<BatchId>, CommandError> {
-        self.write_ahead(server, &lock, std::mem::take(&mut effects.ahead))?;
-        self.detached.propose(server, &self.keys(), effects)
+        self.write_ahead(data, &lock, std::mem::take(&mut effects.ahead))?;
+        self.detached.propose(data, &self.keys(), effects)
     }
 
     /// Writes the elements of a new collection, which no command sees before the root is written. The
     /// queue is free between the batches, so other clients wait for two of them at most.
     fn write_ahead(
         &self,
-        server: &Server,
+        data: &Data,
         lock: &WriteLock<'_>,
         batches: Vec<WriteBatch>,
     ) -> CommandResult {
-        let queue = server.data.write_queues.of(self.detached.queue_id);
+        let queue = data.write_queues.of(self.detached.queue_id);
         let first = batches.first().and_then(|batch| batch.operations().next());
         if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
             lock.add_collection(&mut queue.lock(), id);
@@ -196,17 +197,17 @@ impl LongCommand {
         for batch in batches {
             let mut state = queue.lock();
             // On a busy machine the lease may expire for a moment. Only the root needs it.
-            if server.cluster.is_some() && !state.is_in_term(self.detached.term) {
+            if data.cluster.is_some() && !state.is_in_term(self.detached.term) {
                 return Err(LOST);
             }
             let proposed = state.propose(batch);
             drop(state);
             if let Some(earlier) = earlier.replace(proposed) {
-                server.data.await_commit(earlier)?;
+                data.await_commit(earlier)?;
             }
         }
         // An answered batch has renewed the lease, which the root needs.
-        Ok(earlier.map_or(Ok(()), |last| server.data.await_commit(last))?)
+        Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
     }
 
     fn evaluate(&self, server: &Arc<Server>, reply: &mut Reply<'_>) -> Evaluated {

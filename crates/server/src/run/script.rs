@@ -24,6 +24,7 @@ use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, OUT_OF_
 use aryavarth_data::handles::context::Mode;
 use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_settings::LiveConfig;
 
 use self::host::{Place, Rights, ScriptHost};
 pub(super) use self::long::ENDING;
@@ -33,7 +34,6 @@ use crate::run::ServerContext;
 use crate::scripting::functions::{self, Loaded};
 use crate::scripting::running::{Allowance, Kind, Running};
 use crate::scripting::{is_long, with_interpreter};
-use crate::server::Server;
 
 /// How long a script in `MULTI` may run if `busy-reply-threshold` is off.
 const DEFAULT_LONGEST: Duration = Duration::from_secs(5);
@@ -72,23 +72,23 @@ impl Program {
     }
 
     /// Loads the library of a function into the interpreter of this thread.
-    fn prepare(&self, server: &Server) -> CommandResult {
+    fn prepare(&self, config: &LiveConfig) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
         let load =
             |interpreter: &mut Interpreter| functions::load_again(interpreter, &library.library);
-        with_interpreter(&server.config, load)?.map_err(CommandError::because)
+        with_interpreter(config, load)?.map_err(CommandError::because)
     }
 
     /// Runs it with the arguments of a request, of which the first `keys` are keys.
     fn run(
         &self,
-        server: &Server,
+        config: &LiveConfig,
         (args, keys): (Args<'_>, usize),
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) -> Result<Result<(), RunError>, CommandError> {
         let words = args.from(BEFORE_KEYS).split_at(keys);
-        with_interpreter(&server.config, |interpreter| match self {
+        with_interpreter(config, |interpreter| match self {
             Program::Script(script) => interpreter.eval(script, words, host, reply),
             Program::Function(library, _) => {
                 // The interpreter may be a new one.
@@ -136,7 +136,7 @@ pub(crate) fn run(
     } else if allowance == Allowance::Trial && is_long {
         return after_stop(cx, program, (args, keys), resolver, reply);
     }
-    program.prepare(cx.server())?;
+    program.prepare(&cx.server().config)?;
     // From here on, the queue is locked, so no other write comes between.
     cx.data().see_uncommitted();
     if cx.mode == Mode::Single && cx.spec.may_write() {
@@ -157,7 +157,7 @@ pub(crate) fn run(
     };
     let database = cx.session.database;
     let mut host = ScriptHost::new(cx, undo.savepoint.operations, rights, place, resolver);
-    let mut outcome = program.run(server, (args, keys), &mut host, reply);
+    let mut outcome = program.run(&server.config, (args, keys), &mut host, reply);
     if host.is_locked_out() {
         outcome = Ok(Err(RunError::Stopped));
     }

@@ -24,6 +24,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
 use aryavarth_write_path::{QueueGuard, State, WatchFlag, planted};
+use aryavarth_data::Data;
 
 pub(crate) use self::long::is_long;
 use super::undo::UndoPoint;
@@ -107,7 +108,7 @@ pub(crate) fn run(
         cx.data().limits().make_room_for(transaction.memory);
     }
     let (watched, flag) = (&cx.session.watched, &cx.session.watch_flag);
-    let are_unchanged = are_unchanged(cx.server(), watched, flag, cx.turn.access.now());
+    let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     if are_unchanged && !transaction.has_errors && transaction.has_script() {
         let outcome = check_log(cx.queue(), &transaction)
             .and_then(|()| scripted::run(cx, transaction, resolver, reply));
@@ -238,7 +239,7 @@ pub(crate) fn abort(session: &mut Session, server: &Server) {
 
 /// Whether no watched key was written to or has expired meanwhile.
 fn are_unchanged(
-    server: &Server,
+    data: &Data,
     watched: &WatchedKeys,
     flag: &WatchFlag,
     now: UnixMillis,
@@ -248,9 +249,9 @@ fn are_unchanged(
     }
     // After a split of the shard, the old queue does not detect writes to the key.
     let has_moved = |(_, key, watched): (Database, &[u8], Watched)| {
-        server.data.write_queues.queue_of(key) != watched.queue_id
+        data.write_queues.queue_of(key) != watched.queue_id
     };
-    !server.data.write_queues.are_several() || !watched.iter().any(has_moved)
+    !data.write_queues.are_several() || !watched.iter().any(has_moved)
 }
 
 /// Runs a command of the transaction and writes its reply or its error. Returns that error.

@@ -20,10 +20,12 @@ use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
+use aryavarth_data::Data;
 
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::topology_settings;
+use crate::psync::primary::state::Primary;
 
 #[derive(Default)]
 pub struct FunctionStore {
@@ -53,15 +55,15 @@ impl FunctionStore {
     ///
     /// # Errors
     /// If the stored ones cannot be read.
-    pub(crate) fn libraries(&self, server: &Server) -> Result<Arc<Libraries>, CommandError> {
-        let epoch = server.cluster.as_deref().map_or(0, epoch_of);
+    pub(crate) fn libraries(&self, data: &Data) -> Result<Arc<Libraries>, CommandError> {
+        let epoch = data.cluster.as_deref().map_or(0, epoch_of);
         if let Some(known) = &*self.known.read()
             && known.epoch == epoch
         {
             return Ok(Arc::clone(&known.libraries));
         }
-        let payload = match &server.cluster {
-            None => stored(&server.data.store)?,
+        let payload = match &data.cluster {
+            None => stored(&data.store)?,
             Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
         };
         let mut known = self.known.write();
@@ -72,7 +74,7 @@ impl FunctionStore {
             return Ok(Arc::clone(&known.libraries));
         }
         let libraries = match &payload {
-            Some(payload) => Libraries::restore(&server.config, payload).map_err(invalid)?,
+            Some(payload) => Libraries::restore(&data.config, payload).map_err(invalid)?,
             None => Libraries::default(),
         };
         let libraries = Arc::new(libraries);
@@ -92,29 +94,29 @@ impl FunctionStore {
     ) -> CommandResult {
         let _changing = self.changing.lock();
         let Some(cluster) = &server.cluster else {
-            let libraries = self.changed(server, &change)?;
+            let libraries = self.changed(&server.data, &change)?;
             let payload = libraries.dump();
-            store_alone(server, &payload)?;
+            store_alone(&server.data, &payload)?;
             let (payload, libraries) = (Some(payload), Arc::new(libraries));
             *self.known.write() = Some(Known { epoch: 0, payload, libraries });
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
-            let libraries = self.changed(server, &change)?;
+            let libraries = self.changed(&server.data, &change)?;
             let has_any = libraries.iter().len() > 0;
             Ok(has_any.then(|| BASE64.encode(libraries.dump())))
         });
-        self.describe(server);
+        self.describe(&server.data, &server.primary);
         outcome
     }
 
     /// What `change` makes of the current libraries.
     fn changed(
         &self,
-        server: &Server,
+        data: &Data,
         change: impl Fn(&mut Libraries) -> CommandResult,
     ) -> Result<Libraries, CommandError> {
-        let mut libraries = match self.libraries(server) {
+        let mut libraries = match self.libraries(data) {
             // Invalid ones are replaced.
             Err(CommandError::Text(_)) => Libraries::default(),
             libraries => Libraries::clone(&*libraries?),
@@ -125,8 +127,8 @@ impl FunctionStore {
 
     /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.
     /// They are in no batch, and this node may learn of a change late.
-    pub(crate) fn describe(&self, server: &Server) {
-        let Some(cluster) = server.cluster.as_deref().filter(|_| server.primary.feed.is_on())
+    pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
+        let Some(cluster) = data.cluster.as_deref().filter(|_| primary.feed.is_on())
         else {
             return;
         };
@@ -135,27 +137,26 @@ impl FunctionStore {
         let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
         if described.is_in_doubt || described.setting.as_ref() != setting {
             let dump = setting.and_then(|text| BASE64.decode(text).ok());
-            let added = server
-                .primary
+            let added = primary
                 .feed
-                .add_change(&server.data, &[records::functions(dump.as_deref())]);
+                .add_change(data, &[records::functions(dump.as_deref())]);
             *described = Described { setting: setting.cloned(), is_in_doubt: added.is_err() };
         }
     }
 
     /// Adds the libraries to a feed that continues that of an earlier leader.
-    pub(crate) fn describe_again(&self, server: &Server) {
+    pub(crate) fn describe_again(&self, data: &Data, primary: &Primary) {
         self.described.lock().is_in_doubt = true;
-        self.describe(server);
+        self.describe(data, primary);
     }
 
     /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
-    pub(crate) fn for_snapshot(&self, server: &Server) -> Result<Option<Vec<u8>>, CommandError> {
-        let Some(cluster) = &server.cluster else { return stored(&server.data.store) };
-        if !server.primary.feed.is_on() {
+    pub(crate) fn for_snapshot(&self, data: &Data, primary: &Primary) -> Result<Option<Vec<u8>>, CommandError> {
+        let Some(cluster) = &data.cluster else { return stored(&data.store) };
+        if !primary.feed.is_on() {
             return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));
         }
-        self.describe(server);
+        self.describe(data, primary);
         Ok(self.described.lock().setting.as_ref().and_then(|text| BASE64.decode(text).ok()))
     }
 }
@@ -187,10 +188,10 @@ fn setting(cluster: &Clustered) -> Option<String> {
 }
 
 /// Writes the libraries to the store of a single server.
-fn store_alone(server: &Server, payload: &[u8]) -> CommandResult {
+fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
-    let queue = server.data.write_queues.of(QueueId::FIRST);
+    let queue = data.write_queues.of(QueueId::FIRST);
     let proposed = queue.lock_when(|state| !state.locks().cover_all()).propose(batch);
-    Ok(server.data.await_commit(proposed)?)
+    Ok(data.await_commit(proposed)?)
 }

@@ -27,7 +27,7 @@ impl Server {
     /// The setting that cannot be applied. Nothing has changed then.
     pub fn reconfigure(&self, changes: &Changes) -> Result<(), Declined> {
         for name in &changes.set {
-            peer_port::check_setting(self, name, &changes.after.shown(name))?;
+            peer_port::check_setting(&self.config, &self.shared, name, &changes.after.shown(name))?;
         }
         let tls = load_tls(changes)?;
         room_for_clients(&changes.before, changes.after.maxclients)?;

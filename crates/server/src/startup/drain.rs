@@ -8,10 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, tasks};
+use aryavarth_cluster::{clock, tasks, Clustered};
+use aryavarth_data::Data;
 
 use crate::proxy::recall_waiting;
 use crate::server::Server;
+use crate::stats::Stats;
 
 /// Time without a request after which all clients have moved, and the maximum time to wait for
 /// that.
@@ -22,15 +24,15 @@ const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers clients until they use the new leaders of this node's shards. A client that is
 /// disconnected during a request cannot know whether the request was executed.
-pub(crate) fn await_client_migration(server: &Server) {
-    if !has_handed_over(server) {
+pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats) {
+    if !has_handed_over(cluster) {
         return;
     }
     let begun = clock::monotonic();
-    let (mut seen, mut since) = (server.stats.counts().received, begun);
+    let (mut seen, mut since) = (stats.counts().received, begun);
     while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
         std::thread::sleep(SILENCE / 10);
-        let now_received = server.stats.counts().received;
+        let now_received = stats.counts().received;
         if now_received != seen {
             (seen, since) = (now_received, clock::monotonic());
         }
@@ -39,8 +41,8 @@ pub(crate) fn await_client_migration(server: &Server) {
 
 /// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
 /// stopped, as a command may still be on its way.
-pub(crate) fn recall_forwarded(server: &Server) {
-    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
+pub(crate) fn recall_forwarded(data: &Data) {
+    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
         return;
     };
     let Some(member) = cluster.member() else { return };
@@ -59,7 +61,7 @@ pub(crate) fn recall_forwarded(server: &Server) {
 /// Called after the workers have ended: their last replies to other nodes may still be queued.
 pub(crate) fn await_last_replies(server: &Server) {
     let until = clock::monotonic() + LINKS_TIMEOUT;
-    while has_handed_over(server) && clock::monotonic() < until {
+    while has_handed_over(server.cluster.as_deref()) && clock::monotonic() < until {
         std::thread::sleep(SILENCE);
         if server.replicated.as_ref().is_none_or(|it| !it.has_followers()) {
             return;
@@ -67,6 +69,6 @@ pub(crate) fn await_last_replies(server: &Server) {
     }
 }
 
-fn has_handed_over(server: &Server) -> bool {
-    server.cluster.as_deref().is_some_and(|it| it.shards.led().next().is_none())
+fn has_handed_over(cluster: Option<&Clustered>) -> bool {
+    cluster.is_some_and(|it| it.shards.led().next().is_none())
 }

@@ -55,7 +55,7 @@ impl Connections {
             if let Some(why) = takes_too_much
                 && !connection.ended
             {
-                note_output_limit(&self.server, connection, why);
+                note_output_limit(&self.server.clients, connection, why);
             }
             let is_idle = connection.blocked_on == BlockedOn::Nothing
                 && connection.session.transfer.is_none();

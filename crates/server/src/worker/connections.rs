@@ -14,7 +14,7 @@ use super::STEP;
 use super::connection::{BlockedOn, Connection};
 use super::ready::Ready;
 use super::requests::pause_above;
-use crate::clients::ClientId;
+use crate::clients::{ClientId, Clients};
 use crate::net::WorkerHandle;
 use crate::net::socket::Socket;
 use crate::server::Server;
@@ -114,7 +114,7 @@ impl Connections {
     pub fn send(&mut self, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
         connection.output.release(&self.server.data.write_queues, connection.session.protocol);
-        connection.note_waits(&self.server, self.number, now);
+        connection.note_waits(&self.server.diagnostics, &self.server.stats, self.number, now);
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
         }
@@ -146,11 +146,11 @@ impl Connections {
         let limits = connection.output_limit(self.server.config.hot());
         let overflows = limits.hard > 0 && pending as u64 > limits.hard;
         if (overflows || connection.session.overflows) && !connection.ended {
-            note_output_limit(&self.server, connection, "hard limit");
+            note_output_limit(&self.server.clients, connection, "hard limit");
             connection.end("output buffer limit");
         }
         if connection.blocked_on == BlockedOn::Output
-            && connection.output.waiting() <= pause_above(&self.server, connection) / 2
+            && connection.output.waiting() <= pause_above(&self.server.config, connection) / 2
         {
             self.resume(token);
         }
@@ -265,8 +265,8 @@ impl Connections {
 }
 
 /// Logs and counts a client that is disconnected because it reads its replies too slowly.
-pub(super) fn note_output_limit(server: &Server, connection: &Connection, why: &str) {
+pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
     let (client, pending) = (connection.client().id.0, connection.output.pending());
     tracing::warn!(client, pending, "closed: output buffer limit ({why})");
-    server.clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
+    clients.over_output_limit.fetch_add(1, Ordering::Relaxed);
 }

@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use aryavarth_cluster::clock;
 use aryavarth_resp::{Protocol, Reply};
+use aryavarth_settings::LiveConfig;
 
 use super::STEP;
 use super::connection::{BlockedOn, Connection};
 use super::connections::{Connections, SENT_EARLY, note_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::clients::message::Content;
-use crate::clients::{Delivery, Kind};
+use crate::clients::{Delivery, Kind, Clients};
 use crate::net::Output;
-use crate::server::Server;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which
 /// can take a millisecond for each.
@@ -63,7 +63,7 @@ impl Deliveries {
                 for client in portion {
                     if let Some(token) = connections.token_of(*client) {
                         connections.append(token, |server, it| {
-                            deliver_to(server, it, &delivery.content, delivery.to.len())
+                            deliver_to(&server.clients, &server.config, it, &delivery.content, delivery.to.len())
                         });
                     }
                 }
@@ -88,15 +88,15 @@ impl Deliveries {
 
 /// Appends a message to the output of a connection. Ends the connection instead if the message
 /// would exceed its limit.
-fn deliver_to(server: &Server, connection: &mut Connection, content: &Content, receivers: usize) {
+fn deliver_to(clients: &Clients, config: &LiveConfig, connection: &mut Connection, content: &Content, receivers: usize) {
     let protocol = connection.session.protocol;
     if connection.session.loan.is_some() {
         let held = &mut connection.held_messages;
         held.bytes += size_of::<Content>() + content.length();
         held.contents.push(content.clone());
-        let hard = server.config.hot().subscriber_output_limit().hard;
+        let hard = config.hot().subscriber_output_limit().hard;
         if held.bytes as u64 > if hard > 0 { hard } else { MAX_UNSENT } {
-            note_output_limit(server, connection, "messages");
+            note_output_limit(clients, connection, "messages");
             connection.end("output buffer limit");
         }
         return;
@@ -109,11 +109,11 @@ fn deliver_to(server: &Server, connection: &mut Connection, content: &Content, r
     {
         return connection.held_invalidations.add(keys.clone());
     }
-    let hard = connection.output_limit(server.config.hot()).hard;
+    let hard = connection.output_limit(config.hot()).hard;
     // No limit is set for a client that tracks keys and reads nothing.
     let most = if hard > 0 { hard } else { MAX_UNSENT };
     if (connection.output.pending() + content.length()) as u64 > most {
-        note_output_limit(server, connection, "messages");
+        note_output_limit(clients, connection, "messages");
         return connection.end("output buffer limit");
     }
     write(content, protocol, &mut connection.output, receivers);
@@ -128,7 +128,7 @@ pub(crate) struct HeldMessages {
 
 pub(super) fn release_messages(connections: &mut Connections, token: usize) {
     for content in std::mem::take(&mut connections.slab[token].held_messages).contents {
-        connections.append(token, |server, it| deliver_to(server, it, &content, 1));
+        connections.append(token, |server, it| deliver_to(&server.clients, &server.config, it, &content, 1));
     }
 }
 

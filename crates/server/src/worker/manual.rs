@@ -46,7 +46,7 @@ impl ManualWorker {
     /// Creates the only worker of `server`.
     pub(crate) fn new(server: &Arc<Server>) -> Result<ManualWorker> {
         let failed = || Error::io("create an event loop");
-        let (poll, handle) = prepare_workers(server, 1)?.remove(0);
+        let (poll, handle) = prepare_workers(&server.workers, 1)?.remove(0);
         let worker = Worker::new(0, Arc::clone(server), poll, handle, Vec::new());
         let (peer, socket) = UnixStream::pair().map_err(failed())?;
         peer.set_nonblocking(true).map_err(failed())?;

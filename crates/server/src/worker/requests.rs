@@ -2,12 +2,12 @@
 
 use aryavarth_data::handles::prefetch;
 use aryavarth_resp::{Ahead, Args, Caller, Reply};
+use aryavarth_settings::LiveConfig;
 
 use super::connection::{BlockedOn, Connection};
 use crate::command::registry;
 use crate::dispatch::{Flow, Wait};
 use crate::run::Turn;
-use crate::server::Server;
 use crate::session::LoginState;
 
 /// Bytes of replies and published messages of a connection after which the worker continues with others.
@@ -21,7 +21,7 @@ pub(super) const MAX_UNSENT: u64 = 1 << 30;
 const MAX_UNSENT_UNKNOWN: usize = 2 << 10;
 
 /// The bytes of unsent replies above which a client's requests wait: the soft limit, or half of the hard one.
-pub(super) fn pause_above(server: &Server, connection: &Connection) -> usize {
+pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize {
     // A replay sends a whole batch before it reads a reply.
     if connection.session.sender.is_trusted() {
         return usize::MAX;
@@ -29,7 +29,7 @@ pub(super) fn pause_above(server: &Server, connection: &Connection) -> usize {
     if connection.session.login_state == LoginState::Needed {
         return MAX_UNSENT_UNKNOWN;
     }
-    let limit = server.config.hot().output_limit();
+    let limit = config.hot().output_limit();
     let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
     usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
 }
@@ -43,7 +43,7 @@ pub(super) fn evaluate(
 ) -> usize {
     let server = turn.server();
     turn.access.select(connection.session.database);
-    let (pause_above, start) = (pause_above(server, connection), connection.output.waiting());
+    let (pause_above, start) = (pause_above(&server.config, connection), connection.output.waiting());
     let mut used = 0;
     // Cleared once all requests are evaluated.
     connection.is_behind = true;

@@ -8,13 +8,15 @@ use std::sync::atomic::Ordering;
 use aryavarth_cluster::{Authority, clock};
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
+use aryavarth_data::Data;
+use aryavarth_acl::AclStore;
 
 use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
 use crate::clients::{Kind, Subscription};
 use crate::command::pubsub::confirm;
-use crate::server::Server;
+use crate::notify::Notifier;
 
 /// Maximum number of subscriptions that are checked between two looks at the clock.
 const AT_ONCE: usize = 64;
@@ -82,14 +84,14 @@ impl SubscriptionCheck {
         let subscriptions = &connection.session.receiver.as_ref()?.subscriptions;
         let mut next: Vec<Subscription> =
             subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
-        if self.has_new_rules && !may_receive(&connections.server, connection, &next) {
+        if self.has_new_rules && !may_receive(&connections.server.acl, connection, &next) {
             connection.end("permissions for its channels were withdrawn");
             connections.list(token);
             return None;
         }
         for (kind, name) in &next {
-            if *kind == Kind::Shard && is_led_elsewhere(&connections.server, name) {
-                connections.append(token, |server, it| end_moved_subscription(server, it, name));
+            if *kind == Kind::Shard && is_led_elsewhere(&connections.server.data, name) {
+                connections.append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
             }
         }
         if next.len() < AT_ONCE { None } else { next.pop() }
@@ -98,12 +100,12 @@ impl SubscriptionCheck {
 
 /// Ends the subscription to a channel whose shard another node leads now. The client has to
 /// subscribe there.
-fn end_moved_subscription(server: &Server, connection: &mut Connection, name: &[u8]) {
+fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name: &[u8]) {
     let session = &mut connection.session;
     let Some(receiver) = &mut session.receiver else { return };
     receiver.subscriptions.remove(Kind::Shard, name);
     let left = receiver.subscriptions.len(Kind::Shard);
-    server.notifier.registry.remove(Kind::Shard, name, &session.client);
+    notifier.registry.remove(Kind::Shard, name, &session.client);
     session.client.subscriptions[Kind::Shard.index()].store(left, Ordering::Relaxed);
     let mut reply = Reply::new(connection.output.buffer(), session.protocol);
     confirm(&mut reply, "sunsubscribe", Some(name), left);
@@ -111,19 +113,19 @@ fn end_moved_subscription(server: &Server, connection: &mut Connection, name: &[
 
 /// Whether the user may still have these subscriptions.
 fn may_receive(
-    server: &Server,
+    acl: &AclStore,
     connection: &mut Connection,
     subscriptions: &[Subscription],
 ) -> bool {
     // The connection of a deleted user is closed for that reason.
-    let Some(user) = connection.session.login.user(&server.acl) else { return true };
+    let Some(user) = connection.session.login.user(acl) else { return true };
     let is_allowed =
         |(kind, name): &Subscription| user.permits_channel(name, *kind == Kind::Pattern);
     user.is_unrestricted() || subscriptions.iter().all(is_allowed)
 }
 
-fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
-    let Some(cluster) = server.cluster.as_deref().filter(|_| server.data.is_sharded()) else {
+fn is_led_elsewhere(data: &Data, channel: &[u8]) -> bool {
+    let Some(cluster) = data.cluster.as_deref().filter(|_| data.is_sharded()) else {
         return false;
     };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };

@@ -27,7 +27,7 @@ fn server() -> Arc<Server> {
 #[test]
 fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
     let server = server();
-    let (poll, handle) = prepare_workers(&server, 1).unwrap().remove(0);
+    let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let any = "127.0.0.1:0".parse().unwrap();
     let listener = Listener::tcp(any, 8, Encryption::None).unwrap();
     let address = listener.address().unwrap();
@@ -84,7 +84,7 @@ fn clients_are_logged_at_debug_without_their_passwords_and_keys() {
 #[test]
 fn a_message_to_a_connection_that_has_ended_is_dropped() {
     let server = server();
-    let (poll, handle) = prepare_workers(&server, 1).unwrap().remove(0);
+    let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
     worker.connections.append(3, |_, _| unreachable!("there is no such connection"));
 }

@@ -190,7 +190,7 @@ fn all_pages_are_there() {
 #[test]
 fn a_failed_sync_is_reported() {
     let service = Service::start(&[]);
-    service.server().log.metrics.sync(Duration::from_millis(1), (&Err::<(), ()>(())).into());
+    service.server().log.metrics.sync(Duration::from_millis(1), &Err::<(), ()>(()));
     let reason = aryavarth_server::ask_health(service.admin()).unwrap_err().to_string();
     assert!(reason.starts_with("READONLY The store takes no writes"), "{reason}");
     for page in ["/healthz", "/readyz"] {

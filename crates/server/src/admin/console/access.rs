@@ -2,7 +2,7 @@
 
 use aryavarth_acl::Login;
 use aryavarth_cluster::clock;
-use aryavarth_settings::ClientCertificates;
+use aryavarth_settings::{ClientCertificates, LiveConfig};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
@@ -26,13 +26,13 @@ impl Access {
     pub fn of(console: &Console, server: &Server, browser: &Browser) -> Result<Access, Refusal> {
         let Some(token) = &browser.token else {
             let login = server.acl.default_login();
-            let is_open = login.needs_no_authentication() && admit(server, browser, &login).is_ok();
+            let is_open = login.needs_no_authentication() && admit(&server.config, browser, &login).is_ok();
             return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
         };
         let mut sessions = console.sessions.lock();
         let credentials = sessions.resume(token, clock::monotonic());
         let login = credentials.and_then(|it| server.acl.log_in(&it.user, it.password).ok());
-        let login = login.filter(|login| admit(server, browser, login).is_ok());
+        let login = login.filter(|login| admit(&server.config, browser, login).is_ok());
         login.map(Access::User).ok_or_else(|| {
             sessions.end(token);
             Refusal::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")
@@ -65,8 +65,8 @@ impl Access {
 }
 
 /// Refuses all logins if each client on the network needs a certificate.
-pub fn admit_logins(server: &Server) -> Result<(), Refusal> {
-    let config = server.config.current();
+pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
+    let config = config.current();
     if config.port == 0
         && config.tls_port != 0
         && config.tls_auth_clients == ClientCertificates::Yes
@@ -80,9 +80,9 @@ pub fn admit_logins(server: &Server) -> Result<(), Refusal> {
 
 /// A user without a password is protected by the reach of the client port. The admin endpoint may
 /// reach further, so only a browser that could use that port as well is admitted.
-pub fn admit(server: &Server, browser: &Browser, login: &Login) -> Result<(), Refusal> {
-    admit_logins(server)?;
-    let config = server.config.current();
+pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<(), Refusal> {
+    admit_logins(config)?;
+    let config = config.current();
     // A listed name stands for a proxy, whose clients can claim to be local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if login.last_seen().needs_no_password() && !reaches_port {

@@ -11,14 +11,16 @@ use aryavarth_cluster::clock;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};
+use aryavarth_acl::AclStore;
+use aryavarth_settings::LiveConfig;
 
 use super::Console;
 use super::access::Access;
 use super::browser::Browser;
 use super::json::{self, Answer, Json};
-use crate::clients::Client;
-use crate::server::Server;
+use crate::clients::{Client, Clients};
 use crate::stats::latency::SlowCommand;
+use crate::stats::diagnostics::Diagnostics;
 
 const MAX_SLOW_COMMANDS: usize = 128;
 const MAX_CLIENTS: usize = 200;
@@ -31,13 +33,13 @@ pub async fn show(
     let access = Access::of(&console, &server, &browser)?;
     let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().busy_keys());
     Ok(Json(json!({
-        "slow": slow_commands(&server, &access),
-        "clients": clients(&server, &access),
+        "slow": slow_commands(&server.config, &server.diagnostics, &access),
+        "clients": clients(&server.acl, &server.clients, &access),
         "busy_keys": busy_keys,
     })))
 }
 
-fn slow_commands(server: &Server, access: &Access) -> Value {
+fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Access) -> Value {
     let has_details = access.sees_all_values(&["SLOWLOG", "GET"]);
     let row = |slow: &SlowCommand| {
         let mut row = json!({
@@ -54,14 +56,14 @@ fn slow_commands(server: &Server, access: &Access) -> Value {
         row
     };
     json!({
-        "threshold": server.config.hot().slow_from().map(|from| from.as_micros() as u64),
+        "threshold": config.hot().slow_from().map(|from| from.as_micros() as u64),
         "detailed": has_details,
-        "rows": server.diagnostics.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
+        "rows": diagnostics.slow_log.newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
     })
 }
 
 /// The clients that have sent the most bytes.
-fn clients(server: &Server, access: &Access) -> Value {
+fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
     let has_details = access.permits(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
         let mut row = json!({
@@ -70,7 +72,7 @@ fn clients(server: &Server, access: &Access) -> Value {
             "idle": client.idle().as_secs(),
             "received": client.received.load(Ordering::Relaxed),
             "sent": client.sent.load(Ordering::Relaxed),
-            "last_command": client.last_command(server.acl.commands),
+            "last_command": client.last_command(acl.commands),
             "memory": client.memory.load(Ordering::Relaxed),
             "blocked": client.blocked.is_on(),
         });
@@ -82,7 +84,7 @@ fn clients(server: &Server, access: &Access) -> Value {
         }
         row
     };
-    let mut all = server.clients.all();
+    let mut all = clients.all();
     // Each count is read once, as it changes during the sort.
     all.sort_by_cached_key(|client| Reverse(client.received.load(Ordering::Relaxed)));
     json!({

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::clock;
+use aryavarth_cluster::{clock, Clustered};
 use axum::extract::State;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::Console;
 use super::json::{Answer, Json, Refusal};
-use crate::server::Server;
 
 /// How long an answer is reused. It comes from the leader of the meta group, which browsers must not
 /// be able to keep busy.
@@ -28,7 +27,7 @@ pub async fn show(State(console): State<Arc<Console>>) -> Answer {
     let refresh = move || {
         cached.take_if(|(time, _)| clock::monotonic() >= *time + FRESH);
         let ask = || {
-            let status = status(&server);
+            let status = status(server.cluster.as_deref());
             (clock::monotonic(), status)
         };
         cached.get_or_insert_with(ask).1.clone()
@@ -38,8 +37,8 @@ pub async fn show(State(console): State<Arc<Console>>) -> Answer {
 }
 
 /// Waits for another node.
-fn status(server: &Server) -> Status {
-    let Some(cluster) = &server.cluster else { return Ok(Value::Null) };
+fn status(cluster: Option<&Clustered>) -> Status {
+    let Some(cluster) = cluster else { return Ok(Value::Null) };
     let node = cluster.node.get().ok_or("The node is starting.")?;
     let status = node.status().map_err(|error| error.to_string())?;
     serde_json::to_value(status).map_err(|error| error.to_string())

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use super::browser::Browser;
 use super::json::Refusal;
 use crate::net::socket::Socket;
-use crate::net::{Message, WorkerHandle};
+use crate::net::{Message, WorkerHandle, Workers};
 use crate::server::Server;
 
 /// Maximum bytes of all replies to a request.
@@ -31,7 +31,7 @@ pub async fn exchange(
     commands: &[Command],
 ) -> Result<Vec<Value>, Refusal> {
     server.admit(&browser.origin()).map_err(Refusal::forbidden)?;
-    let mut stream = connect(server, browser, login).map_err(Refusal::unavailable)?;
+    let mut stream = connect(&server.workers, browser, login).map_err(Refusal::unavailable)?;
     let (reader, mut writer) = stream.split();
     let mut requests = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut requests));
@@ -43,7 +43,7 @@ pub async fn exchange(
 }
 
 fn connect(
-    server: &Server,
+    workers: &Workers,
     browser: &Browser,
     login: Option<(Login, Database)>,
 ) -> io::Result<tokio::net::UnixStream> {
@@ -51,7 +51,7 @@ fn connect(
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
     let worker =
-        WorkerHandle::least_busy(server.workers.all()).ok_or(io::ErrorKind::NotConnected)?;
+        WorkerHandle::least_busy(workers.all()).ok_or(io::ErrorKind::NotConnected)?;
     worker.connections().fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     worker.send(Message::Console(socket, browser.origin(), login));

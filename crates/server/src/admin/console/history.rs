@@ -8,12 +8,12 @@ use aryavarth_cluster::clock;
 use aryavarth_write_path::metrics::BUCKETS;
 use axum::extract::State;
 use serde_json::{Value, json};
+use aryavarth_data::Data;
 
 use super::Console;
 use super::json::{self, Json};
 use crate::os::process;
-use crate::server::Server;
-use crate::stats::Kind;
+use crate::stats::{Kind, Stats};
 use crate::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -99,10 +99,10 @@ pub async fn record(console: Arc<Console>) {
         let console = Arc::clone(&console);
         // The statistics of the store may wait for a lock, and this thread must answer probes.
         let measure = tokio::task::spawn_blocking(move || {
-            let totals = Totals::of(&server);
+            let totals = Totals::of(&server.data, &server.stats);
             if let Some(last) = &last {
                 let keys = (totals.since(last), busiest(server.stats.take_keys(), KEPT_KEYS));
-                console.history.lock().add(totals.point(last, &server), keys);
+                console.history.lock().add(totals.point(last,&server.data), keys);
             }
             totals
         });
@@ -121,13 +121,13 @@ struct Totals {
 }
 
 impl Totals {
-    fn of(server: &Server) -> Totals {
+    fn of(data: &Data, stats: &Stats) -> Totals {
         Totals {
-            store: server.data.store.stats(),
+            store: data.store.stats(),
             time: clock::monotonic(),
-            commands: server.stats.counts().commands,
-            reads: server.stats.waits(Kind::Read).counts(),
-            writes: server.stats.waits(Kind::Write).counts(),
+            commands: stats.counts().commands,
+            reads: stats.waits(Kind::Read).counts(),
+            writes: stats.waits(Kind::Write).counts(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Totals {
     }
 
     /// In the order of [`COLUMNS`]. Counters fall at `CONFIG RESETSTAT`, which counts as no change.
-    fn point(&self, last: &Totals, server: &Server) -> Point {
+    fn point(&self, last: &Totals, data: &Data) -> Point {
         let seconds = self.since(last).as_secs_f64();
         let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
         let size = |bytes: u64| Some(bytes as f64);
@@ -157,7 +157,7 @@ impl Totals {
             rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
             size(process::resident_memory()),
             size(store.index_bytes),
-            size(server.data.memory.total() as u64),
+            size(data.memory.total() as u64),
             size(store.log_bytes),
             size(store.live_bytes),
             size(store.stale_bytes),

@@ -44,7 +44,7 @@ pub async fn log_in(
     let (user, password) =
         (json::to_bytes(&request["user"])?, json::to_bytes(&request["password"])?);
     let server = console.server()?;
-    admit_logins(&server)?;
+    admit_logins(&server.config)?;
     // A real `AUTH`, so that failures are delayed and appear in `ACL LOG` as those of any client.
     let auth = cmd("AUTH").arg(&user).arg(&password);
     match connection::exchange(&server, &browser, None, &[auth]).await?.first() {
@@ -58,7 +58,7 @@ pub async fn log_in(
     let login = server.acl.authenticate(&user, &password).map_err(|_| {
         Refusal::forbidden("Only the leader has this user and password. Use the leader's console.")
     })?;
-    admit(&server, &browser, &login)?;
+    admit(&server.config, &browser, &login)?;
     let token = random_id().map_err(Refusal::unavailable)?;
     server.diagnostics.event_log.console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
     let credentials = Credentials { user, password: PasswordDigest::of(&password) };

@@ -24,7 +24,7 @@ fn have_done(
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
-    cx.offload_ok(reply, move |server| work(running_node(server)?).map_err(CommandError::of_node))
+    cx.offload_ok(reply, move |server| work(running_node(server.cluster.as_deref())?).map_err(CommandError::of_node))
 }
 
 fn grant(
@@ -39,7 +39,7 @@ fn grant(
 fn node(cx: &ServerContext<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, CommandError> {
     let view = cluster(cx)?.views.newest();
     Ok(super::node(
-        &view.for_clients().ok_or_else(|| without_cluster(cx.server()))?,
+        &view.for_clients().ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?,
         &args[number],
     )?
     .0)
@@ -111,7 +111,7 @@ pub(in crate::command) fn recover(
         _ => return Err(CommandError::Syntax),
     };
     cx.offload(reply, move |server, reply| {
-        let node = running_node(server)?;
+        let node = running_node(server.cluster.as_deref())?;
         let recovery = node.handle().block_on(aryavarth_cluster::recover(node, code.as_deref()));
         let recovery = recovery.map_err(CommandError::of_node)?;
         reply.array(recovery.lines.len() + 1);
@@ -167,7 +167,7 @@ pub(in crate::command) fn transfer(
 /// A shard by its number; the meta group is 0.
 fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     let shards = cluster(cx)?.shards.slots().map();
-    let shards = shards.ok_or_else(|| without_cluster(cx.server()))?;
+    let shards = shards.ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?;
     let number = parse_integer(word)?;
     let shard = u16::try_from(number).ok().map(ShardId);
     shard.filter(|shard| *shard == META_GROUP || shards.is_open(*shard)).ok_or_else(|| {
@@ -209,7 +209,7 @@ pub(in crate::command) fn init(
         }
     }
     cx.offload(reply, move |server, reply| {
-        reply.count(running_node(server)?.init(shards, replicas).map_err(CommandError::of_node)?);
+        reply.count(running_node(server.cluster.as_deref())?.init(shards, replicas).map_err(CommandError::of_node)?);
         Ok(())
     })
 }

@@ -35,7 +35,6 @@ use crate::cluster_wide::compare;
 use crate::command::Command;
 use crate::command::server::followers::Following;
 use crate::run::ServerContext;
-use crate::server::Server;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("cluster", SUBCOMMANDS).docs(
@@ -315,13 +314,13 @@ fn sharded<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError
 }
 
 /// This node, once it has started.
-fn running_node(server: &Server) -> Result<&Arc<ClusterNode>, CommandError> {
-    server.cluster.as_deref().and_then(|cluster| cluster.node.get()).ok_or(LOADING)
+fn running_node(cluster: Option<&Clustered>) -> Result<&Arc<ClusterNode>, CommandError> {
+    cluster.and_then(|cluster| cluster.node.get()).ok_or(LOADING)
 }
 
 /// Why this node knows no cluster: it is starting, or belongs to none.
-pub(crate) fn without_cluster(server: &Server) -> CommandError {
-    match &server.cluster {
+pub(crate) fn without_cluster(cluster: Option<&Clustered>) -> CommandError {
+    match cluster {
         Some(cluster) if cluster.is_starting() => LOADING,
         Some(cluster) if cluster.awaits_init() => AWAITS_INIT,
         _ => HOMELESS,
@@ -334,7 +333,7 @@ fn answer(
     write: impl FnOnce(&RedisView<'_>) -> CommandResult,
 ) -> CommandResult {
     let view = sharded(cx)?.views.newest();
-    write(&view.for_clients().ok_or_else(|| without_cluster(cx.server()))?)
+    write(&view.for_clients().ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?)
 }
 
 /// The node that a word names: by its name of 40 digits, as in Redis, or by its id.
@@ -483,9 +482,9 @@ fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 fn status(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     cx.offload(reply, |server, reply| {
-        let node = running_node(server)?;
+        let node = running_node(server.cluster.as_deref())?;
         let mut status = node.status().map_err(CommandError::of_node)?;
-        status.configuration = Some(compare::status(server, &node.profiles(&status)));
+        status.configuration = Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
         let text = serde_json::to_vec(&status).map_err(CommandError::because)?;
         reply.bulk(&text);
         Ok(())

@@ -13,6 +13,7 @@ use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::{glob, integer, rdb};
+use aryavarth_data::Data;
 
 use super::{FLAGS, check_count};
 use crate::command::Command;
@@ -163,7 +164,7 @@ fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn libraries(cx: &ServerContext<'_, '_>) -> Result<Arc<Libraries>, CommandError> {
-    cx.server().functions.libraries(cx.server())
+    cx.server().functions.libraries(&cx.server().data)
 }
 
 /// Changes the libraries on another thread, while the connection waits.
@@ -194,23 +195,23 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let library = Library::new(&code).map_err(CommandError::because)?;
     let name = library.name().to_owned();
     let add = move |server: &Server, libraries: &mut Libraries| {
-        check_not_closing(server)?;
-        libraries.add(&server.config, &code, replaces || is_repeated(server, libraries, &code))
+        check_not_closing(&server.data)?;
+        libraries.add(&server.config, &code, replaces || is_repeated(&server.data, libraries, &code))
     };
     change(cx, reply, add, Some(name))
 }
 
 /// Each library may run for half a second, and a shutdown must not wait for many of them.
-fn check_not_closing(server: &Server) -> CommandResult {
-    match server.data.shutdown.is_closing() {
+fn check_not_closing(data: &Data) -> CommandResult {
+    match data.shutdown.is_closing() {
         true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
         false => Ok(()),
     }
 }
 
 /// Whether a client may have sent this library to another master first.
-fn is_repeated(server: &Server, libraries: &Libraries, code: &[u8]) -> bool {
-    server.data.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
+fn is_repeated(data: &Data, libraries: &Libraries, code: &[u8]) -> bool {
+    data.is_sharded() && libraries.iter().any(|loaded| loaded.library.code() == code)
 }
 
 /// `FUNCTION DELETE library`
@@ -305,12 +306,12 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         }
         for code in &codes {
             let library = Library::new(code).map_err(CommandError::because)?;
-            let replaces = replaces || is_repeated(server, libraries, code);
+            let replaces = replaces || is_repeated(&server.data, libraries, code);
             if !replaces && libraries.has(library.name()) {
                 let name = library.name();
                 return Err(CommandError::because(format!("Library {name} already exists")));
             }
-            check_not_closing(server)?;
+            check_not_closing(&server.data)?;
             libraries.add(&server.config, code, replaces)?;
         }
         Ok(())

@@ -203,7 +203,7 @@ fn set_user(
     let acl = &cx.server().acl;
     if let Some(user) = acl.get(&args[2]) {
         let changed = acl.draft(&args[2], Basis::Existing(user), &rules);
-        peer_port::check_user(cx.server(), &changed.map_err(CommandError::because)?)?;
+        peer_port::check_user(&cx.server().shared, &changed.map_err(CommandError::because)?)?;
     }
     acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
     reply.ok();

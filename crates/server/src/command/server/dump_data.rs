@@ -62,7 +62,7 @@ fn dump_data(
         }
         2 if args.is(1, "NEXT") => next(cx, reply),
         2 if args.is(1, "GENERATION") => {
-            reply.bulk(replacement::generation(cx.server()).unwrap_or_default().as_bytes());
+            reply.bulk(replacement::generation(cx.server().cluster.as_deref()).unwrap_or_default().as_bytes());
             Ok(())
         }
         _ => Err(CommandError::Syntax),
@@ -97,7 +97,7 @@ fn begin(
             reply.integer(number.into());
         }
         reply.integer(dump.time.cast_signed());
-        reply.bulk(settings_of_data(server).as_bytes());
+        reply.bulk(settings_of_data(&server.config).as_bytes());
         *shared.lock() = Some(dump);
         Ok(())
     })
@@ -108,7 +108,7 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
     let shared = cx.session.dump.clone().ok_or(NONE)?;
     cx.offload(reply, move |server, reply| {
         let dump = shared.lock().take().ok_or(NONE)?;
-        match dump.next(server).map_err(stopped)? {
+        match dump.next(&server.data).map_err(stopped)? {
             Next::Commands(commands) => {
                 reply.array(2 * commands.len());
                 for (database, command) in commands {

@@ -110,6 +110,6 @@ fn flush_shards(
         ));
     }
     cx.offload_ok(reply, move |server| {
-        crate::databases::flush::remove_of_shards(server, &databases, &shards)
+        crate::databases::flush::remove_of_shards(&server.data, &server.notifier, &databases, &shards)
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
-use aryavarth_data::Sender;
+use aryavarth_data::{Sender, Data};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
@@ -69,7 +69,7 @@ fn replace_data(
         let is_last = args.is(1, "ADD");
         return cx.offload_ok(reply, move |server| {
             *staging.idle_since.lock() = None;
-            let kept = keep_part(server, &staging, &bytes);
+            let kept = keep_part(&server.data, &staging, &bytes);
             let outcome = kept.and_then(|()| if is_last { add(server, &staging) } else { Ok(()) });
             *staging.idle_since.lock() = Some(clock::monotonic());
             outcome.inspect_err(|_| replacement::abort(server, &staging))
@@ -115,19 +115,19 @@ fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult
     })
 }
 
-fn keep_part(server: &Server, staging: &Staging, bytes: &[u8]) -> CommandResult {
+fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
     let mut parts = staging.parts.lock();
     let length = parts.bytes.len() + bytes.len();
     if length > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
-    let limit = server.data.memory.budget(server.config.hot().clients_memory()).limit;
+    let limit = data.memory.budget(data.config.hot().clients_memory()).limit;
     // The first part has already passed the memory limit as a request.
-    if !parts.bytes.is_empty() && server.data.memory.total() + bytes.len() > limit {
+    if !parts.bytes.is_empty() && data.memory.total() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }
     parts.memory = None;
-    parts.memory = Some(server.data.memory.hold(length));
+    parts.memory = Some(data.memory.hold(length));
     parts.bytes.extend_from_slice(bytes);
     Ok(())
 }

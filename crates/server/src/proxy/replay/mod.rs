@@ -24,6 +24,6 @@ pub(crate) fn applier<'s>(
 ) -> io::Result<Applier<'s>> {
     match Leaders::of(server, duty) {
         Some(leaders) => Ok(Applier::to(Shards::open(server, leaders, database)?)),
-        None => Applier::open_in(server, database),
+        None => Applier::open_in(&server.workers, database),
     }
 }

@@ -68,7 +68,7 @@ impl<'s> Shards<'s> {
         leaders: Leaders<'s>,
         database: Database,
     ) -> io::Result<Shards<'s>> {
-        let own = connect_to_self(server, database)?;
+        let own = connect_to_self(&server.workers, database)?;
         Ok(Shards { server, leaders, own, database, refused: Vec::new() })
     }
 

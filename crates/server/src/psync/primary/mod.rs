@@ -89,13 +89,13 @@ fn send(
         Some(offset) => tracing::info!(replica, offset, "replica continues"),
         None => {
             let (dump, (id, offset)) = begin(server, client)?;
-            let format = snapshot::format(server, announced, &dump, to)?;
+            let format = snapshot::format(&server.data, announced, &dump, to)?;
             check_term()?;
             if matches!(request, Request::After { .. }) {
                 write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
                 to.flush()?;
             }
-            let keys = snapshot::send(server, client, announced, (&dump, format), to)?;
+            let keys = snapshot::send(&server.primary, client, announced, (&dump, format), to)?;
             tracing::info!(replica, keys, offset, "replica has got a snapshot");
         }
     }

@@ -79,13 +79,13 @@ fn join_stream(server: &Server) -> io::Result<()> {
         let kind = Signal::Start { offset: feed.status().offset };
         let notes = vec![Note::Signal { kind, commands: cmd("PING").packed() }];
         let state = feed.lock_queue(data).ok_or(LOST)?;
-        if let Err(error) = commit_bookkeeping(server, state, |state| state.propose_head(notes)) {
+        if let Err(error) = commit_bookkeeping(&server.data, &server.checkpoints, state, |state| state.propose_head(notes)) {
             tracing::warn!(%error, "offsets of replicas not stored");
             return feed.lock_queue(data).map(drop).ok_or(LOST);
         }
         if let Some(cursor) = stream.cursor()? {
             feed.join(cursor);
-            server.functions.describe_again(server);
+            server.functions.describe_again(&server.data, &server.primary);
         }
         Ok(())
     };

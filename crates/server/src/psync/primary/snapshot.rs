@@ -6,14 +6,15 @@ use std::time::Duration;
 use aryavarth_cluster::clock;
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_values::rdb::Format;
+use aryavarth_data::Data;
 
 use super::modules;
 use crate::clients::Client;
 use crate::psync::primary::feed::Phase;
 use crate::rdb_files::{Dump, Pieces, Survey};
-use crate::server::Server;
 use crate::server::build::random_id;
 use crate::session::Announced;
+use crate::psync::primary::state::Primary;
 
 /// Time between two signs of life while a snapshot is measured.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -25,19 +26,19 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// # Errors
 /// If the replica may not be able to load it. The replica has got the reason then.
 pub(super) fn format(
-    server: &Server,
+    data: &Data,
     announced: Announced,
     dump: &Dump,
     to: &mut Pieces<'_>,
 ) -> io::Result<Format> {
-    let (config, mut heartbeat) = (server.data.config.current(), Counter::new(to));
+    let (config, mut heartbeat) = (data.config.current(), Counter::new(to));
     let Survey { field_deadlines: count, module_values } = dump.survey(|| heartbeat.beat())?;
     if module_values > 0 && !modules::are_accepted(&config, announced) {
         let text = format!(
             "the replica may lose values of module types such as Bloom filters (count: {module_values}). If it \
              has the modules, set `replicas-have-modules yes` on the primary; otherwise remove these keys"
         );
-        return refuse(server, text, to);
+        return refuse(data, text, to);
     }
     let newest = match config.replica_format {
         ReplicaFormat::Redis6 => return Ok(Format::Redis6),
@@ -53,19 +54,19 @@ pub(super) fn format(
          that they keep them. On the primary, set `replica-format redis-7.4` if the replica is Redis 7.4, or \
          `replica-format redis-7` to accept the loss"
     );
-    refuse(server, text, to)
+    refuse(data, text, to)
 }
 
-fn refuse(server: &Server, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
+fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
     write!(to, "-ERR {text}\r\n")?;
     to.flush()?;
-    server.data.shutdown.is_requested_within(REFUSAL_DELAY);
+    data.shutdown.is_requested_within(REFUSAL_DELAY);
     Err(io::Error::other(text))
 }
 
 /// Returns the number of keys.
 pub(super) fn send(
-    server: &Server,
+    primary: &Primary,
     client: &Client,
     announced: Announced,
     (dump, format): (&Dump, Format),
@@ -77,14 +78,14 @@ pub(super) fn send(
         let length = counter.bytes;
         write!(to, "${length}\r\n")?;
         let written = dump.write_rdb(&mut *to, format, &[])?;
-        server.primary.feed.end_snapshot(client.id, Phase::Online);
+        primary.feed.end_snapshot(client.id, Phase::Online);
         return Ok(written.keys);
     }
     let mark = random_id().map_err(io::Error::other)?;
     write!(to, "$EOF:{mark}\r\n")?;
     let written = dump.write_rdb(&mut *to, format, &[])?;
     // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
-    server.primary.feed.end_snapshot(client.id, Phase::Loading);
+    primary.feed.end_snapshot(client.id, Phase::Loading);
     to.write_all(mark.as_bytes())?;
     Ok(written.keys)
 }

@@ -60,7 +60,7 @@ fn store_messages(server: &Server) {
 // `SWAPDB` allows no other write of the stream's head.
 && !state.locks().cover_all()
 && let Some(note) = feed.take_messages()
-&& let Err(error) = commit_bookkeeping(server, state, |state| state.propose_head(vec![note]))
+&& let Err(error) = commit_bookkeeping(&server.data, &server.checkpoints, state, |state| state.propose_head(vec![note]))
     {
         tracing::debug!(%error, "messages for replicas lost");
     }
@@ -109,7 +109,7 @@ impl Checks {
         self.last_check = now;
         let was_on = server.primary.feed.is_on();
         server.primary.feed.set_term(led_term(server));
-        server.functions.describe(server);
+        server.functions.describe(&server.data, &server.primary);
         let budget = server.data.memory.budget(server.config.hot().clients_memory());
         let checked = server.primary.feed.check(budget.limit);
         if was_on && !server.primary.feed.is_on() {

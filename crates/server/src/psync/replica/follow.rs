@@ -10,7 +10,7 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_client::{ConnectionError, RdbLength};
 use aryavarth_resp::cmd;
-use aryavarth_settings::Switch;
+use aryavarth_settings::{Switch, LiveConfig};
 use aryavarth_topology::Database;
 use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::RdbError;
@@ -121,20 +121,20 @@ impl Duty for AsReplica<'_> {
 
 /// Checks the outcome of a flush. Fails if a command was refused, unless the operator skips such commands.
 pub(super) fn check_flush(
-    server: &Server,
+    config: &LiveConfig,
     outcome: io::Result<Vec<Refused>>,
 ) -> Result<(), Failure> {
     let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
     let refused = outcome.map_err(unknown)?;
     match refused.iter().find(|refused| !refused.is_lasting()) {
         Some(refused) => Err(unknown(io::Error::other(refused.error.clone()))),
-        None => check(server, &refused),
+        None => check(config, &refused),
     }
 }
 
-pub(super) fn check(server: &Server, refused: &[Refused]) -> Result<(), Failure> {
+pub(super) fn check(config: &LiveConfig, refused: &[Refused]) -> Result<(), Failure> {
     for Refused { offset, error } in refused {
-        if server.config.current().skip_unreadable == Switch::No {
+        if config.current().skip_unreadable == Switch::No {
             return Err(Failure::Differs(format!(
                 "this server refuses what is at offset {offset}: {error}; to go on without it, set skip-unreadable"
             )));
@@ -325,7 +325,7 @@ impl Stream<'_, '_> {
 
     /// Sends the batch, and waits until at most `in_flight` batches are not applied.
     fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
-        check_flush(self.server, self.position.applier.flush(in_flight))?;
+        check_flush(&self.server.config, self.position.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
         self.note_applied(applied);

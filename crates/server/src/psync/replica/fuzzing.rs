@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use aryavarth_values::append_only::Commands;
 use aryavarth_values::rdb::RdbReader;
+use aryavarth_settings::LiveConfig;
 
 use super::discovery::{Contact, Discovery};
 use super::expiry::Pace;
@@ -37,10 +38,10 @@ fn source() -> Source {
 }
 
 /// The number of masters that a source with these answers names.
-pub(crate) fn discover(server: &Server, answers: &[u8]) -> usize {
+pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let contact = Contact::over(stream, source().host);
-    let masters = Discovery::new(&source()).masters_by(Ok(contact), &server.config.current());
+    let masters = Discovery::new(&source()).masters_by(Ok(contact), &config.current());
     masters.map_or(0, |masters| masters.len())
 }
 

@@ -32,11 +32,13 @@ use std::thread::JoinHandle;
 
 use aryavarth::Term;
 use aryavarth_data::error::{CommandError, CommandResult, LOADING};
+use aryavarth_data::Data;
 
 use crate::clients::UnblockReply;
 pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
 use crate::replacement;
 use crate::server::Server;
+use crate::psync::replica::state::Replica;
 
 /// Follows the source of a single server that starts.
 ///
@@ -110,7 +112,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     replacement::await_discarded(server);
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
-    accept_writes(server);
+    accept_writes(&server.data, &server.replica);
     let offset = before.offset();
     tracing::info!(source = %before.source, offset, "independent: clients can write");
     Ok(())
@@ -124,7 +126,7 @@ fn refuse_writes(server: &Server, source: &Source) {
     tracing::info!(%source, "replica of a Redis: clients can only read");
 }
 
-fn accept_writes(server: &Server) {
-    expiry::release(&server.data.store);
-    server.replica.refuses_writes.store(false, Ordering::Relaxed);
+fn accept_writes(data: &Data, replica: &Replica) {
+    expiry::release(&data.store);
+    replica.refuses_writes.store(false, Ordering::Relaxed);
 }

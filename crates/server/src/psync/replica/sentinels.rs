@@ -6,22 +6,26 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_cluster::Clustered;
+use aryavarth_settings::LiveConfig;
+
 use super::{Following, Source, discovery};
 use crate::server::Server;
+use crate::psync::replica::state::Replica;
 
 /// The channel to which each Sentinel subscribes on each server.
 pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
 /// Whether Sentinels decide what a replica follows. A cluster elects its own leaders, and a replica
 /// whose source is a Sentinel or a cluster finds its masters itself.
-fn is_controlled(server: &Server, following: &Following) -> bool {
-    server.cluster.is_none() && following.master_address() == following.source
+fn is_controlled(cluster: Option<&Clustered>, following: &Following) -> bool {
+    cluster.is_none() && following.master_address() == following.source
 }
 
 /// The priority that `INFO` reports. Sentinels never promote a replica with 0.
-pub(crate) fn priority(server: &Server, following: &Following) -> u32 {
-    match is_controlled(server, following) {
-        true => server.config.current().replica_priority,
+pub(crate) fn priority(cluster: Option<&Clustered>, config: &LiveConfig, following: &Following) -> u32 {
+    match is_controlled(cluster, following) {
+        true => config.current().replica_priority,
         false => 0,
     }
 }
@@ -33,7 +37,7 @@ pub(crate) fn priority(server: &Server, following: &Following) -> u32 {
 pub(crate) fn may_assign(server: &Server, source: &Source) -> Result<(), &'static str> {
     let why = match server.replica.following() {
         _ if server.cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
-        Some(following) if is_controlled(server, &following) => return Ok(()),
+        Some(following) if is_controlled(server.cluster.as_deref(), &following) => return Ok(()),
         Some(_) => "this replica finds its master itself",
         None if discovery::is_aryavarth(source, &server.config.current()) => return Ok(()),
         None => {
@@ -46,11 +50,11 @@ pub(crate) fn may_assign(server: &Server, source: &Source) -> Result<(), &'stati
 }
 
 /// Called when a Sentinel connects. Logs the better choice, once.
-pub(crate) fn note_connected(server: &Server) {
-    if server.replica.has_seen_sentinel.swap(true, Ordering::Relaxed) {
+pub(crate) fn note_connected(cluster: Option<&Clustered>, replica: &Replica) {
+    if replica.has_seen_sentinel.swap(true, Ordering::Relaxed) {
         return;
     }
-    match server.cluster {
+    match cluster {
         None => tracing::warn!(
             "a Redis Sentinel watches this server: its failovers can lose acknowledged writes. A \
              replicated server (`replicated`, with `sentinel-port`) loses none; see docs/replicated.md"

@@ -38,17 +38,17 @@ pub(super) fn stage(
         let offset = snapshot.offset();
         match check_key(&item).and_then(|()| command_for(item)) {
             Ok(command) => loader.add(&command.packed(), offset).map_err(refused)?,
-            Err(error) => check(server, &[Refused { offset, error }])?,
+            Err(error) => check(&server.config, &[Refused { offset, error }])?,
         }
         if loader.is_full() {
-            check_flush(server, loader.flush(1))?;
+            check_flush(&server.config, loader.flush(1))?;
             let added = offset - std::mem::replace(&mut counted, offset);
             server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
         }
     }
     let database = snapshot.stream_database();
     input.snapshot_end(length)?;
-    check_flush(server, loader.flush(0))?;
+    check_flush(&server.config, loader.flush(0))?;
     Ok(database)
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// If the cluster has no majority, or the node that follows takes long to end.
 pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
     cluster_mark::update(cluster, |old| match (old, order.clone()) {
-        (Some(_), Order::EndIfWhole) if replacement::is_running(server) => Err(INCOMPLETE),
+        (Some(_), Order::EndIfWhole) if replacement::is_running(server.cluster.as_deref(), &server.loading) => Err(INCOMPLETE),
         (old, Order::End | Order::EndIfWhole) => {
             Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
         }
@@ -98,7 +98,7 @@ impl Supervisor<'_> {
         let Some(shared) = ClusterMark::of(self.cluster) else {
             if server.replica.refuses_writes() {
                 self.assign(None);
-                super::accept_writes(server);
+                super::accept_writes(&server.data, &server.replica);
                 tracing::info!("independent: clients can write");
             }
             return IDLE_TICK;
@@ -156,7 +156,7 @@ impl Supervisor<'_> {
     /// Makes the cluster independent. No thread follows the source any more.
     fn end(&self, shared: &ClusterMark) -> CommandResult {
         // Clients can write only once a snapshot is discarded, or has replaced the data.
-        if replacement::is_running(self.server) {
+        if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {
             return Ok(());
         }
         cluster_mark::update(self.cluster, |old| Ok(old.filter(|old| old != shared)))

@@ -51,7 +51,7 @@ pub(super) fn start(
 
 impl Long {
     fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        self.program.prepare(server)?;
+        self.program.prepare(&server.config)?;
         let queue_id = self.detached.queue_id;
         let lock = WriteLock::take(&server.data, QueueIds::only(queue_id), Locked::AllForScript)
             .map_err(|_| SCRIPT_NOT_RUN)?;
@@ -73,7 +73,7 @@ impl Long {
             _ => {}
         }
         let messages = std::mem::take(&mut effects.messages);
-        let proposed = self.detached.propose(server, &[], effects)?;
+        let proposed = self.detached.propose(&server.data, &[], effects)?;
         drop(lock);
         publish_after_commit(server, proposed, messages)?;
         match outcome {
@@ -95,7 +95,7 @@ impl Long {
         let place = Place::OwnThread(Arc::clone(running));
         self.detached.run(server, Mode::Transaction, |cx| {
             let mut host = ScriptHost::new(cx, 0, rights, place, self.resolver);
-            let outcome = self.program.run(server, (args, self.keys), &mut host, reply);
+            let outcome = self.program.run(&server.config, (args, self.keys), &mut host, reply);
             if let Ok(outcome) = &outcome {
                 host.finish(outcome);
             }

@@ -99,7 +99,7 @@ impl LongTransaction {
         reply: &mut Reply<'_>,
     ) -> Result<(Option<BatchId>, Vec<Publication>), CommandError> {
         let (watched, flag) = &self.watched;
-        if !are_unchanged(server, watched, flag, server.data.store.now()) {
+        if !are_unchanged(&server.data, watched, flag, server.data.store.now()) {
             reply.null_array();
             return Ok((None, Vec::new()));
         }
@@ -117,7 +117,7 @@ impl LongTransaction {
             });
         outcome?;
         let messages = std::mem::take(&mut effects.messages);
-        let batch = self.detached.propose(server, &self.keys(), effects)?;
+        let batch = self.detached.propose(&server.data, &self.keys(), effects)?;
         Ok((batch, messages))
     }
 }

@@ -9,7 +9,7 @@ use super::process::percentile;
 use crate::clients::Kind;
 use crate::command::registry;
 use crate::server::Server;
-use crate::stats::CommandTotals;
+use crate::stats::{CommandTotals, Stats};
 
 /// `# Stats`
 pub(super) fn stats(page: &mut Page, server: &Server) {
@@ -60,15 +60,15 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
 }
 
 /// The commands that clients have sent, with their totals.
-fn asked_for(server: &Server) -> impl Iterator<Item = (&'static str, CommandTotals)> {
-    let all = registry::all().map(|spec| (spec.full_name, server.stats.totals(spec.id)));
+fn asked_for(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
+    let all = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
     all.filter(|(_, totals)| totals.calls > 0 || totals.rejected > 0)
 }
 
 /// `# Commandstats`
 pub(super) fn command_stats(page: &mut Page, server: &Server) {
     page.heading("Commandstats");
-    for (name, totals) in asked_for(server) {
+    for (name, totals) in asked_for(&server.stats) {
         let micros = totals.nanos / 1000;
         let each = totals.nanos as f64 / 1000.0 / totals.calls.max(1) as f64;
         page.line(
@@ -96,7 +96,7 @@ pub(super) fn latency_stats(page: &mut Page, server: &Server) {
     if config.latency_tracking == Switch::No {
         return;
     }
-    for (name, totals) in asked_for(server).filter(|(_, totals)| totals.calls > 0) {
+    for (name, totals) in asked_for(&server.stats).filter(|(_, totals)| totals.calls > 0) {
         let part = |number: &f64| {
             format!("p{number}={:.3}", percentile(&totals.buckets, number / 100.0) / 1000.0)
         };
