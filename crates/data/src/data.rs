@@ -1,5 +1,6 @@
 //! The state that all readers and writers of keys share.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, Mode, NodeId};
 use aryavarth_write_path::{BatchError, BatchId, Locked, Readiness, State, WriteQueues};
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::caller::Sender;
 use crate::changes::ChangeStream;
@@ -50,6 +51,8 @@ pub struct Data {
     /// `None` unless the store has the keyspace of the change stream.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
+    /// See [`unchanged`](crate::bookkeeping::unchanged).
+    pub(crate) unchanged: Mutex<Range<u64>>,
 }
 
 /// The fields of [`Data`] that its server creates.
@@ -81,6 +84,7 @@ impl Data {
             shutdown: Shutdown::default(),
             host: Box::new(host),
             released_locks: AtomicU64::new(0),
+            unchanged: Mutex::default(),
             changes,
         }
     }

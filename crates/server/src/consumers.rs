@@ -1,23 +1,22 @@
 //! The thread that serves the consumers of the [change stream](aryavarth_data::changes). It reads for one after the
 //! other, and keeps those that wait. It also describes the expiry of keys.
 
-use std::ops::DerefMut;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, Clustered};
+use aryavarth_cluster::{Clustered, clock};
+use aryavarth_data::Data;
+use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
-use aryavarth_write_path::{BatchId, QueueId, State};
-use aryavarth_data::Data;
+use aryavarth_write_path::QueueId;
 
 use super::jobs::Recipient;
 use crate::notify::expired_keys;
 use crate::server::Server;
-use crate::rdb_files::state::Checkpoints;
 
 /// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
 const TICK: Duration = Duration::from_millis(100);
@@ -106,7 +105,7 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
             return Served::Waiting;
         }
         Some(page) => page,
-        None => match begin_stream(&server.data, &server.checkpoints, consumer.query.shard) {
+        None => match begin_stream(&server.data, consumer.query.shard) {
             Ok(_) if !server.data.shutdown.is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
@@ -141,7 +140,7 @@ fn read(
 
 /// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
 /// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
-pub(crate) fn begin_stream(data: &Data, checkpoints: &Checkpoints, shard: ShardId) -> Result<bool, CommandError> {
+pub(crate) fn begin_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = data.write_queues.of(QueueId::of(shard)).lock();
     if state.locks().cover_all() {
         return Ok(false);
@@ -149,24 +148,6 @@ pub(crate) fn begin_stream(data: &Data, checkpoints: &Checkpoints, shard: ShardI
     if !data.leads(&mut state) {
         return Err(NOT_LED);
     }
-    commit_bookkeeping(data, checkpoints, state, |state| state.propose_head(Vec::new()))?;
+    Bookkeeping::propose(data, state, |state| state.propose_head(Vec::new())).commit(data)?;
     Ok(true)
-}
-
-/// Commits the batch of `propose`, which has no data of clients, and so needs no new RDB file.
-pub(crate) fn commit_bookkeeping(
-    data: &Data, checkpoints: &Checkpoints,
-    mut state: impl DerefMut<Target = State>,
-    propose: impl FnOnce(&mut State) -> BatchId,
-) -> Result<(), CommandError> {
-    let before = state.is_quiet().then(|| data.store.last_version());
-    let (batch, next) = (propose(&mut state), state.open_batch());
-    drop(state);
-    data.await_commit(batch)?;
-    let state = data.write_queues.of(batch.queue_id).lock();
-    let was_alone = state.is_quiet() && state.open_batch() == next && !data.is_sharded();
-    if let Some(before) = before.filter(|_| was_alone) {
-        checkpoints.note_no_changes(before, data.store.last_version());
-    }
-    Ok(())
 }

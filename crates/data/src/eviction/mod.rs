@@ -198,7 +198,7 @@ impl Evictor {
             if batches.len() == BATCHES || data.shutdown.is_requested() {
                 break;
             }
-            match sweep::remove_some(data, self.collections[index]) {
+            match sweep::remove_some(data, self.collections[index]).map(|it| Some(it?.batch)) {
                 Ok(Some(batch)) => batches.push(batch),
                 // An error is left to the sweep that looks for such elements.
                 _ => _ = self.collections.swap_remove(index),

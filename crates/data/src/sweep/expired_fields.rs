@@ -9,14 +9,15 @@
 //! and a change writes only a few fields. The event `hexpired` of a large hash is published here, once
 //! for each batch, and that of a small one by `notify::deadlines`.
 
-use crate::Data;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::KeyEvents;
 use aryavarth_values::elements::{
     CollectionId, ElementRef, Part, name, name_suffix, read_owner, split_deadline, suffix,
 };
-use aryavarth_write_path::{BatchId, Commands, Note, State};
+use aryavarth_write_path::{Commands, Note, State};
 
+use crate::Data;
+use crate::bookkeeping::Bookkeeping;
 use crate::changes::records;
 use crate::error::CommandError;
 use crate::sweep::lock;
@@ -25,7 +26,10 @@ use crate::sweep::lock;
 const AT_ONCE: usize = 128;
 
 /// Removes some expired fields of a collection, if there are any.
-pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchId>, CommandError> {
+pub(super) fn remove_some(
+    data: &Data,
+    id: CollectionId,
+) -> Result<Option<Bookkeeping>, CommandError> {
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
     let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
     let expired = data.databases.elements().range(range).keys();
@@ -53,14 +57,13 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchI
     if data.write_queues.observed().wants_descriptions() {
         describe(data, &mut state, id, &removed)?;
     }
-    removed.iter().for_each(|key| state.stage_element(key, None));
-    // Some removed elements may only be earlier deadlines of fields that still exist.
-    if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
-        state.annotate(notes);
-    }
-    let batch = state.open_batch();
-    state.flush();
-    Ok(Some(batch))
+    Ok(Some(Bookkeeping::stage(data, state, |state| {
+        removed.iter().for_each(|key| state.stage_element(key, None));
+        // Some removed elements may only be earlier deadlines of fields that still exist.
+        if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
+            state.annotate(notes);
+        }
+    })))
 }
 
 /// Describes the removal of these elements as `HDEL`, if a key still has the collection.

@@ -25,10 +25,11 @@ use std::time::Duration;
 use aryavarth::Entry;
 use aryavarth_cluster::clock;
 use aryavarth_values::elements::{CollectionId, Part, read_owner};
-use aryavarth_write_path::{BatchId, State, planted};
+use aryavarth_write_path::{State, planted};
 use parking_lot::MutexGuard;
 
 use crate::Data;
+use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
 
 /// Minimum time between two sweeps.
@@ -56,7 +57,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let mut sweep = Sweep::begin(&data);
             while let Some(batch) = sweep.remove_next(&data) {
                 let proposed = clock::monotonic();
-                sweep.note(data.await_commit(batch).map_err(CommandError::from));
+                sweep.note(batch.commit(&data));
                 waited += clock::monotonic().saturating_sub(proposed);
                 batches += 1;
             }
@@ -80,7 +81,7 @@ pub async fn run_simulated(data: Weak<Data>) {
         tokio::time::sleep(PAUSE).await;
         let Some(data) = data.upgrade() else { return };
         let mut sweep = Sweep::begin(&data);
-        while let Some(batch) = sweep.remove_next(&data) {
+        while let Some(Bookkeeping { batch, .. }) = sweep.remove_next(&data) {
             let outcomes = data.write_queues.of(batch.queue_id).outcomes();
             outcomes.wait_for(batch.number).await;
             let failure = outcomes.failure(batch.number);
@@ -105,7 +106,7 @@ impl Sweep {
 
     /// Removes some elements that no command sees. The caller must wait until the batch has
     /// completed. `None` at the end of the sweep.
-    fn remove_next(&mut self, data: &Data) -> Option<BatchId> {
+    fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
         while !data.shutdown.is_requested() {
             let first = data.databases.elements().first_in((self.from.clone(), Bound::Unbounded));
             let key = match first {
@@ -173,7 +174,10 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
 
 /// Removes some elements of a deleted collection. Of another one, removes some expired fields or
 /// pending entries of removed groups.
-pub(crate) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchId>, CommandError> {
+pub(crate) fn remove_some(
+    data: &Data,
+    id: CollectionId,
+) -> Result<Option<Bookkeeping>, CommandError> {
     let Some(mut state) = lock(data, id) else { return Ok(None) };
     if planted::elements_are_not_removed() {
         return Ok(None);
@@ -197,12 +201,11 @@ pub(crate) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchI
     if state.has_much_gathered() {
         state.propose_gathered();
     }
-    keys.iter().for_each(|key| state.stage_element(key, None));
-    // The cached length is now wrong. A backup that is being restored may add such elements again.
-    state.drop_summary(id);
-    let batch = state.open_batch();
-    state.flush();
-    Ok(Some(batch))
+    Ok(Some(Bookkeeping::stage(data, state, |state| {
+        keys.iter().for_each(|key| state.stage_element(key, None));
+        // The cached length is now wrong. A backup that is being restored may add such elements again.
+        state.drop_summary(id);
+    })))
 }
 
 /// Whether a collection is deleted. An uncommitted removal does not count, because it may fail. An

@@ -9,18 +9,21 @@
 
 use std::ops::Range;
 
-use crate::Data;
 use aryavarth_values::elements::{CollectionId, Part, suffix};
 use aryavarth_values::stream::{ElementKey, REMOVED_LIST_KEYS};
-use aryavarth_write_path::BatchId;
 
+use crate::Data;
+use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
 use crate::sweep::{AT_ONCE, lock};
 
 /// Removes some entries of the removed lists of a stream, if there are any. One batch removes many
 /// short lists: otherwise clients could add lists to a stream faster than batches complete, and the
 /// sweep would never reach the next collection.
-pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchId>, CommandError> {
+pub(super) fn remove_some(
+    data: &Data,
+    id: CollectionId,
+) -> Result<Option<Bookkeeping>, CommandError> {
     let elements = data.databases.elements();
     let (from, to) = REMOVED_LIST_KEYS;
     // Each list, with the keys to remove.
@@ -54,12 +57,11 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<BatchI
     if state.has_much_gathered() {
         state.propose_gathered();
     }
-    found.iter().flat_map(|(_, keys)| keys).for_each(|key| state.stage_element(key, None));
-    // The cached number of elements is now wrong.
-    state.drop_summary(id);
-    let batch = state.open_batch();
-    state.flush();
-    Ok(Some(batch))
+    Ok(Some(Bookkeeping::stage(data, state, |state| {
+        found.iter().flat_map(|(_, keys)| keys).for_each(|key| state.stage_element(key, None));
+        // The cached number of elements is now wrong.
+        state.drop_summary(id);
+    })))
 }
 
 /// The keys of a stream whose suffixes are in `from..to`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
-use aryavarth_testkit::linearizability::{Request, Answer};
+use aryavarth_testkit::linearizability::{Answer, Request};
 use aryavarth_topology::NodeId;
 
 use crate::log::after;

@@ -171,8 +171,7 @@ impl World {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
         let (earlier, end) =
             (self.calls.len(), self.now + RECOVERY * if is_delayed { 4 } else { 1 });
-        let is_written =
-            |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
+        let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
         while self.calls[earlier..].iter().filter(is_written).count() < 10
             || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
         {

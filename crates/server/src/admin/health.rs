@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::Fullness;
 use aryavarth_cluster::{Clustered, NodeError};
+use aryavarth_data::Data;
 use aryavarth_replication::{Group, Role};
 use aryavarth_topology::META_GROUP;
 use aryavarth_write_path::BatchError;
-use aryavarth_data::Data;
 
 use super::ServerSlot;
 use crate::server::LogState;

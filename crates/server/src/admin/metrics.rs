@@ -21,6 +21,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_data::Data;
+use aryavarth_settings::LiveConfig;
 use aryavarth_topology::Database;
 use aryavarth_write_path::metrics::Histogram;
 use prometheus_client::collector::Collector;
@@ -31,19 +33,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 pub(super) use shards::behind;
-use aryavarth_data::Data;
-use aryavarth_settings::LiveConfig;
 
 use super::ServerSlot;
 use super::health::Health;
+use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::command::server::info;
 use crate::os::process;
-use crate::server::{Server, LogState};
+use crate::rdb_files::state::Checkpoints;
+use crate::server::{LogState, Server};
 use crate::stats::{CommandTotals, Stats};
 use crate::tls::expiry::Expiry;
-use crate::rdb_files::state::Checkpoints;
-use crate::backup::state::BackupProgress;
 
 /// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
@@ -65,10 +65,10 @@ impl Collector for Figures {
         of_process(&mut page)?;
         of_health(&mut page, &Health::of(&self.slot))?;
         let Some(server) = self.slot.server() else { return Ok(()) };
-        of_commands(&mut page,&server.stats)?;
+        of_commands(&mut page, &server.stats)?;
         waits::of_waits(&mut page, &server.stats)?;
-        of_log(&mut page,&server.log)?;
-        of_store(&mut page,&server.data, &server.checkpoints)?;
+        of_log(&mut page, &server.log)?;
+        of_store(&mut page, &server.data, &server.checkpoints)?;
         of_clients(&mut page, &server)?;
         redis_names::of_info(&mut page, &info::everything(&server))?;
         match &server.cluster {
@@ -447,7 +447,7 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
     let uptime = clock::monotonic().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
-    of_backups(page,&server.backups, &server.config)?;
+    of_backups(page, &server.backups, &server.config)?;
     of_certificates(page, &server.tls.expiries.all())
 }
 

@@ -3,22 +3,22 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::clock;
-use aryavarth_write_path::metrics::Histogram;
-use serde_json::{Map, Value, json};
 use aryavarth_data::Data;
 use aryavarth_settings::LiveConfig;
+use aryavarth_write_path::metrics::Histogram;
+use serde_json::{Map, Value, json};
 
 use super::health::{Health, Trouble};
 use super::{ServerSlot, shards};
+use crate::backup::state::BackupProgress;
+use crate::clients::Clients;
 use crate::command::registry;
 use crate::os::process;
-use crate::server::{Server, LogState};
-use crate::tls::expiry::Expiry;
 use crate::rdb_files::state::Checkpoints;
-use crate::backup::state::BackupProgress;
+use crate::server::{LogState, Server};
 use crate::stats::Stats;
-use crate::clients::Clients;
 use crate::tls::Tls;
+use crate::tls::expiry::Expiry;
 
 /// Contains only the phase and the process while there is no server.
 pub fn object(slot: &ServerSlot) -> Value {

@@ -13,13 +13,12 @@ use std::fmt::Display;
 use aryavarth::WriteBatch;
 use aryavarth_backup::{Error, Result};
 use aryavarth_cluster::reserved::BACKUP_HISTORY_SETTING as SETTING;
+use aryavarth_data::Data;
+use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_topology::CHANGES;
 use aryavarth_write_path::QueueId;
-use aryavarth_data::Data;
 
-use crate::consumers;
 use crate::topology_settings;
-use crate::rdb_files::state::Checkpoints;
 
 /// The key in the keyspace of changes. Its value is `ID GENERATION`.
 const KEY: &[u8] = b"\0aryavarth\0backup-history";
@@ -36,8 +35,8 @@ pub(super) fn current(data: &Data) -> Result<Option<String>> {
 }
 
 /// Begins a new history, unless another leader has replaced `old` already.
-pub(super) fn replace(data: &Data, checkpoints: &Checkpoints, old: Option<&str>) -> Result<()> {
-    let Some(cluster) = &data.cluster else { return store(data, checkpoints, &new_id()?, 0) };
+pub(super) fn replace(data: &Data, old: Option<&str>) -> Result<()> {
+    let Some(cluster) = &data.cluster else { return store(data, &new_id()?, 0) };
     let setting = topology_settings::get(cluster, SETTING);
     if old.is_none() || current(data)?.as_deref() != old {
         return Ok(());
@@ -51,12 +50,12 @@ pub(super) fn next_generation(data: &Data) -> Result<u64> {
 }
 
 /// Makes the id and the generation of a single server durable.
-pub(super) fn store(data: &Data, checkpoints: &Checkpoints, id: &str, generation: u64) -> Result<()> {
+pub(super) fn store(data: &Data, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
     let queue = data.write_queues.of(QueueId::FIRST);
     let state = queue.lock_when(|state| !state.locks().cover_all());
-    consumers::commit_bookkeeping(data, checkpoints, state, |state| state.propose(batch)).map_err(failed)?;
+    Bookkeeping::propose(data, state, |state| state.propose(batch)).commit(data).map_err(failed)?;
     data.store.sync().map_err(failed)
 }
 

@@ -129,7 +129,9 @@ impl Shard for LedShard<'_> {
     /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
     fn mark(&self) -> Result<Mark> {
         let time = time_of_store(self.server).saturating_sub(1);
-        while !consumers::begin_stream(&self.server.data, &self.server.checkpoints, self.id).map_err(|error| self.failed(error))? {
+        while !consumers::begin_stream(&self.server.data, self.id)
+            .map_err(|error| self.failed(error))?
+        {
             if self.server.data.shutdown.is_requested_within(RETRY_DELAY) {
                 return Err(self.failed("the server stops"));
             }

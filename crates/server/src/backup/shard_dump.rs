@@ -8,11 +8,11 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use aryavarth_cluster::NoBackup;
+use aryavarth_data::Data;
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_values::dump::{ALL_SLOTS, library_commands};
 use aryavarth_write_path::{QueueId, QueueIds};
-use aryavarth_data::Data;
 
 use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
 use crate::server::Server;

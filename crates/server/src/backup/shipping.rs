@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
-use aryavarth_cluster::{Authority, clock, Clustered};
+use aryavarth_cluster::{Authority, Clustered, clock};
 use aryavarth_topology::ShardId;
 
 use super::led_shard::LedShard;
 use super::{Destination, TICK, history, now};
-use crate::backup::state::{ShardProgress, BackupProgress};
+use crate::backup::state::{BackupProgress, ShardProgress};
 use crate::server::Server;
 
 /// The log of a shard during one leadership and one history.
@@ -128,7 +128,7 @@ impl Shipping {
                 shipped => return shipped.map(Some),
             }
         }
-        history::replace(&shard.server.data, &shard.server.checkpoints, shard.history.as_deref()).map(|()| None)
+        history::replace(&shard.server.data, shard.history.as_deref()).map(|()| None)
     }
 
     fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {
@@ -143,7 +143,7 @@ impl Shipping {
         let mut log = log.map_or_else(|| Log::resume(archive, number), Ok)?;
         let shipped = log.ship(archive, shard)?;
         if shard.term.is_none() {
-            history::store(&shard.server.data, &shard.server.checkpoints, id, generation)?;
+            history::store(&shard.server.data, id, generation)?;
         }
         if shard.term.is_none() || is_new {
             archive.set_writer(number, Writer { generation, ..first })?;

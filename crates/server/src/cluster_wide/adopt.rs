@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_acl::{Saved, Update, AclStore};
-use aryavarth_settings::{Switch, LiveConfig};
+use aryavarth_acl::{AclStore, Saved, Update};
+use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::shared::{Entry, Shared};
 use aryavarth_topology::{Epoch, Topology};
 
 use super::{peer_port, redacted};
-use crate::clients::{Origin, Clients};
+use crate::clients::{Clients, Origin};
 use crate::net::{Message, Workers};
 use crate::server::Server;
 

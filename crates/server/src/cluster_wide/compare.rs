@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use aryavarth_acl::AclStore;
+use aryavarth_cluster::Clustered;
 use aryavarth_settings::{Config, LiveConfig};
 use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Variant};
 use xxhash_rust::xxh3::xxh3_64;
-use aryavarth_cluster::Clustered;
-use aryavarth_acl::AclStore;
 
 use super::redacted;
 use crate::server::Server;
@@ -34,7 +34,8 @@ pub(crate) fn digest(server: &Server) -> u64 {
     let mut cached = server.shared.digest.lock();
     cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
     let compute = || {
-        let digest = xxh3_64(&serde_json::to_vec(&profile(&server.acl, &server.config)).unwrap_or_default());
+        let digest =
+            xxh3_64(&serde_json::to_vec(&profile(&server.acl, &server.config)).unwrap_or_default());
         CachedDigest { config, generation, digest }
     };
     cached.get_or_insert_with(compute).digest

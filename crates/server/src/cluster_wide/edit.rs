@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::{Login, AclStore};
 use aryavarth_acl::spec::Spec;
+use aryavarth_acl::{AclStore, Login};
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::SHARED_SETTING;

@@ -4,7 +4,7 @@
 use aryavarth_acl::User;
 use aryavarth_cluster::NodeError;
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, Declined, Switch, LiveConfig};
+use aryavarth_settings::{Config, Declined, LiveConfig, Switch};
 
 use super::SharedState;
 use crate::server::Server;
@@ -25,9 +25,13 @@ impl SharedState {
 }
 
 /// Called before a setting gets a value.
-pub(crate) fn check_setting(config: &LiveConfig, shared: &SharedState, name: &str, value: &str) -> Result<(), Declined> {
-    let is_remote =
-        || config.current().peer_address.is_some_and(|it| !it.ip().is_loopback());
+pub(crate) fn check_setting(
+    config: &LiveConfig,
+    shared: &SharedState,
+    name: &str,
+    value: &str,
+) -> Result<(), Declined> {
+    let is_remote = || config.current().peer_address.is_some_and(|it| !it.ip().is_loopback());
     let setting = match name {
         _ if !shared.is_peer_port_open || value.is_empty() => return Ok(()),
         "requirepass" => "requirepass",

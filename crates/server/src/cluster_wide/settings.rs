@@ -1,14 +1,14 @@
 //! The changes of cluster-wide settings that commands make.
 
 use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Assignments, Changes, SetError, LiveConfig};
+use aryavarth_settings::{Assignments, Changes, LiveConfig, SetError};
 use aryavarth_topology::shared::{Entry, Shared};
 
 use super::edit::{Author, update};
 use super::{peer_port, users};
+use crate::cluster_wide::SharedState;
 use crate::server::Server;
 use crate::server::reconfigure::room_for_clients;
-use crate::cluster_wide::SharedState;
 
 /// `CONFIG CLUSTER-SET`. Nodes apply each value again, even if it is the same.
 pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -> CommandResult {
@@ -71,8 +71,13 @@ fn put(shared: &mut Shared, epoch: u64, name: &str, value: &str) {
 }
 
 /// Refuses a protection that the peer port would bypass.
-fn check_protections(config: &LiveConfig, shared: &SharedState, values: &[(&str, String)]) -> Result<(), SetError> {
-    let checked = values.iter().try_for_each(|it| peer_port::check_setting(config, shared, it.0, &it.1));
+fn check_protections(
+    config: &LiveConfig,
+    shared: &SharedState,
+    values: &[(&str, String)],
+) -> Result<(), SetError> {
+    let checked =
+        values.iter().try_for_each(|it| peer_port::check_setting(config, shared, it.0, &it.1));
     checked.map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 

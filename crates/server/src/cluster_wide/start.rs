@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, Clustered};
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 

@@ -12,7 +12,7 @@ pub(crate) mod client;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::{Special, arg};
-use aryavarth_acl::{LogContext, LogEvent, Reason, AclStore};
+use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
 use aryavarth_cluster::clock;
 use aryavarth_data::ReadFrom;
 use aryavarth_data::error::{CommandError, CommandResult};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use aryavarth_data::Data;
 use aryavarth_data::error::CommandResult;
 use aryavarth_data::handles::all_keys::{Led, remove_all};
 use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
-use aryavarth_data::Data;
 
-use crate::server::Server;
 use crate::notify::Notifier;
+use crate::server::Server;
 
 /// Removes all keys of these databases. Not for workers.
 pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
@@ -34,7 +34,8 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
 
 /// As [`remove`], but fails unless this node leads these shards all the time.
 pub(crate) fn remove_of_shards(
-    data: &Data, notifier: &Notifier,
+    data: &Data,
+    notifier: &Notifier,
     databases: &[Database],
     shards: &[Vec<u8>],
 ) -> CommandResult {

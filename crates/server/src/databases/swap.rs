@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::batch_limits::RECORD_OVERHEAD;
 use aryavarth_data::scope::Scope;
@@ -15,10 +16,9 @@ use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::{Database, ELEMENTS};
 use aryavarth_values::elements::{CollectionId, Part, owner};
 use aryavarth_write_path::{Commands, Note, QueueId, State};
-use aryavarth_data::Data;
 
-use crate::server::Server;
 use crate::psync::primary::state::Primary;
+use crate::server::Server;
 
 /// Keys of one step of the scan.
 const STEP: usize = 1024;
@@ -48,7 +48,8 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
 /// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
 /// written then.
 fn swap_keys(
-    data: &Data, primary: &Primary,
+    data: &Data,
+    primary: &Primary,
     databases: [Database; 2],
     description: &Command,
 ) -> CommandResult {
@@ -74,11 +75,8 @@ fn swap_keys(
         return Ok(());
     }
     primary.feed.described_as(std::slice::from_ref(description), || {
-        let notes = if data.change_stream().is_some() {
-            notes(description, &batch)
-        } else {
-            Vec::new()
-        };
+        let notes =
+            if data.change_stream().is_some() { notes(description, &batch) } else { Vec::new() };
         let proposed = state.propose_noted(batch, notes);
         drop(state);
         Ok(data.await_commit(proposed)?)
@@ -91,7 +89,8 @@ fn swap_keys(
 /// # Errors
 /// If the manifest or the change stream cannot be written.
 fn swap_keyspaces(
-    data: &Data, primary: &Primary,
+    data: &Data,
+    primary: &Primary,
     [one, other]: [Database; 2],
     description: &Command,
 ) -> CommandResult {
@@ -104,8 +103,7 @@ fn swap_keyspaces(
         Ok(())
     };
     let commit = |batch, notes| {
-        let proposed =
-            data.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
+        let proposed = data.write_queues.of(QueueId::FIRST).lock().propose_noted(batch, notes);
         data.await_commit(proposed)
     };
     primary.feed.described_as(std::slice::from_ref(description), || {

@@ -3,11 +3,11 @@
 
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_cluster::Clustered;
+use aryavarth_data::Data;
 use aryavarth_data::error::LOST;
 use aryavarth_settings::Reads;
 use aryavarth_write_path::QueueId;
-use aryavarth_data::Data;
-use aryavarth_cluster::Clustered;
 
 use super::evaluate::Wait;
 use super::route::{Route, RoutedRequest, wait};

@@ -61,7 +61,9 @@ impl RoutedRequest<'_, '_> {
         if self.spec.special == Special::Exec {
             let queue = self.session.transaction.take().unwrap_or_default();
             self.session.set_transaction(None);
-            let queued = queue.commands().map(|(_, queued)| portable(&self.server.scripting, queued).packed());
+            let queued = queue
+                .commands()
+                .map(|(_, queued)| portable(&self.server.scripting, queued).packed());
             forwarded = forwarded.after_queueing(queued);
         }
         if self.spec.special == Special::HimportSet

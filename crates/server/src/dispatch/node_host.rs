@@ -66,7 +66,10 @@ impl Host for ServerHost {
     }
 
     fn profile(&self) -> Profile {
-        self.0.upgrade().map(|server| compare::profile(&server.acl, &server.config)).unwrap_or_default()
+        self.0
+            .upgrade()
+            .map(|server| compare::profile(&server.acl, &server.config))
+            .unwrap_or_default()
     }
 
     fn profile_digest(&self) -> Option<u64> {

@@ -14,8 +14,8 @@
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_cluster::{Clustered, clock};
-use aryavarth_data::{ReadFrom, Data};
 use aryavarth_data::error::CommandError;
+use aryavarth_data::{Data, ReadFrom};
 use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
@@ -27,10 +27,10 @@ use crate::command::cluster::without_cluster;
 use crate::command::connection::is_wrong_login;
 use crate::net::tunnel::Owner;
 use crate::proxy::replicated::{Replicated, SHARD};
+use crate::scripting::Scripting;
 use crate::server::Server;
 use crate::session::handover::Handover;
 use crate::session::{Session, Tie};
-use crate::scripting::Scripting;
 
 /// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);

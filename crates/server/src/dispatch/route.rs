@@ -18,7 +18,7 @@ use aryavarth_cluster::{Authority, clock, reserved};
 use aryavarth_data::error::{CommandError, LEADERLESS, LOADING, RESERVED};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::scope::Scope;
-use aryavarth_data::{ReadFrom, Sender, Data};
+use aryavarth_data::{Data, ReadFrom, Sender};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
 use aryavarth_settings::{Reads, Routing};
@@ -312,7 +312,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if let Some(router) = self.router() {
             return router.pass_on(self.session, node);
         }
-        let Some(cluster) = &self.server.cluster else { return wait(&self.server.data, self.session) };
+        let Some(cluster) = &self.server.cluster else {
+            return wait(&self.server.data, self.session);
+        };
         let view = cluster.views.newest();
         let Some(address) = view.client_address(node) else {
             return wait(&self.server.data, self.session);
@@ -341,7 +343,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Asks a majority whether this node leads. The command is retried afterwards.
     pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
-        let Some(cluster) = &self.server.cluster else { return wait(&self.server.data, self.session) };
+        let Some(cluster) = &self.server.cluster else {
+            return wait(&self.server.data, self.session);
+        };
         let Some(group) = cluster.shards.of(shard).group() else {
             return wait(&self.server.data, self.session);
         };

@@ -9,8 +9,8 @@ use aryavarth_topology::Database;
 use aryavarth_values::rdb::{self, Entry, Item};
 
 use super::own_connection::{OwnConnection, connect_to_self};
-use crate::server::Server;
 use crate::net::Workers;
+use crate::server::Server;
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;

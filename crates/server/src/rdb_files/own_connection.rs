@@ -8,9 +8,9 @@ use aryavarth_client::Connection;
 use aryavarth_topology::Database;
 
 use crate::clients::Origin;
+use crate::net::Workers;
 use crate::net::handle::Message;
 use crate::net::socket::Socket;
-use crate::net::Workers;
 
 /// Sends commands that need no permission, and waits for their replies.
 pub type OwnConnection = Connection<UnixStream>;

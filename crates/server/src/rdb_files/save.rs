@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use aryavarth_cluster::clock;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_topology::Mode;
 use aryavarth_values::rdb::Format;
-use aryavarth_data::Data;
 
 use super::dump::Dump;
 use super::found::sync_directory;
@@ -100,12 +100,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
     })
 }
 
-fn write_file(
-    data: &Data,
-    dump: &Dump,
-    path: &Path,
-    at_shutdown: AtShutdown,
-) -> io::Result<u64> {
+fn write_file(data: &Data, dump: &Dump, path: &Path, at_shutdown: AtShutdown) -> io::Result<u64> {
     let proceed = || match at_shutdown == AtShutdown::Abort && data.shutdown.is_requested() {
         true => Err(io::Error::other("the server is shutting down")),
         false => Ok(()),

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
-use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, SavePoints, LiveConfig};
-use aryavarth_topology::Mode;
 use aryavarth_data::Data;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_settings::{Config, LiveConfig, SavePoints};
+use aryavarth_topology::Mode;
 
 use super::own_files::{self, Header};
 use super::save::{AtShutdown, dump_path, save};
-use crate::rdb_files::state::{FinalSave, Checkpoints};
+use crate::rdb_files::state::{Checkpoints, FinalSave};
 use crate::server::Server;
 
 /// Interval at which the points are checked.
@@ -79,7 +79,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// About how many changes the RDB file lacks. Zero if the server writes none.
 pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     match checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
-        true => checkpoints.changes_until(data.store.last_version()),
+        true => checkpoints.unsaved_changes(data),
         false => 0,
     }
 }
@@ -93,7 +93,8 @@ fn is_due(server: &Server) -> bool {
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
     let config = server.config.current();
-    let reached = config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
+    let reached =
+        config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
     reached && !server.loading.is_active() && !server.is_starting()
 }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aryavarth::Sequence;
 use aryavarth_cluster::clock;
+use aryavarth_data::{Data, bookkeeping};
 use parking_lot::{Condvar, Mutex};
 
 use crate::stats::Outcome;
@@ -32,8 +33,6 @@ pub struct Checkpoints {
     saved: AtomicU64,
     /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
     unlogged: AtomicU64,
-    /// The writes after the first sequence, up to the second one, have changed no data of clients.
-    unchanged: Mutex<(u64, u64)>,
     under_way: Mutex<bool>,
     ended: Condvar,
     failed: AtomicBool,
@@ -108,16 +107,11 @@ impl Checkpoints {
         self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
     }
 
-    /// The writes after `before`, up to `last`, are the server's own. Backups cause some in each round.
-    pub fn note_no_changes(&self, before: Sequence, last: Sequence) {
-        let mut unchanged = self.unchanged.lock();
-        *unchanged = (if unchanged.1 == before.0 { unchanged.0 } else { before.0 }, last.0);
-    }
-
     /// Number of changes that the RDB file lacks. That of another store may have a higher sequence.
-    pub fn changes_until(&self, last: Sequence) -> u64 {
-        let (saved, (from, to)) = (self.saved.load(Ordering::Relaxed), *self.unchanged.lock());
-        let saved = if (from..to).contains(&saved) { to.min(last.0) } else { saved };
+    pub fn unsaved_changes(&self, data: &Data) -> u64 {
+        let (saved, last) = (self.saved.load(Ordering::Relaxed), data.store.last_version());
+        let unchanged = bookkeeping::unchanged(data);
+        let saved = if unchanged.contains(&saved) { unchanged.end.min(last.0) } else { saved };
         last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
     }
 

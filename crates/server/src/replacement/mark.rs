@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
+use aryavarth_cluster::Clustered;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 pub(super) use aryavarth_topology::replacement::Phase;
 use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
@@ -12,8 +14,6 @@ use aryavarth_topology::{Database, NodeId};
 use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use aryavarth_data::Data;
-use aryavarth_cluster::Clustered;
 
 use super::ENDED;
 use crate::clients::UnblockReply;
@@ -146,7 +146,12 @@ pub(super) fn replace(
     Ok(())
 }
 
-fn replace_stored(data: &Data, loading: &Loading, old: Option<String>, new: Option<String>) -> CommandResult {
+fn replace_stored(
+    data: &Data,
+    loading: &Loading,
+    old: Option<String>,
+    new: Option<String>,
+) -> CommandResult {
     // The lock of the keys orders the writers of the mark.
     data.exclusively(|| {
         if *loading.stored_mark.lock() != old {
@@ -173,7 +178,11 @@ fn replace_stored(data: &Data, loading: &Loading, old: Option<String>, new: Opti
 ///
 /// # Errors
 /// If the mark has changed, or the cluster has no majority.
-pub(super) fn confirm(cluster: Option<&Clustered>, loading: &Loading, mark: &Mark) -> CommandResult {
+pub(super) fn confirm(
+    cluster: Option<&Clustered>,
+    loading: &Loading,
+    mark: &Mark,
+) -> CommandResult {
     match cluster {
         Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
         None if Mark::current(cluster, loading).as_ref() == Some(mark) => Ok(()),

@@ -24,19 +24,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_data::error::{CommandError, CommandResult};
-use aryavarth_settings::{Switch, LiveConfig};
-use aryavarth_topology::{Database, MAX_SETTING_VALUE};
-use aryavarth_data::Data;
 use aryavarth_cluster::Clustered;
+use aryavarth_data::Data;
+use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_settings::{LiveConfig, Switch};
+use aryavarth_topology::{Database, MAX_SETTING_VALUE};
 
 pub(crate) use self::loader::Loader;
 pub(crate) use self::mark::generation;
 use self::mark::{Mark, Phase};
+use crate::loading::Loading;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::session::staging::Staging;
-use crate::loading::Loading;
 
 /// Interval between checks of the mark.
 const TICK: Duration = Duration::from_millis(5);
@@ -68,7 +68,9 @@ pub(crate) fn begin(
     staging: &Arc<Staging>,
     mut keeps_waiting: impl FnMut() -> bool,
 ) -> CommandResult {
-    while Mark::current(server.cluster.as_deref(), &server.loading).is_some() || !server.loading.claim(staging) {
+    while Mark::current(server.cluster.as_deref(), &server.loading).is_some()
+        || !server.loading.claim(staging)
+    {
         if !keeps_waiting() || server.data.shutdown.is_requested_within(TICK) {
             staging.end();
             return Err(BUSY);
@@ -85,7 +87,11 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
     server.jobs.writers().await_end();
     await_propagation(&server.data);
     step::run_everywhere(server, &preparing)?;
-    mark::replace(server, Some(&preparing), Some(&Mark::own(server.cluster.as_deref(), staging, Phase::Staging)))
+    mark::replace(
+        server,
+        Some(&preparing),
+        Some(&Mark::own(server.cluster.as_deref(), staging, Phase::Staging)),
+    )
 }
 
 /// Replaces the old data by the staged data. Returns when clients can read the new data. Calls `heartbeat`

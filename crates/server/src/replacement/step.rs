@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use aryavarth::{Keyspace, WriteBatch};
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_data::handles::all_keys::{self, Led};
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
-use aryavarth_data::Data;
 
 use super::mark::{self, Mark, Phase};
 use crate::databases::swap::copy_entry;
@@ -30,12 +30,14 @@ pub(super) struct InPhase<'s> {
 
 impl Duty for InPhase<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark).map_err(|error| error.to_string())
+        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
+            .map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
         self.server.data.shutdown.is_requested()
-            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref() != Some(&self.mark)
+            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref()
+                != Some(&self.mark)
     }
 }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, Clustered};
+use aryavarth_cluster::{Clustered, clock};
 use aryavarth_data::error::CommandResult;
-use aryavarth_topology::Reachability;
 use aryavarth_settings::LiveConfig;
+use aryavarth_topology::Reachability;
 
 use super::mark::{self, Mark, Phase};
 use super::{TICK, await_propagation, step};
@@ -102,7 +102,8 @@ fn is_abandoned(server: &Server, mark: &Mark) -> bool {
         let claimed = server.loading.claimed().filter(|staging| staging.id == mark.id);
         return claimed.is_none_or(|staging| end_if_silent(&server.config, &staging));
     }
-    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server.cluster.as_deref())) else {
+    let Some(cluster) = server.cluster.as_deref().filter(|_| runs_steps(server.cluster.as_deref()))
+    else {
         return false;
     };
     let view = cluster.views.newest();

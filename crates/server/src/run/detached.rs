@@ -12,16 +12,19 @@ use std::time::Duration;
 use aryavarth::{Snapshot, Term, WriteBatch};
 use aryavarth_acl::Login;
 use aryavarth_acl::spec::Spec;
+use aryavarth_cluster::Clustered;
 use aryavarth_data::error::{CommandError, CommandResult, LOST};
 use aryavarth_data::handles::access::Source;
 use aryavarth_data::handles::context::{Mode, Visibility};
 use aryavarth_data::memory::Held;
-use aryavarth_data::{ReadFrom, Sender, Data};
+use aryavarth_data::{Data, ReadFrom, Sender};
 use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId, Readiness, TouchedQueues, WriteQueue};
+use aryavarth_write_path::{
+    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueGuard, QueueId,
+    Readiness, TouchedQueues, WriteQueue,
+};
 use parking_lot::Mutex;
-use aryavarth_cluster::Clustered;
 
 use crate::clients::{Client, Publication, Receiver, TrackingMode};
 use crate::net::ColdReads;

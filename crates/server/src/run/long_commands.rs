@@ -16,13 +16,13 @@ use std::sync::Arc;
 
 use aryavarth::{EntryRef, Snapshot, WriteBatch};
 use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, LONG_REPLY, LOST};
 use aryavarth_data::handles::context::Mode;
 use aryavarth_data::write_lock::WriteLock;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_values::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueIds};
-use aryavarth_data::Data;
 
 use super::detached::{Detached, Effects, lock_records};
 use super::observers;
@@ -132,8 +132,9 @@ impl LongCommand {
         data.await_all(&earlier.collect::<Vec<BatchId>>())?;
         // Long entries of a replicated log are applied in several steps.
         let is_clustered = data.cluster.is_some();
-        let _lock =
-            is_clustered.then(|| lock_records(data.cluster.as_deref(), self.detached.queue_id)).transpose()?;
+        let _lock = is_clustered
+            .then(|| lock_records(data.cluster.as_deref(), self.detached.queue_id))
+            .transpose()?;
         Ok(data.store.snapshot()?)
     }
 

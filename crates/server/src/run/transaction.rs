@@ -18,13 +18,13 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult, NO_MEMORY_TEXT, NO_REPLICAS};
 use aryavarth_data::handles::copies::{LONG_WRITE, OVERHEAD};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_values::integer;
 use aryavarth_write_path::{QueueGuard, State, WatchFlag, planted};
-use aryavarth_data::Data;
 
 pub(crate) use self::long::is_long;
 use super::undo::UndoPoint;
@@ -238,12 +238,7 @@ pub(crate) fn abort(session: &mut Session, server: &Server) {
 }
 
 /// Whether no watched key was written to or has expired meanwhile.
-fn are_unchanged(
-    data: &Data,
-    watched: &WatchedKeys,
-    flag: &WatchFlag,
-    now: UnixMillis,
-) -> bool {
+fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
     if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
         return false;
     }

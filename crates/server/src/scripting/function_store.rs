@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_cluster::{Clustered, reserved};
+use aryavarth_data::Data;
 use aryavarth_data::changes::records;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_topology::Topology;
@@ -20,12 +21,11 @@ use aryavarth_write_path::QueueId;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
-use aryavarth_data::Data;
 
+use crate::psync::primary::state::Primary;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
 use crate::topology_settings;
-use crate::psync::primary::state::Primary;
 
 #[derive(Default)]
 pub struct FunctionStore {
@@ -128,8 +128,7 @@ impl FunctionStore {
     /// Adds the libraries of a replicated server to its feed, if they have changed since the last call.
     /// They are in no batch, and this node may learn of a change late.
     pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
-        let Some(cluster) = data.cluster.as_deref().filter(|_| primary.feed.is_on())
-        else {
+        let Some(cluster) = data.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
             return;
         };
         let mut described = self.described.lock();
@@ -137,9 +136,7 @@ impl FunctionStore {
         let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
         if described.is_in_doubt || described.setting.as_ref() != setting {
             let dump = setting.and_then(|text| BASE64.decode(text).ok());
-            let added = primary
-                .feed
-                .add_change(data, &[records::functions(dump.as_deref())]);
+            let added = primary.feed.add_change(data, &[records::functions(dump.as_deref())]);
             *described = Described { setting: setting.cloned(), is_in_doubt: added.is_err() };
         }
     }
@@ -151,7 +148,11 @@ impl FunctionStore {
     }
 
     /// The libraries for a dump, as `FUNCTION DUMP` replies. If the feed is on, it gets all later changes.
-    pub(crate) fn for_snapshot(&self, data: &Data, primary: &Primary) -> Result<Option<Vec<u8>>, CommandError> {
+    pub(crate) fn for_snapshot(
+        &self,
+        data: &Data,
+        primary: &Primary,
+    ) -> Result<Option<Vec<u8>>, CommandError> {
         let Some(cluster) = &data.cluster else { return stored(&data.store) };
         if !primary.feed.is_on() {
             return Ok(setting(cluster).and_then(|text| BASE64.decode(text).ok()));

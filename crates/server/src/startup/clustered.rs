@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_cluster::{ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views};
+use aryavarth_cluster::{
+    ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
+};
+use aryavarth_data::Data;
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, WriteQueues};
 use tokio::runtime::Runtime;
-use aryavarth_data::Data;
 
 use crate::dispatch::node_host::ServerHost;
-use crate::server::Server;
 use crate::net::Workers;
+use crate::server::Server;
 
 /// A clustered server that is being started.
 pub(crate) struct NodeBuilder {
@@ -44,7 +46,7 @@ impl NodeBuilder {
     /// Starts the node.
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
-        self.runtime.spawn(complete_batches(self.completion_task,&server.data, &server.workers));
+        self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
         let parts =
             (server.data.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
@@ -78,7 +80,8 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
 /// Completes batches once they are committed, and wakes the workers.
 pub(crate) fn complete_batches(
     completion_task: CompletionTask,
-    data: &Data, workers: &Workers,
+    data: &Data,
+    workers: &Workers,
 ) -> impl Future<Output = ()> + Send + 'static {
     let workers = workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.completed());

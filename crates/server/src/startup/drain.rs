@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, tasks, Clustered};
+use aryavarth_cluster::{Clustered, clock, tasks};
 use aryavarth_data::Data;
 
 use crate::proxy::recall_waiting;

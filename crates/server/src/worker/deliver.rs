@@ -16,7 +16,7 @@ use super::connection::{BlockedOn, Connection};
 use super::connections::{Connections, SENT_EARLY, note_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::clients::message::Content;
-use crate::clients::{Delivery, Kind, Clients};
+use crate::clients::{Clients, Delivery, Kind};
 use crate::net::Output;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which
@@ -63,7 +63,13 @@ impl Deliveries {
                 for client in portion {
                     if let Some(token) = connections.token_of(*client) {
                         connections.append(token, |server, it| {
-                            deliver_to(&server.clients, &server.config, it, &delivery.content, delivery.to.len())
+                            deliver_to(
+                                &server.clients,
+                                &server.config,
+                                it,
+                                &delivery.content,
+                                delivery.to.len(),
+                            )
                         });
                     }
                 }
@@ -88,7 +94,13 @@ impl Deliveries {
 
 /// Appends a message to the output of a connection. Ends the connection instead if the message
 /// would exceed its limit.
-fn deliver_to(clients: &Clients, config: &LiveConfig, connection: &mut Connection, content: &Content, receivers: usize) {
+fn deliver_to(
+    clients: &Clients,
+    config: &LiveConfig,
+    connection: &mut Connection,
+    content: &Content,
+    receivers: usize,
+) {
     let protocol = connection.session.protocol;
     if connection.session.loan.is_some() {
         let held = &mut connection.held_messages;
@@ -128,7 +140,9 @@ pub(crate) struct HeldMessages {
 
 pub(super) fn release_messages(connections: &mut Connections, token: usize) {
     for content in std::mem::take(&mut connections.slab[token].held_messages).contents {
-        connections.append(token, |server, it| deliver_to(&server.clients, &server.config, it, &content, 1));
+        connections.append(token, |server, it| {
+            deliver_to(&server.clients, &server.config, it, &content, 1)
+        });
     }
 }
 

@@ -92,7 +92,8 @@ impl Worker {
                 continue;
             }
             let key_wait = connection.session.key_wait.as_ref();
-            let is_lost = key_wait.is_some_and(|wait| has_lost_keys(self.server.cluster.as_deref(), wait.needed));
+            let is_lost = key_wait
+                .is_some_and(|wait| has_lost_keys(self.server.cluster.as_deref(), wait.needed));
             if is_lost && connection.client().blocked.end() {
                 self.evaluate_again(token);
             }

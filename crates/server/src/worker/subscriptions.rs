@@ -5,11 +5,11 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::AclStore;
 use aryavarth_cluster::{Authority, clock};
+use aryavarth_data::Data;
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
-use aryavarth_data::Data;
-use aryavarth_acl::AclStore;
 
 use super::STEP;
 use super::connection::Connection;
@@ -91,7 +91,8 @@ impl SubscriptionCheck {
         }
         for (kind, name) in &next {
             if *kind == Kind::Shard && is_led_elsewhere(&connections.server.data, name) {
-                connections.append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
+                connections
+                    .append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
             }
         }
         if next.len() < AT_ONCE { None } else { next.pop() }

@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use super::connection::Connection;
-use crate::stats::{Kind, Stats};
 use crate::stats::diagnostics::Diagnostics;
+use crate::stats::{Kind, Stats};
 
 impl Connection {
     /// Notes the waits that are over, as the replies may be sent `now`.
-    pub(super) fn note_waits(&mut self, diagnostics: &Diagnostics, stats: &Stats, worker: usize, now: Duration) {
+    pub(super) fn note_waits(
+        &mut self,
+        diagnostics: &Diagnostics,
+        stats: &Stats,
+        worker: usize,
+        now: Duration,
+    ) {
         let stats = stats.worker(worker);
         while let Some(answered) = self.output.next_answered() {
             let wait = now.saturating_sub(answered.read_at);

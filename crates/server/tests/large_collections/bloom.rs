@@ -6,7 +6,7 @@ use super::step::Step;
 /// The number of records that the store has ever written, and their bytes on disk. Restarts the server.
 fn written(test: &mut Test) -> (u64, u64) {
     test.stop();
-    let store = aryavarth::KvStore::open(test.directory.path()).unwrap();
+    let store = aryavarth::KvStore::open(test.server.store()).unwrap();
     let written = (store.last_version().0, store.stats().log_bytes);
     store.close().unwrap();
     test.start();

@@ -83,6 +83,21 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
 }
 
 #[test]
+fn a_redis_can_continue_after_save_and_a_sweep() {
+    let directory = directory(&[]);
+    let service = Service::start_with_redis_options(directory.path(), &[]);
+    let (mut client, elements) = (client(&service), service.server().data.databases.elements());
+    eventually("SAVE comes before the sweep", || {
+        let () = client.rpush("list", vec!["x".repeat(9000); 2]).unwrap();
+        redis::pipe().del("list").cmd("SAVE").exec(&mut client).unwrap();
+        !elements.is_empty()
+    });
+    eventually("the sweep", || elements.is_empty());
+    service.end().unwrap();
+    assert!(directory.path().join(aryavarth_settings::HANDOVER).exists());
+}
+
+#[test]
 fn a_failed_save_is_visible() {
     let directory = directory(&[]);
     fs::create_dir(directory.path().join("dump.rdb.tmp")).unwrap();

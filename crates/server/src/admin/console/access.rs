@@ -26,7 +26,8 @@ impl Access {
     pub fn of(console: &Console, server: &Server, browser: &Browser) -> Result<Access, Refusal> {
         let Some(token) = &browser.token else {
             let login = server.acl.default_login();
-            let is_open = login.needs_no_authentication() && admit(&server.config, browser, &login).is_ok();
+            let is_open =
+                login.needs_no_authentication() && admit(&server.config, browser, &login).is_ok();
             return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
         };
         let mut sessions = console.sessions.lock();

@@ -7,20 +7,20 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::AclStore;
 use aryavarth_cluster::clock;
+use aryavarth_settings::LiveConfig;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};
-use aryavarth_acl::AclStore;
-use aryavarth_settings::LiveConfig;
 
 use super::Console;
 use super::access::Access;
 use super::browser::Browser;
 use super::json::{self, Answer, Json};
 use crate::clients::{Client, Clients};
-use crate::stats::latency::SlowCommand;
 use crate::stats::diagnostics::Diagnostics;
+use crate::stats::latency::SlowCommand;
 
 const MAX_SLOW_COMMANDS: usize = 128;
 const MAX_CLIENTS: usize = 200;

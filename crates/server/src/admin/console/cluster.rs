@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_cluster::{clock, Clustered};
+use aryavarth_cluster::{Clustered, clock};
 use axum::extract::State;
 use serde_json::Value;
 use tokio::sync::Mutex;

@@ -50,8 +50,7 @@ fn connect(
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
-    let worker =
-        WorkerHandle::least_busy(workers.all()).ok_or(io::ErrorKind::NotConnected)?;
+    let worker = WorkerHandle::least_busy(workers.all()).ok_or(io::ErrorKind::NotConnected)?;
     worker.connections().fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     worker.send(Message::Console(socket, browser.origin(), login));

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_data::Data;
 use aryavarth_write_path::metrics::BUCKETS;
 use axum::extract::State;
 use serde_json::{Value, json};
-use aryavarth_data::Data;
 
 use super::Console;
 use super::json::{self, Json};
 use crate::os::process;
-use crate::stats::{Kind, Stats};
 use crate::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
+use crate::stats::{Kind, Stats};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks whether the server has started.
@@ -102,7 +102,7 @@ pub async fn record(console: Arc<Console>) {
             let totals = Totals::of(&server.data, &server.stats);
             if let Some(last) = &last {
                 let keys = (totals.since(last), busiest(server.stats.take_keys(), KEPT_KEYS));
-                console.history.lock().add(totals.point(last,&server.data), keys);
+                console.history.lock().add(totals.point(last, &server.data), keys);
             }
             totals
         });

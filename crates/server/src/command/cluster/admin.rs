@@ -24,7 +24,9 @@ fn have_done(
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
-    cx.offload_ok(reply, move |server| work(running_node(server.cluster.as_deref())?).map_err(CommandError::of_node))
+    cx.offload_ok(reply, move |server| {
+        work(running_node(server.cluster.as_deref())?).map_err(CommandError::of_node)
+    })
 }
 
 fn grant(
@@ -209,7 +211,11 @@ pub(in crate::command) fn init(
         }
     }
     cx.offload(reply, move |server, reply| {
-        reply.count(running_node(server.cluster.as_deref())?.init(shards, replicas).map_err(CommandError::of_node)?);
+        reply.count(
+            running_node(server.cluster.as_deref())?
+                .init(shards, replicas)
+                .map_err(CommandError::of_node)?,
+        );
         Ok(())
     })
 }

@@ -484,7 +484,8 @@ fn status(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     cx.offload(reply, |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
         let mut status = node.status().map_err(CommandError::of_node)?;
-        status.configuration = Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
+        status.configuration =
+            Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
         let text = serde_json::to_vec(&status).map_err(CommandError::because)?;
         reply.bulk(&text);
         Ok(())

@@ -9,11 +9,11 @@ use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_data::Data;
 use aryavarth_data::error::{CommandError, CommandResult};
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_values::{glob, integer, rdb};
-use aryavarth_data::Data;
 
 use super::{FLAGS, check_count};
 use crate::command::Command;
@@ -196,7 +196,11 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let name = library.name().to_owned();
     let add = move |server: &Server, libraries: &mut Libraries| {
         check_not_closing(&server.data)?;
-        libraries.add(&server.config, &code, replaces || is_repeated(&server.data, libraries, &code))
+        libraries.add(
+            &server.config,
+            &code,
+            replaces || is_repeated(&server.data, libraries, &code),
+        )
     };
     change(cx, reply, add, Some(name))
 }

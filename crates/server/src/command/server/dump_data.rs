@@ -62,7 +62,11 @@ fn dump_data(
         }
         2 if args.is(1, "NEXT") => next(cx, reply),
         2 if args.is(1, "GENERATION") => {
-            reply.bulk(replacement::generation(cx.server().cluster.as_deref()).unwrap_or_default().as_bytes());
+            reply.bulk(
+                replacement::generation(cx.server().cluster.as_deref())
+                    .unwrap_or_default()
+                    .as_bytes(),
+            );
             Ok(())
         }
         _ => Err(CommandError::Syntax),

@@ -110,6 +110,11 @@ fn flush_shards(
         ));
     }
     cx.offload_ok(reply, move |server| {
-        crate::databases::flush::remove_of_shards(&server.data, &server.notifier, &databases, &shards)
+        crate::databases::flush::remove_of_shards(
+            &server.data,
+            &server.notifier,
+            &databases,
+            &shards,
+        )
     })
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::arg;
 use aryavarth_cluster::clock;
-use aryavarth_data::{Sender, Data};
 use aryavarth_data::error::{CommandError, CommandResult};
+use aryavarth_data::{Data, Sender};
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;

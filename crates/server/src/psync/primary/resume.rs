@@ -3,6 +3,7 @@
 
 use std::io::{self, Write};
 
+use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_data::error::{CommandResult, LOST};
 use aryavarth_resp::cmd;
 use aryavarth_settings::ReplicaFormat;
@@ -14,7 +15,6 @@ use super::feed::Phase;
 use super::modules::{self, Checked, Scanner};
 use super::snapshot::Counter;
 use crate::clients::Client;
-use crate::consumers::commit_bookkeeping;
 use crate::rdb_files::Pieces;
 use crate::server::Server;
 use crate::session::Announced;
@@ -79,7 +79,10 @@ fn join_stream(server: &Server) -> io::Result<()> {
         let kind = Signal::Start { offset: feed.status().offset };
         let notes = vec![Note::Signal { kind, commands: cmd("PING").packed() }];
         let state = feed.lock_queue(data).ok_or(LOST)?;
-        if let Err(error) = commit_bookkeeping(&server.data, &server.checkpoints, state, |state| state.propose_head(notes)) {
+        if let Err(error) =
+            Bookkeeping::propose(&server.data, state, |state| state.propose_head(notes))
+                .commit(&server.data)
+        {
             tracing::warn!(%error, "offsets of replicas not stored");
             return feed.lock_queue(data).map(drop).ok_or(LOST);
         }

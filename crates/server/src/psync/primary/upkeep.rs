@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_cluster::clock;
+use aryavarth_data::bookkeeping::Bookkeeping;
 use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
-use crate::consumers::commit_bookkeeping;
 use crate::net::{JobDone, Message};
 use crate::notify::expired_keys;
 use crate::psync::primary::feed::Wait;
@@ -60,7 +60,7 @@ fn store_messages(server: &Server) {
 // `SWAPDB` allows no other write of the stream's head.
 && !state.locks().cover_all()
 && let Some(note) = feed.take_messages()
-&& let Err(error) = commit_bookkeeping(&server.data, &server.checkpoints, state, |state| state.propose_head(vec![note]))
+&& let Err(error) = Bookkeeping::propose(&server.data, state, |state| state.propose_head(vec![note])).commit(&server.data)
     {
         tracing::debug!(%error, "messages for replicas lost");
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_client::{ConnectionError, RdbLength};
 use aryavarth_resp::cmd;
-use aryavarth_settings::{Switch, LiveConfig};
+use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::Database;
 use aryavarth_values::append_only::{Commands, CommandsError};
 use aryavarth_values::rdb::RdbError;

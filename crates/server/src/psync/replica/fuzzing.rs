@@ -3,9 +3,9 @@
 use std::io::{self, Cursor, Read, Write};
 use std::sync::Arc;
 
+use aryavarth_settings::LiveConfig;
 use aryavarth_values::append_only::Commands;
 use aryavarth_values::rdb::RdbReader;
-use aryavarth_settings::LiveConfig;
 
 use super::discovery::{Contact, Discovery};
 use super::expiry::Pace;

@@ -10,8 +10,8 @@ use aryavarth_cluster::Clustered;
 use aryavarth_settings::LiveConfig;
 
 use super::{Following, Source, discovery};
-use crate::server::Server;
 use crate::psync::replica::state::Replica;
+use crate::server::Server;
 
 /// The channel to which each Sentinel subscribes on each server.
 pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
@@ -23,7 +23,11 @@ fn is_controlled(cluster: Option<&Clustered>, following: &Following) -> bool {
 }
 
 /// The priority that `INFO` reports. Sentinels never promote a replica with 0.
-pub(crate) fn priority(cluster: Option<&Clustered>, config: &LiveConfig, following: &Following) -> u32 {
+pub(crate) fn priority(
+    cluster: Option<&Clustered>,
+    config: &LiveConfig,
+    following: &Following,
+) -> u32 {
     match is_controlled(cluster, following) {
         true => config.current().replica_priority,
         false => 0,

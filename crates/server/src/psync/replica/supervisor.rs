@@ -63,7 +63,11 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// If the cluster has no majority, or the node that follows takes long to end.
 pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
     cluster_mark::update(cluster, |old| match (old, order.clone()) {
-        (Some(_), Order::EndIfWhole) if replacement::is_running(server.cluster.as_deref(), &server.loading) => Err(INCOMPLETE),
+        (Some(_), Order::EndIfWhole)
+            if replacement::is_running(server.cluster.as_deref(), &server.loading) =>
+        {
+            Err(INCOMPLETE)
+        }
         (old, Order::End | Order::EndIfWhole) => {
             Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
         }

@@ -254,7 +254,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let cx = &mut *self.cx;
         let is_on_own_thread = matches!(self.place, Place::OwnThread(_));
         if is_on_own_thread && cx.turn.access.source == Source::Follower {
-            cx.turn.access.records_lock = Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
+            cx.turn.access.records_lock =
+                Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
         }
         cx.time_part(spec, args, |cx| {
             // The script needs the whole reply, however long it is.

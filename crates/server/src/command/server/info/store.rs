@@ -35,7 +35,10 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         page.line("loading_eta_seconds", left as u64);
     }
     page.line("async_loading", 0);
-    page.line("rdb_changes_since_last_save", crate::rdb_files::schedule::unsaved_changes(&server.data, &server.checkpoints));
+    page.line(
+        "rdb_changes_since_last_save",
+        crate::rdb_files::schedule::unsaved_changes(&server.data, &server.checkpoints),
+    );
     page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_under_way()));
     page.line("rdb_last_save_time", server.checkpoints.last_save.load(Ordering::Relaxed));
     page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));
@@ -174,7 +177,10 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     if !is_up {
         page.line("master_link_down_since_seconds", followed.link_age().as_secs());
     }
-    page.line("slave_priority", replica::sentinels::priority(server.cluster.as_deref(), &server.config, followed));
+    page.line(
+        "slave_priority",
+        replica::sentinels::priority(server.cluster.as_deref(), &server.config, followed),
+    );
     page.line("slave_read_only", 1);
     let is_announced = server.config.current().replica_announced == Switch::Yes;
     page.line("replica_announced", u8::from(is_announced));
