@@ -6,13 +6,17 @@ use crate::rust::identifiers;
 use crate::tree::Tree;
 
 /// Finds crates with more than `most` lines outside their folder `tests`.
-pub fn lengths(tree: &Tree, most: usize, exempt: &[&str]) -> Vec<String> {
+pub fn lengths(tree: &Tree, most: usize, longer: &[(&str, usize)]) -> Vec<String> {
     let mut lengths: BTreeMap<&str, usize> = BTreeMap::new();
     for file in tree.rust().filter(|file| !file.in_crate().1.starts_with("tests/")) {
         *lengths.entry(file.in_crate().0).or_default() += file.lines().len();
     }
-    lengths.retain(|name, lines| *lines > most && !exempt.contains(name));
-    lengths.iter().map(|(name, lines)| format!("{name}: {lines} lines, more than {most}")).collect()
+    let most = |name| longer.iter().find(|row| row.0 == name).map_or(most, |row| row.1);
+    lengths.retain(|name, lines| *lines > most(*name));
+    lengths
+        .iter()
+        .map(|(name, lines)| format!("{name}: {lines} lines, more than {}", most(name)))
+        .collect()
 }
 
 /// Finds dependencies on our crates and on `confined` libraries that are not `allowed`.
@@ -78,7 +82,7 @@ mod tests {
         let paths = ["crates/a/src/a.rs", "crates/a/src/tests.rs", "crates/a/tests/a.rs"];
         let tree = Tree::of(&paths.map(|path| (path, "//! A.")));
         assert_eq!(lengths(&tree, 1, &[]), ["a: 2 lines, more than 1"]);
-        assert!(lengths(&tree, 2, &[]).is_empty() && lengths(&tree, 1, &["a"]).is_empty());
+        assert!(lengths(&tree, 2, &[]).is_empty() && lengths(&tree, 1, &[("a", 2)]).is_empty());
     }
 
     #[test]

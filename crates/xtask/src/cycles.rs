@@ -1,4 +1,5 @@
-//! Finds cycles of imports between the top-level modules of a crate, without its tests.
+//! Finds cycles of imports between the top-level modules of a crate, without its tests. The state of
+//! a feature, in its `state.rs`, may be named from anywhere: functions take it instead of the whole server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,11 @@ pub fn check(tree: &Tree, name: &str) -> Vec<String> {
         let code = code.join("\n");
         for root in ["crate::", &"super::".repeat(depth)] {
             for (at, _) in code.match_indices(root) {
+                let mut words =
+                    code[at..].split(|it: char| !it.is_alphanumeric() && !"_:".contains(it));
+                if words.next().is_some_and(|path| path.contains("::state::")) {
+                    continue;
+                }
                 for imported in first_segments(&code[at + root.len()..]) {
                     let place = || format!("{}:{}", file.path, code[..=at].lines().count());
                     imports.entry((module, imported.to_owned())).or_insert_with(place);
@@ -93,6 +99,12 @@ mod tests {
         let files =
             [("crates/x/src/x.rs", "use crate::a;"), ("crates/x/src/a.rs", "use crate::x;")];
         assert!(check(&Tree::of(&files), "x").is_empty());
+    }
+
+    #[test]
+    fn the_state_of_a_feature_may_be_named_from_below() {
+        assert!(check(&with_last("use crate::a::state::A;"), "x").is_empty());
+        assert!(!check(&with_last("use crate::a::A;\nuse crate::a::state::B;"), "x").is_empty());
     }
 
     #[test]
