@@ -2,7 +2,7 @@
 
 // The tests measure times of the real machine.
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
@@ -92,17 +92,24 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
         store.write(&batch).unwrap();
     };
     (0..KEYS).for_each(|key| move_one(key, key, 0));
+    // Without a limit, the writer may fill such small segments faster than compaction removes them.
+    let allowed_writes = AtomicU64::new(0);
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut round = 0;
             while !is_done.load(Ordering::Relaxed) {
+                if round >= allowed_writes.load(Ordering::Relaxed) {
+                    std::thread::yield_now();
+                    continue;
+                }
                 round += 1;
                 move_one(round % KEYS, round % KEYS, round % 1000);
             }
         });
         let number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<u64>().unwrap();
         for round in 0..200 {
+            allowed_writes.fetch_add(1000, Ordering::Relaxed);
             let snapshot = store.snapshot().unwrap();
             assert_eq!(snapshot.len(&store).unwrap(), KEYS);
             if round % 20 == 0 {
