@@ -39,7 +39,8 @@ fn the_old_name_of_gmatch_has_its_limits() {
 
 #[test]
 fn a_caught_lack_of_memory_is_a_string() {
-    let body = "local text = '[' .. ('1,'):rep(7e4) .. '1]' collectgarbage()
+    // While the collector runs, a second lack of memory sometimes ends the script.
+    let body = "local text = '[' .. ('1,'):rep(7e4) .. '1]' collectgarbage() collectgarbage('stop')
         local _, problem = coroutine.resume(coroutine.create(function() cjson.decode(text) end))
         rawset(_G, problem, 1) collectgarbage() cmsgpack.pack({[problem] = 1})
         return {type(problem), problem:match('not enough memory')}";
