@@ -142,7 +142,7 @@ mod tests {
         let id = CollectionId::new(Slot::of(b"key"), 7);
         let (lasting, expiring) = (id.root().to_vec(), id.expiring_root(UnixMillis(5)));
         for root in [lasting, expiring] {
-            assert_eq!(CollectionId::of_root(&root[1..]), None);
+            assert_eq!(CollectionId::of_root(&root[..root.len() - 1]), None);
             assert_eq!(CollectionId::of_root(&[&root[..], &[0]].concat()), None);
             let later = [&[3][..], &root[1..]].concat();
             assert_eq!(CollectionId::of_root(&later), None);
