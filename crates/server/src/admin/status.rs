@@ -48,7 +48,7 @@ fn process_object() -> Value {
     let usage = process::usage();
     json!({
         "id": std::process::id(),
-        "cpu_seconds": usage.cpu.total().as_secs_f64(),
+        "processor_seconds": usage.cpu.total().as_secs_f64(),
         "resident_bytes": usage.resident,
         "open_files": usage.open_files,
         "most_files": usage.most_files,

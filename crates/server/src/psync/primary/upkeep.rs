@@ -56,13 +56,15 @@ fn run(server: &Server) {
 fn store_messages(server: &Server) {
     let feed = &server.primary.feed;
     if feed.has_messages()
-&& let Some(mut state) = feed.lock_queue(&server.data)
-// `SWAPDB` allows no other write of the stream's head.
-&& !state.locks().cover_all()
-&& let Some(note) = feed.take_messages()
-&& let Err(error) = Bookkeeping::propose(&server.data, state, |state| state.propose_head(vec![note])).commit(&server.data)
+        && let Some(mut state) = feed.lock_queue(&server.data)
+        // `SWAPDB` allows no other write of the stream's head.
+        && !state.locks().cover_all()
+        && let Some(note) = feed.take_messages()
     {
-        tracing::debug!(%error, "messages for replicas lost");
+        let batch = Bookkeeping::propose(&server.data, state, |it| it.propose_head(vec![note]));
+        if let Err(error) = batch.commit(&server.data) {
+            tracing::debug!(%error, "messages for replicas lost");
+        }
     }
 }
 
