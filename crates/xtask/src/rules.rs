@@ -153,7 +153,7 @@ pub const REASONS_TO_IGNORE: &[&str] = &[
     "needs the whole machine",    // thirty nodes
     "needs the previous release", // upgrades
     "needs a process of its own", // goals
-    // These check nothing.
+    // Tests with the following reasons are helpers, and need no step.
     "the process that the other tests start",
     "writes into the source tree",
 ];

@@ -12,9 +12,9 @@ pub(super) const RECALL: &[u8] = &[2, 8];
 /// Whether a request may be sent twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Harm {
-    /// It only reads.
+    /// The request only reads.
     None,
-    /// It may write.
+    /// The request may write.
     Twice,
 }
 
