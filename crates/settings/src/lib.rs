@@ -25,6 +25,7 @@ mod image;
 mod kind;
 mod live;
 mod load;
+mod order;
 mod page;
 mod protection;
 mod redis;

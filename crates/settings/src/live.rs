@@ -14,12 +14,13 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::aliases::{ALIASES, Alias, alias};
+use super::aliases::{Alias, alias};
 use super::check::check;
 use super::error::Place;
 use super::hot::Hot;
 use super::load::{Sources, file_of};
-use super::redis::{RedisOption, SYNONYMS, option, options, usual_name};
+use super::order::NAMES;
+use super::redis::{RedisOption, option, usual_name};
 use super::refusal::Refusal;
 use super::setting::{Reach, Secrecy, Setting};
 use super::table::{Config, SETTINGS};
@@ -182,15 +183,6 @@ impl Target {
     }
 }
 
-/// All names for `CONFIG GET`.
-fn names() -> impl Iterator<Item = &'static str> {
-    let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
-    let aliases = const { &ALIASES }.iter().map(|alias| alias.name);
-    let options = options().map(|option| option.name);
-    let synonyms = SYNONYMS.iter().map(|(synonym, _)| *synonym);
-    settings.map(|setting| setting.name).chain(aliases).chain(options).chain(synonyms)
-}
-
 /// Passwords that only Redis has. A client may try to set them.
 const REDIS_SECRETS: [&str; 2] = ["tls-client-key-file-pass", "tls-key-file-pass"];
 
@@ -254,7 +246,7 @@ impl LiveConfig {
         let mut found = Vec::new();
         for pattern in patterns {
             let is_pattern = pattern.iter().any(|byte| b"*?[".contains(byte));
-            for name in names() {
+            for &name in NAMES.iter() {
                 let hit = if is_pattern {
                     matches(&pattern.to_ascii_lowercase(), name.as_bytes())
                 } else {

@@ -303,3 +303,26 @@ fn secrets_are_known_by_name() {
     assert!(is_secret(b"REQUIREPASS"));
     assert!(!is_secret(b"maxclients") && !is_secret(b"nosuch") && !is_secret(b"\xff"));
 }
+
+#[test]
+fn options_of_redis_are_listed_by_topic_whether_they_have_an_effect_or_not() {
+    let all = live().get(&[b"*"], |_, _| true);
+    let names = all.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ");
+    for part in [
+        "daemonize pidfile cluster-port supervised replicaof slaveof masterauth masteruser",
+        "no-appendfsync-on-rewrite save dbfilename rdb-del-sync-files",
+        "replica-priority slave-priority replica-read-only slave-read-only",
+        "hash-max-listpack-value hash-max-ziplist-value hll-sparse-max-bytes",
+        "primaryauth primaryuser server-cpulist",
+    ] {
+        assert!(names.contains(part), "{part}");
+    }
+}
+
+/// The server would accept the value, and later look for the local folder `s3:`.
+#[test]
+fn the_files_for_a_followed_redis_are_no_urls() {
+    for name in ["tls-client-cert-file", "tls-client-key-file"] {
+        assert!(message(&live(), &[(name, "s3://a/b")]).contains("a URL, not a local path"));
+    }
+}

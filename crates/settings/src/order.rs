@@ -1,0 +1,77 @@
+//! The order of the names in replies of `CONFIG GET`.
+//!
+//! ```text
+//!  settings │ aliases │ options of Redis by topic, each with its older name │ names of Valkey
+//! ```
+//!
+//! An option keeps its place when it gets an effect, and so becomes a row of the table of settings.
+
+use std::sync::LazyLock;
+
+use super::aliases::ALIASES;
+use super::redis::{SYNONYMS, options};
+use super::{Reach, SETTINGS};
+
+/// An option, and the names that are listed before it instead of at the place of their rows.
+const LISTED_BEFORE: &[(&str, &str)] = &[
+    (
+        "aof-disable-auto-gc",
+        "daemonize pidfile cluster-port supervised replicaof masterauth masteruser repl-timeout \
+         tls-client-cert-file tls-client-key-file tls-replication min-replicas-max-lag \
+         min-replicas-to-write repl-backlog-size repl-backlog-ttl repl-ping-replica-period \
+         enable-debug-command enable-protected-configs appendonly",
+    ),
+    ("auto-aof-rewrite-min-size", "appenddirname appendfilename"),
+    ("rdb-del-sync-files", "save dbfilename"),
+    (
+        "replica-ignore-disk-write-errors",
+        "replica-announce-ip replica-announce-port replica-announced",
+    ),
+    ("replica-read-only", "replica-priority"),
+    ("hll-sparse-max-bytes", "hash-max-listpack-entries hash-max-listpack-value"),
+    (
+        "stream-node-max-bytes",
+        "list-max-listpack-size set-max-intset-entries set-max-listpack-entries \
+         set-max-listpack-value",
+    ),
+    ("tls-ca-cert-dir", "zset-max-listpack-entries zset-max-listpack-value"),
+];
+
+/// All names for `CONFIG GET`.
+pub(crate) static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let moved: Vec<&str> = LISTED_BEFORE.iter().flat_map(|(_, names)| names.split(' ')).collect();
+    let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
+    let mut names: Vec<&str> = settings.map(|setting| setting.name).collect();
+    names.retain(|name| !moved.contains(name));
+    names.extend(const { &ALIASES }.iter().map(|alias| alias.name));
+    let (older, of_valkey): (Vec<(&str, &str)>, Vec<_>) = SYNONYMS
+        .iter()
+        .copied()
+        .partition(|(synonym, _)| synonym.contains("slave") || synonym.contains("ziplist"));
+    for option in options().filter(|option| !moved.contains(&option.name)) {
+        let before = LISTED_BEFORE.iter().filter(|(next, _)| *next == option.name);
+        for name in before.flat_map(|(_, names)| names.split(' ')).chain([option.name]) {
+            names.push(name);
+            names.extend(older.iter().filter(|(_, usual)| *usual == name).map(|it| it.0));
+        }
+    }
+    names.extend(of_valkey.iter().map(|it| it.0));
+    names
+});
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_is_listed_once() {
+        let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
+        let mut all: Vec<&str> = settings.map(|setting| setting.name).collect();
+        all.extend(const { &ALIASES }.iter().map(|alias| alias.name));
+        all.extend(options().map(|option| option.name).chain(SYNONYMS.iter().map(|it| it.0)));
+        let mut listed = NAMES.clone();
+        all.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, all);
+    }
+}
