@@ -21,8 +21,8 @@
 //! was ahead of the wall clock.
 //!
 //! `version` is 1, or 2 if the log may have `Deadline` records, or 3 if there are keyspaces, or 4 if
-//! the log may have values with tags, or 5 if ranges of keys were removed. Each of them includes the
-//! ones before.
+//! the log may have values with tags, or 5 if ranges of keys were removed, or 6 if the log may have
+//! values with the tags 7 and 15. Each of them includes the ones before.
 //!
 //! The manifest is replaced atomically: the new one is written under another name, synced and
 //! renamed, and the directory is synced. So the file is always either the old list or the new one.
@@ -40,11 +40,11 @@ use std::path::Path;
 use crate::clock::ClockRecord;
 use crate::disk::{Disk, Failed, read_file, try_to_replace};
 use crate::error::{Error, Result};
-use crate::ids::{SegmentId, Sequence, UnixMillis};
+use crate::ids::{SegmentId, Sequence, UnixMillis, ValueTag};
 use crate::keyspaces::catalog::Catalog;
 use crate::names::{
-    DEADLINES_VERSION, FORMAT_VERSION, KEYSPACES_VERSION, MANIFEST_MAGIC, Names, RANGES_VERSION,
-    TAGS_VERSION,
+    DEADLINES_VERSION, ESCAPE_TAGS_VERSION, FORMAT_VERSION, KEYSPACES_VERSION, MANIFEST_MAGIC,
+    Names, RANGES_VERSION, TAGS_VERSION,
 };
 
 const HEADER_LENGTH: usize = 64;
@@ -101,14 +101,27 @@ pub enum Records {
     WithDeadlines,
     /// Also values with [tags](crate::ValueTag).
     WithTags,
+    /// Also the tags 7 and 15, which the server gives to values of module types.
+    WithEscapeTags,
 }
 
 impl Records {
+    /// The first kind that includes values with this tag.
+    #[inline]
+    pub fn with(tag: ValueTag) -> Records {
+        match tag.number() {
+            0 => Records::Plain,
+            7 | 15 => Records::WithEscapeTags,
+            _ => Records::WithTags,
+        }
+    }
+
     fn version(self) -> u32 {
         match self {
             Records::Plain => FORMAT_VERSION,
             Records::WithDeadlines => DEADLINES_VERSION,
             Records::WithTags => TAGS_VERSION,
+            Records::WithEscapeTags => ESCAPE_TAGS_VERSION,
         }
     }
 }
@@ -161,7 +174,7 @@ impl Manifest {
             out.extend_from_slice(&[segment.role as u8, segment.state as u8, 0, 0, 0, 0, 0, 0]);
         }
         if version >= KEYSPACES_VERSION {
-            self.keyspaces.encode(&mut out);
+            self.keyspaces.encode(&mut out, version >= RANGES_VERSION);
         }
         let checksum = crc32c::crc32c(&out);
         out.extend_from_slice(&checksum.to_le_bytes());
@@ -188,6 +201,7 @@ impl Manifest {
             ..=FORMAT_VERSION => Records::Plain,
             DEADLINES_VERSION | KEYSPACES_VERSION => Records::WithDeadlines,
             TAGS_VERSION | RANGES_VERSION => Records::WithTags,
+            ESCAPE_TAGS_VERSION => Records::WithEscapeTags,
             _ => return Err(Error::NewerFormat { path: path.to_owned(), version }),
         };
         let segments_end = HEADER_LENGTH + count * ENTRY_LENGTH;
@@ -337,6 +351,8 @@ mod tests {
             (Manifest { records: Records::WithTags, ..sample() }, 4),
             (Manifest { records: Records::WithTags, ..with_keyspace() }, 4),
             (with_removed_range(), 5),
+            (Manifest { records: Records::WithEscapeTags, ..sample() }, 6),
+            (Manifest { records: Records::WithEscapeTags, ..with_removed_range() }, 6),
         ] {
             assert_eq!(manifest.encode()[8], version);
             assert_eq!(Manifest::decode(&manifest.encode(), Path::new("m")).unwrap(), manifest);
@@ -361,12 +377,12 @@ mod tests {
     #[test]
     fn a_newer_version_is_refused_by_its_number() {
         let mut bytes = sample().encode();
-        bytes[8] = 6;
+        bytes[8] = 7;
         let body = bytes.len() - CHECKSUM_LENGTH;
         let checksum = crc32c::crc32c(&bytes[..body]);
         bytes[body..].copy_from_slice(&checksum.to_le_bytes());
         let refused = Manifest::decode(&bytes, Path::new("m"));
-        assert!(matches!(refused, Err(Error::NewerFormat { version: 6, .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::NewerFormat { version: 7, .. })), "{refused:?}");
     }
 
     #[test]

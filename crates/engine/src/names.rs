@@ -49,6 +49,9 @@ pub const KEYSPACES_VERSION: u32 = 3;
 pub const TAGS_VERSION: u32 = 4;
 /// Version of a manifest that lists removed ranges. Its log may also contain values with tags.
 pub const RANGES_VERSION: u32 = 5;
+/// Version of a manifest whose log may contain values with the tags 7 and 15. Older servers would
+/// remove the elements of such values. It also has a list of removed ranges, which may be empty.
+pub const ESCAPE_TAGS_VERSION: u32 = 6;
 
 /// The names of a store's folder and segments. A store keeps its layout: the folder that contains
 /// its files determines it.

@@ -193,7 +193,7 @@ impl Catalog {
         })
     }
 
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>, has_ranges: bool) {
         out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for (number, entry) in &self.entries {
             let name = entry.name.as_deref().unwrap_or_default();
@@ -202,7 +202,7 @@ impl Catalog {
             out.extend_from_slice(&entry.removed.0.to_le_bytes());
             out.extend_from_slice(name.as_bytes());
         }
-        if self.removals() > 0 {
+        if has_ranges {
             self.removed_ranges.encode(out);
         }
     }
@@ -267,7 +267,7 @@ mod tests {
                 catalog.remove_range(KeyspaceNumber(7), &span, Sequence(11));
             }
             let mut bytes = Vec::new();
-            catalog.encode(&mut bytes);
+            catalog.encode(&mut bytes, has_ranges);
             assert_eq!(Catalog::decode(&bytes, has_ranges).as_ref(), Ok(&catalog));
             for length in 0..bytes.len() {
                 let cut = Catalog::decode(&bytes[..length], has_ranges);

@@ -196,7 +196,7 @@ pub fn recover_with(
     }
     recovery.replay_all(progress)?;
     if options.writers == Writers::Allowed {
-        snapshot::check_keyspaces(disk, names, &manifest)?;
+        snapshot::check_unchanged(disk, names, &manifest)?;
     }
     let conversion = (manifest.origin == Origin::Kvs1Converting).then_some(kvs1_logs);
     recovery.finish(conversion)

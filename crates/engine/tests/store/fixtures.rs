@@ -6,6 +6,7 @@
 //!  fixtures/v1/expected.txt           what it holds: version, expiry, key, value
 //!  fixtures/v4/segments/*             a store whose manifest has version 4, with keyspaces and tags
 //!  fixtures/v4/expected.txt           what it holds, by keyspace
+//!  fixtures/v5/*                      the same with version 5, after the removal of a range
 //! ```
 //!
 //! Each test works on a copy. The files are never written again when the format changes: a new format
@@ -358,5 +359,40 @@ fn make_v4_fixture() {
     let _ = fs::remove_dir_all(&target);
     copy_directory(&directory.path().join("segments"), &target.join("segments"));
     fs::remove_file(target.join("segments/reserve")).unwrap();
+    fs::write(target.join("expected.txt"), lines_of_keyspaces(&store)).unwrap();
+}
+
+// --- version 5 of the manifest ---
+
+fn open_copy(name: &str) -> (TempDir, KvStore) {
+    let copy = tempfile::tempdir().unwrap();
+    copy_directory(&fixture(name).join("segments"), &copy.path().join("segments"));
+    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
+    (copy, store)
+}
+
+#[test]
+fn v5_opens_with_its_removed_range_and_goes_on() {
+    let expected = fs::read_to_string(fixture("v5/expected.txt")).unwrap();
+    let (copy, store) = open_copy("v5");
+    let version = || fs::read(copy.path().join("segments/manifest")).unwrap()[8];
+    assert_eq!((version(), &lines_of_keyspaces(&store)), (5, &expected));
+    // What only later versions can store.
+    store.set_with("filter", "1", SetOptions::new().tag(ValueTag::new(7))).unwrap();
+    store.remove("filter").unwrap();
+    store.close().unwrap();
+    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
+    assert_eq!((version(), lines_of_keyspaces(&store)), (6, expected));
+}
+
+/// How the files of `v5` were made. They are not to be made again once this format is released.
+#[test]
+#[ignore = "writes into the source tree"]
+fn make_v5_fixture() {
+    let ((directory, store), target) = (open_copy("v4"), fixture("v5"));
+    store.keyspace("events", Keyspace::ordered()).unwrap().remove_prefix("1").unwrap();
+    let _ = fs::remove_dir_all(&target);
+    copy_directory(&directory.path().join("segments"), &target.join("segments"));
+    let _ = fs::remove_file(target.join("segments/reserve"));
     fs::write(target.join("expected.txt"), lines_of_keyspaces(&store)).unwrap();
 }
