@@ -29,7 +29,7 @@ use tonic::{Code, Status};
 
 /// The protocol version of this build. Peers with another one are refused, so raising it prevents
 /// rolling upgrades. New features use a [`ClusterVersion`] instead.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
 
 /// The cluster of a process that is not a node yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
