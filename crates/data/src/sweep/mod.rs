@@ -25,6 +25,7 @@ use std::time::Duration;
 use aryavarth::Entry;
 use aryavarth_cluster::clock;
 use aryavarth_values::elements::{CollectionId, Part, read_owner};
+use aryavarth_values::types::is_root;
 use aryavarth_write_path::{State, planted};
 use parking_lot::MutexGuard;
 
@@ -209,7 +210,8 @@ pub(crate) fn remove_some(
 }
 
 /// Whether a collection is deleted. An uncommitted removal does not count, because it may fail. An
-/// expired root counts only once its record is removed.
+/// expired root counts only once its record is removed. A root that this release cannot read keeps
+/// the elements: a later release may have written it.
 fn is_deleted(data: &Data, state: &mut State, id: CollectionId) -> Result<bool, CommandError> {
     let (owner, term) = (id.key(Part::Owner, &[]), state.term());
     if state.find_element(&owner).is_some() {
@@ -226,8 +228,10 @@ fn is_deleted(data: &Data, state: &mut State, id: CollectionId) -> Result<bool, 
         return Ok(false);
     }
     let reader = of_key.reader();
-    let root = reader.read_expired(key, |entry| CollectionId::of_record(entry.tag, entry.value))?;
-    Ok(root.flatten() != Some(id) && is_same_leader(state))
+    let may_own = reader.read_expired(key, |entry| {
+        is_root(entry.tag) && CollectionId::of_root(entry.value).is_none_or(|it| it == id)
+    })?;
+    Ok(may_own != Some(true) && is_same_leader(state))
 }
 
 #[cfg(test)]
@@ -257,6 +261,26 @@ mod tests {
         assert!(sweep.remove_next(&data).is_some());
         assert_eq!(elements.len(), 0);
         assert!(sweep.remove_next(&data).is_none());
+    }
+
+    #[test]
+    fn elements_remain_if_a_later_release_wrote_their_root() {
+        let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
+        // A module type, a form of roots, and a tag that this release does not know.
+        for (tag, first_byte) in [(15, 200), (12, 3), (14, 0)] {
+            let (data, _) = data_with_log(RefusingLog::new);
+            let root = [&[first_byte][..], &id.root()[1..], b"state"].concat();
+            let tag = aryavarth::SetOptions::new().tag(aryavarth::ValueTag::new(tag));
+            data.store.set_with("key", root, tag).unwrap();
+            let elements = data.databases.elements();
+            let owner = aryavarth_values::elements::owner(data.store.number(), b"key");
+            elements.set(id.key(Part::Owner, &[]), owner).unwrap();
+            elements.set(id.key(Part::Body, b"chunk"), "").unwrap();
+            assert!(Sweep::begin(&data).remove_next(&data).is_none(), "{first_byte}");
+            data.store.remove("key").unwrap();
+            assert!(Sweep::begin(&data).remove_next(&data).is_some());
+            assert_eq!(elements.len(), 0);
+        }
     }
 
     /// A command writes the elements of a new collection before its root.
