@@ -3,7 +3,7 @@
 
 use std::ops::{DerefMut, Range};
 
-use aryavarth::Sequence;
+use aryavarth::{Sequence, Term};
 use aryavarth_write_path::{BatchId, State};
 
 use crate::Data;
@@ -16,6 +16,7 @@ pub struct Bookkeeping {
     /// The last write before the batch, if all earlier ones were committed.
     before: Option<Sequence>,
     next: BatchId,
+    term: Term,
 }
 
 impl Bookkeeping {
@@ -25,7 +26,8 @@ impl Bookkeeping {
         propose: impl FnOnce(&mut State) -> BatchId,
     ) -> Bookkeeping {
         let before = state.is_quiet().then(|| data.store.last_version());
-        Bookkeeping { before, batch: propose(&mut state), next: state.open_batch() }
+        let batch = propose(&mut state);
+        Bookkeeping { before, batch, next: state.open_batch(), term: state.term() }
     }
 
     /// Proposes the open batch, after `stage` has added to it.
@@ -42,15 +44,18 @@ impl Bookkeeping {
         })
     }
 
-    /// Blocks until the batch is committed. If a client has written meanwhile, the batch counts as a change.
+    /// Blocks until the batch is committed. If a client has written meanwhile, or the leader has changed,
+    /// the batch counts as a change.
     pub fn commit(self, data: &Data) -> CommandResult {
         data.await_commit(self.batch)?;
-        let state = data.write_queues.of(self.batch.queue_id).lock();
-        let was_alone = state.is_quiet() && state.open_batch() == self.next && !data.is_sharded();
-        if let Some(before) = self.before.filter(|_| was_alone) {
+        let Some(before) = self.before.filter(|_| !data.is_sharded()) else { return Ok(()) };
+        let mut state = data.write_queues.of(self.batch.queue_id).lock();
+        let last = data.store.last_version();
+        let was_alone = state.is_quiet() && state.open_batch() == self.next;
+        // The writes of another leader bypass the queue. The lease is checked after `last` was read.
+        if was_alone && data.leads(&mut state) && state.term() == self.term {
             let mut span = data.unchanged.lock();
-            *span = if span.end == before.0 { span.start } else { before.0 }
-                ..data.store.last_version().0;
+            *span = if span.end == before.0 { span.start } else { before.0 }..last.0;
         }
         Ok(())
     }
@@ -59,4 +64,34 @@ impl Bookkeeping {
 /// The latest sequence numbers between which only bookkeeping was written.
 pub fn unchanged(data: &Data) -> Range<u64> {
     data.unchanged.lock().clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::WriteBatch;
+    use aryavarth_write_path::QueueId;
+
+    use super::*;
+    use crate::testing::{RefusingLog, data_with_log};
+
+    #[test]
+    fn writes_of_another_leader_are_changes() {
+        let (data, _) = data_with_log(RefusingLog::new);
+        let queue = data.write_queues.of(QueueId::FIRST);
+        let propose = || {
+            let mut batch = WriteBatch::new();
+            batch.set("bookkeeping", "");
+            Bookkeeping::propose(&data, queue.lock(), |state| state.propose(batch))
+        };
+        propose().commit(&data).unwrap();
+        let before = unchanged(&data);
+        assert!(!before.is_empty());
+
+        let batch = propose();
+        // A follower applies entries without its queue.
+        data.store.set("key", "of a client").unwrap();
+        let _ = queue.lock().lead(Term(2));
+        batch.commit(&data).unwrap();
+        assert_eq!(unchanged(&data), before);
+    }
 }
