@@ -7,6 +7,7 @@ use aryavarth_resp::Value;
 
 use crate::client::{Client, Words, text, words, words_with};
 use crate::failure::{Failure, Result, linger, retry};
+use crate::filters;
 use crate::site::Endpoint;
 
 /// Deadlines within this many milliseconds are awaited before data is compared.
@@ -60,6 +61,7 @@ impl Contents {
             let replies = Client::connect(port)?.require(&commands)?;
             for (database, replies) in DATABASES.zip(replies.chunks(2)) {
                 let keys = replies[1].elements().iter().filter_map(Value::bytes);
+                let keys = keys.filter(|key| !filters::is_own(key));
                 names.extend(keys.map(|key| (database, key.to_vec())));
             }
         }

@@ -16,6 +16,7 @@ mod contents;
 mod coverage;
 mod events;
 mod failure;
+mod filters;
 mod generator;
 mod modules;
 mod process;

@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use crate::client::{call, text};
 use crate::failure::{Failure, Result, fault};
+use crate::filters::Filters;
 use crate::generator::has_row;
 use crate::script::Script;
 use crate::settings::SETTINGS;
@@ -42,10 +43,16 @@ fn run_once(programs: &Programs, script: &Script) -> Option<Report> {
 
 fn play(programs: &Programs, script: &Script, files: &TempDir, steps: &mut usize) -> Result {
     let mut world = World::start(programs, &script.configuration, files.path())?;
+    let mut filters = Filters::default();
     for step in &script.steps {
         *steps += 1;
-        let outcome = (step.event.action)(&mut world, &step.lines).and_then(|()| world.check());
-        outcome.map_err(|failure| failure.during(step.event.name))?;
+        let mut play_step = || {
+            filters.prepare(&world.site.endpoint(), step)?;
+            (step.event.action)(&mut world, &step.lines)?;
+            world.check()?;
+            filters.check(&world.site.endpoint())
+        };
+        play_step().map_err(|failure| failure.during(step.event.name))?;
     }
     Ok(())
 }

@@ -1,0 +1,84 @@
+//! Bloom filters that only our site has, so that they are checked without a module in the model.
+//!
+//! ```text
+//!  add items, and note the replies ─▶ an event ─▶ all items are found, and the replies are the same
+//! ```
+//!
+//! A Redis without the module can neither keep nor load them. So they are removed before an event
+//! that involves one, and begin again afterwards.
+
+use crate::client::{Client, Words, text, words};
+use crate::failure::{Result, fault, retry};
+use crate::script::Step;
+use crate::site::Endpoint;
+
+/// Each key, and its first capacity. The small filter grows by layers; the large one has chunks.
+const FILTERS: [(&str, usize); 2] = [("{a}small-filter", 30), ("{b}large-filter", 20_000)];
+const ITEMS_OF_STEP: usize = 40;
+
+/// Whether the model lacks this key on purpose.
+pub fn is_own(key: &[u8]) -> bool {
+    FILTERS.iter().any(|(name, _)| name.as_bytes() == key)
+}
+
+#[derive(Default)]
+pub struct Filters {
+    /// Each filter has the numbers below this one. 0 if there are no filters.
+    items: usize,
+    /// The result of [`describe`] after the last addition.
+    replies: Vec<String>,
+}
+
+impl Filters {
+    /// Adds items, or removes the filters if they cannot survive the step.
+    pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
+        let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
+        if !step.event.keeps_filters || step.lines.iter().any(may_remove_all) {
+            if std::mem::take(self).items > 0 {
+                site.connect()?.require(&each("UNLINK ?"))?;
+            }
+            return Ok(());
+        }
+        let items = numbers(self.items..self.items + ITEMS_OF_STEP);
+        let insertions = FILTERS.map(|(key, capacity)| {
+            words(&format!("BF.INSERT {key} CAPACITY {capacity} ITEMS {items}"))
+        });
+        let mut client = site.connect()?;
+        client.require(&insertions)?;
+        *self = Filters { items: self.items + ITEMS_OF_STEP, replies: describe(&mut client)? };
+        Ok(())
+    }
+
+    pub fn check(&self, site: &Endpoint) -> Result {
+        if self.items == 0 {
+            return Ok(());
+        }
+        let searches = each(&format!("BF.MEXISTS ? {}", numbers(0..self.items)));
+        let found = retry("the filters", || site.connect()?.require(&searches))?;
+        for ((key, _), found) in FILTERS.iter().zip(found) {
+            let missing = self.items - found.elements().iter().filter(|it| text(it) == "1").count();
+            if missing > 0 {
+                return fault(format!("{key} lacks {missing} of {} items", self.items));
+            }
+        }
+        let replies = retry("the filters", || describe(&mut site.connect()?))?;
+        match self.replies.iter().zip(replies).find(|(wanted, found)| *wanted != found) {
+            Some((wanted, found)) => fault(format!("filters: wanted {wanted}, found {found}")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn describe(client: &mut Client) -> Result<Vec<String>> {
+    let commands = ["BF.CARD ?", "BF.INFO ?", "DUMP ?"].map(each).concat();
+    Ok(client.require(&commands)?.iter().map(text).collect())
+}
+
+/// The command for each filter, with its key instead of `?`.
+fn each(line: &str) -> Vec<Words> {
+    FILTERS.iter().map(|(key, _)| words(&line.replace('?', key))).collect()
+}
+
+fn numbers(range: std::ops::Range<usize>) -> String {
+    range.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
+}
