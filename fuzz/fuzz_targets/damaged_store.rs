@@ -1,4 +1,4 @@
-//! Damage anywhere in the files of a store.
+//! Corruption anywhere in the files of a store.
 
 #![no_main]
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_topology::Position;
 
 use crate::names::{Attempt, Name, Seal};
-use crate::{Error, Full, Moment, Part, Result, Slots};
+use crate::{Error, Full, Part, Result, Slots, Timestamp};
 
 #[derive(Debug, Default)]
 pub struct Catalog {
@@ -93,7 +93,7 @@ impl Catalog {
         }
         match has_later {
             true => Err(Error::Gap { shard, after }),
-            false => Err(Error::LogEnds { shard, needed: Moment(time) }),
+            false => Err(Error::LogEnds { shard, needed: Timestamp(time) }),
         }
     }
 }

@@ -42,7 +42,7 @@ pub enum Error {
     #[error("the log of shard {shard} has a gap after position {after}")]
     Gap { shard: u16, after: Position },
     #[error("the log of shard {shard} ends before {needed}")]
-    LogEnds { shard: u16, needed: Moment },
+    LogEnds { shard: u16, needed: Timestamp },
     #[error("no log of slot {0} reaches that moment")]
     NoLog(u16),
 }
@@ -72,9 +72,9 @@ impl From<Error> for Failure {
 
 /// Milliseconds since 1970, shown as in RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment(pub u64);
+pub struct Timestamp(pub u64);
 
-impl fmt::Display for Moment {
+impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const END_OF_9999: u64 = 253_402_300_799_999;
         let time = UNIX_EPOCH + Duration::from_millis(self.0.min(END_OF_9999));

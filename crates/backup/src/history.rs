@@ -3,7 +3,7 @@
 //! A *history* is the sequence of states of one store. Each has its own folder, so no store replaces or
 //! removes the backups of another. Two copies of a store share an id at first: [`Writer`] detects that.
 
-use crate::{Archive, Catalog, Error, Moment, Plan, Result};
+use crate::{Archive, Catalog, Error, Plan, Result, Timestamp};
 
 const FOLDER: &str = "history-";
 /// The id of backups that are in no such folder.
@@ -103,7 +103,7 @@ impl History {
         let windows = Plan::windows(&self.catalog);
         match windows.first().zip(windows.last()) {
             Some((first, last)) => {
-                format!("{} ({} to {})", self.id, Moment(*first.start()), Moment(*last.end()))
+                format!("{} ({} to {})", self.id, Timestamp(*first.start()), Timestamp(*last.end()))
             }
             None => format!("{} (nothing restorable)", self.id),
         }

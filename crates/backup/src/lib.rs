@@ -37,7 +37,7 @@ pub use archive::{Archive, Storage};
 pub use catalog::Catalog;
 pub use directory::Directory;
 pub use entries::Entry;
-pub use error::{Error, Moment, Result};
+pub use error::{Error, Result, Timestamp};
 pub use full::{Copied, Pieces, Schedule, upkeep};
 pub use history::{History, Writer};
 pub use log::{Log, Mark, Read, Shard, Shipped};

@@ -27,7 +27,7 @@ REDIS = ["redis-server", "--save", "", "--appendonly", "no"]
 SOURCE = [*REDIS, "--client-output-buffer-limit", "replica 0 0 0", "--repl-diskless-sync-delay", "0"]
 
 
-def processor_time(process):
+def cpu_time(process):
     """In seconds."""
     return int(Path(f"/proc/{process.pid}/schedstat").read_text().split()[0]) / 1e9
 
@@ -42,11 +42,11 @@ def measured(arguments, command, changes):
         load = ["redis-benchmark", "-p", str(source.port), "-n", str(changes), "-r", "100000", "-P", "100"]
         subprocess.run([*load, *command.split()], check=True, stdout=subprocess.DEVNULL)
         source.client.call("SET", "last", 1)
-        before, begin = processor_time(source.process), time.monotonic()
+        before, begin = cpu_time(source.process), time.monotonic()
         replica.process.send_signal(signal.SIGCONT)
         if source.client.call("WAIT", 1, 50_000) != "1" or source.client.info()["sync_full"] != "1":
             fail("the replica has not caught up")
-        return changes / (time.monotonic() - begin), (processor_time(source.process) - before) / changes * 1e6
+        return changes / (time.monotonic() - begin), (cpu_time(source.process) - before) / changes * 1e6
 
 
 def main():

@@ -16,8 +16,8 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests, their helpers too")]
 
+#[path = "corruption/cases.rs"]
+mod cases;
 mod common;
-#[path = "corruption/damage.rs"]
-mod damage;
 #[path = "corruption/subject.rs"]
 mod subject;

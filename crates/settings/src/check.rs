@@ -127,7 +127,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
                 && !config.save.is_empty(),
             Mismatch {
                 setting: "save",
-                what: "a sharded cluster writes no dump file",
+                what: "a sharded cluster writes no RDB file",
                 advice: "remove `save`, and set `backup-to` for backups",
             },
         ),

@@ -125,7 +125,7 @@ pub struct ClusterStatus {
 
 impl ClusterStatus {
     /// Whether every shard is available and has as many copies as the active nodes can hold.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         let active = self.nodes.iter().filter(|node| node.state == "active").count();
         // Two nodes hold one copy each shard: with two, the loss of either node would stop it.
         let most = if active.is_multiple_of(2) { active.saturating_sub(1) } else { active };
@@ -228,7 +228,8 @@ pub enum Missing {
     Unreachable,
     DiskFull,
     /// The store of the node is corrupt.
-    Damaged,
+    #[serde(rename = "damaged")]
+    Corrupt,
     /// The node was removed, and no other has taken its place.
     Removed,
     CatchingUp,
@@ -244,7 +245,7 @@ impl fmt::Display for Missing {
         f.write_str(match self {
             Missing::Unreachable => "unreachable",
             Missing::DiskFull => "disk full",
-            Missing::Damaged => "damaged",
+            Missing::Corrupt => "damaged",
             Missing::Removed => "removed",
             Missing::CatchingUp => "catching up",
             Missing::Silent => "silent",

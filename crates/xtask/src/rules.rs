@@ -132,17 +132,21 @@ pub const HOUSE_WORDS: &[(&str, &str)] = &[
     ("let go|given up", "remove, lost"),
     ("let in", "admit"),
     ("pages for operators", "admin endpoint"),
+    ("dump file|dump files", "RDB file"),
+    ("patience", "timeout"),
+    ("processor|processors", "CPU"),
 ];
 
 /// Identifiers, and what to write instead. `*part` bans all that contain `part`, in any case.
 pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
     ("tell|told|is_told", "notify, reported"),
     ("heard|is_heard", "last_seen, received"),
-    ("damaged|is_damaged", "corrupt"),
+    ("damage|damaged|Damaged|is_damaged", "corrupt, corruption"),
     ("*patience", "timeout"),
     ("*processor", "cpu"),
     ("*dump_file|*DumpFile", "rdb_file"),
     ("Damage|Told|Rubbish", "Corrupt, Reported, Garbage"),
+    ("Settled|is_settled", "committed, stable"),
     ("mend|mended|is_mended", "repair"),
 ];
 

@@ -226,7 +226,7 @@ impl Copy<'_, '_> {
         loop {
             self.copy_functions(link, &mut functions)?;
             self.filler.submit()?;
-            self.filler.settle_all()?;
+            self.filler.await_commits()?;
             self.source.expired = self.source.changes.expired()?;
             self.source.changes.collect()?;
             if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {

@@ -110,14 +110,14 @@ impl<'a> Filler<'a> {
     /// Writes to another database from now on, once all earlier writes are stored.
     pub fn select(&mut self, database: u64) -> Result<()> {
         self.submit()?;
-        self.settle_all()?;
+        self.await_commits()?;
         self.ingest.select(database)
     }
 
     /// Adds a library of functions, once all earlier writes are stored.
     pub fn add_library(&mut self, code: &[u8]) -> Result<()> {
         self.submit()?;
-        self.settle_all()?;
+        self.await_commits()?;
         self.ingest.add_library(code)
     }
 
@@ -145,23 +145,23 @@ impl<'a> Filler<'a> {
             self.ingest.submit(batch);
         }
         while let Some(outcome) = self.ingest.poll() {
-            self.settle(outcome)?;
+            self.note_outcome(outcome)?;
         }
         while self.is_too_much_in_flight() {
             let outcome = self.ingest.wait();
-            self.settle(outcome)?;
+            self.note_outcome(outcome)?;
         }
         Ok(())
     }
 
     /// Waits until all submitted batches are stored.
-    pub fn settle_all(&mut self) -> Result<()> {
-        let mut settled = Ok(());
+    pub fn await_commits(&mut self) -> Result<()> {
+        let mut committed = Ok(());
         while self.in_flight > 0 {
             let outcome = self.ingest.wait();
-            settled = settled.and(self.settle(outcome));
+            committed = committed.and(self.note_outcome(outcome));
         }
-        settled
+        committed
     }
 
     /// Closes the store. No batch may be in flight.
@@ -178,7 +178,7 @@ impl<'a> Filler<'a> {
         self.in_flight >= most || self.in_flight_bytes >= IN_FLIGHT_BYTES
     }
 
-    fn settle(&mut self, outcome: Outcome) -> Result<()> {
+    fn note_outcome(&mut self, outcome: Outcome) -> Result<()> {
         self.in_flight -= 1;
         self.in_flight_bytes -= outcome.bytes;
         let mut refused = match outcome.result {

@@ -213,7 +213,7 @@ fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Resul
         },
         failed => failed,
     };
-    let settled = filler.settle_all();
+    let committed = filler.await_commits();
     let stored = counted(filler.stored, "record");
     let after = |failure: Failure| match (filler.stored, filler.beyond.unwrap_or(0)) {
         (0, 0) => failure.prefixed("after 0 records"),
@@ -225,7 +225,7 @@ fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Resul
     match read {
         Err(Stop::Failed(failure)) => Err(after(failure)),
         read => {
-            settled.map_err(after)?;
+            committed.map_err(after)?;
             let Err(Stop::BadLine(message)) = read else { return Ok(()) };
             let message = format!("{message}; stored before this line: {stored}");
             Err(Failure::new(Exit::Input, message))

@@ -9,7 +9,7 @@ use crate::arguments::Set;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{Place, Source};
-use crate::store::{Condition, Settled, Terms};
+use crate::store::{Condition, SetResult, Terms};
 
 /// Runs the command. Fails with [`Exit::NotFound`] if a condition is not met.
 pub fn run(arguments: Set, context: &Context) -> Result<()> {
@@ -26,12 +26,12 @@ pub fn run(arguments: Set, context: &Context) -> Result<()> {
     // `--if-present` never creates a store.
     let create = if arguments.if_present { Create::Never } else { Create::IfMissing };
     let mut store = context.visit(create)?;
-    let settled = store.set(&key, &value, Terms { condition, ttl: arguments.ttl })?;
+    let result = store.set(&key, &value, Terms { condition, ttl: arguments.ttl })?;
     store.close()?;
-    match settled {
-        Settled::Written => Ok(()),
-        Settled::Declined if condition == Condition::IfPresent => Err(Failure::key_not_found()),
-        Settled::Declined => Err(Failure::new(Exit::NotFound, "Key already there")),
+    match result {
+        SetResult::Written => Ok(()),
+        SetResult::Declined if condition == Condition::IfPresent => Err(Failure::key_not_found()),
+        SetResult::Declined => Err(Failure::new(Exit::NotFound, "Key already there")),
     }
 }
 

@@ -73,13 +73,13 @@ impl Skipped {
         style: Style,
     ) -> (u64, Result<()>) {
         let submitted = filler.submit();
-        let settled = filler.settle_all();
+        let committed = filler.await_commits();
         let copied = filler.stored + filler.beyond.unwrap_or(0);
         self.refused = filler.refused;
         let reasons = std::mem::take(&mut filler.reasons);
         let closed = filler.close();
         report_refused(&reasons, self.refused, style);
-        (copied, read.and(submitted).and(settled).and(closed))
+        (copied, read.and(submitted).and(committed).and(closed))
     }
 
     /// Number of existing keys that cannot be stored here.

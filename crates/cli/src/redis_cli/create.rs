@@ -55,7 +55,7 @@ fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
         let now = serde_json::from_str(&status).ok().and_then(|status: ClusterStatus| {
             let active = status.nodes.iter().filter(|node| node.state == "active").count();
             let leaders: Vec<_> = status.shards.iter().map(|shard| shard.leader).collect();
-            (active >= count && status.is_settled()).then_some((status.epoch, leaders))
+            (active >= count && status.is_stable()).then_some((status.epoch, leaders))
         });
         stable = if now.is_some() && now == before { stable + 1 } else { 0 };
         if stable == STABLE_CHECKS {

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::counted;
 use crate::spelling::named;
-use crate::store::{Condition, Detail, Flow, Query, Record, Settled, Terms};
+use crate::store::{Condition, Detail, Flow, Query, Record, SetResult, Terms};
 
 pub struct RemoteStore {
     link: Link,
@@ -105,7 +105,7 @@ impl RemoteStore {
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<Settled> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<SetResult> {
         let set = cmd("SET").arg(key).arg(value);
         let set = match terms.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)) {
             // The value has already expired. Redis refuses a time to live of 0, but accepts a time
@@ -120,8 +120,8 @@ impl RemoteStore {
             Condition::IfPresent => set.arg("XX"),
         };
         match self.link.ask(&set, Effect::Writes)? {
-            Value::Null => Ok(Settled::Declined),
-            reply if reply.is_ok() => Ok(Settled::Written),
+            Value::Null => Ok(SetResult::Declined),
+            reply if reply.is_ok() => Ok(SetResult::Written),
             other => Err(unexpected("SET", &other, self.link.name())),
         }
     }

@@ -111,7 +111,7 @@ pub struct Terms {
 
 /// The result of a `set`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settled {
+pub enum SetResult {
     Written,
     /// The condition was not met.
     Declined,
@@ -135,13 +135,13 @@ impl Store {
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<Settled> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<SetResult> {
         match self {
             Store::Directory(directory) => {
                 let outcome = directory.keyspace.set_with(key, value, terms.options())?;
                 Ok(match outcome {
-                    SetOutcome::Written(_) => Settled::Written,
-                    SetOutcome::Declined(_) => Settled::Declined,
+                    SetOutcome::Written(_) => SetResult::Written,
+                    SetOutcome::Declined(_) => SetResult::Declined,
                 })
             }
             Store::Server(server) => server.set(key, value, terms),

@@ -194,7 +194,7 @@ fn a_store_in_use_names_the_process() {
 }
 
 /// Changes one byte of the first record that holds `bytes`.
-fn damage(place: &Place, bytes: &[u8]) {
+fn corrupt(place: &Place, bytes: &[u8]) {
     for entry in place.store().join("segments").read_dir().unwrap() {
         let path = entry.unwrap().path();
         let mut file = fs::read(&path).unwrap();
@@ -226,7 +226,7 @@ fn what_a_salvaged_store_gives_may_be_older_and_is_called_so() {
     let place = Place::new();
     place.text(&["set", "k", "old"]);
     place.text(&["set", "k", "the-new-value"]);
-    damage(&place, b"the-new-value");
+    corrupt(&place, b"the-new-value");
     let saved = place.run(&["export", "-", "--skip-damaged"]).code(3);
     saved.stdout(contains("old")).stderr(contains("may have an older value"));
 }
@@ -239,7 +239,7 @@ fn corruption_is_reported_and_the_rest_saved(padding: usize, checkpoint: Checkpo
     place.text(&["import", "a.tsv", "--batch", "1"]);
     let present = place.store().join("segments/checkpoint").exists();
     assert_eq!(present, checkpoint == Checkpoint::Present);
-    damage(&place, b"value-of-50-end");
+    corrupt(&place, b"value-of-50-end");
 
     place.run(&["verify"]).code(3).stdout(contains("offset")).stderr(contains("1 corrupt place"));
     let outcome = place.run(&["--json", "verify"]).code(3);

@@ -135,8 +135,8 @@ fn parts_of_an_rdb_file() {
     output.stderr(contains("after 14 records: ").and(contains(offset)));
     let mut corrupt = include_bytes!("../../../values/tests/snapshots/all-types.rdb").to_vec();
     *corrupt.last_mut().unwrap() ^= 1;
-    place.write("damaged.rdb", corrupt);
-    let output = place.run(&["import", "damaged.rdb"]).code(9);
+    place.write("corrupt.rdb", corrupt);
+    let output = place.run(&["import", "corrupt.rdb"]).code(9);
     output.stderr(contains("after 15 records: ").and(contains("the checksum at offset")));
 }
 

@@ -244,7 +244,7 @@ impl Evidence<'_> {
                 format!("disk full, {copies} stopped"),
                 "free space on its disk: it goes on by itself".to_owned(),
             ),
-            Missing::Damaged => (
+            Missing::Corrupt => (
                 format!("store corrupt, {copies} stopped"),
                 "start it again when it has ended: it replaces itself".to_owned(),
             ),

@@ -173,7 +173,7 @@ impl HeartbeatSender {
             self.member.corruption.waits_to_be_replaced(),
         ) {
             (true, _) => Missing::DiskFull,
-            (_, true) => Missing::Damaged,
+            (_, true) => Missing::Corrupt,
             _ => Missing::Stopped,
         };
         stopped.map(|group| (group.shard().0, reason)).collect()

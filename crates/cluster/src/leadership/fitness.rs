@@ -178,7 +178,7 @@ impl Fitness {
     pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
         match self.intact_successor(group).await {
             Some(node) => Some(node),
-            None => self.first_fit(group, Stores::Damaged).await,
+            None => self.first_fit(group, Stores::Corrupt).await,
         }
     }
 
@@ -189,9 +189,10 @@ impl Fitness {
 
     async fn first_fit(&self, group: &Group, stores: Stores) -> Option<NodeId> {
         for node in by_preference(&group.status()) {
-            let damage = self.knowledge.topology().and_then(|topology| topology.corruption(node));
+            let corruption =
+                self.knowledge.topology().and_then(|topology| topology.corruption(node));
             if node != self.knowledge.id()
-                && damage.is_some() == (stores == Stores::Damaged)
+                && corruption.is_some() == (stores == Stores::Corrupt)
                 && self.check(group, node).await.is_ok()
             {
                 return Some(node);
@@ -220,7 +221,7 @@ impl Fitness {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stores {
     Intact,
-    Damaged,
+    Corrupt,
 }
 
 /// The voters of a group that this node leads, those with the most entries first. Among equals the

@@ -150,10 +150,10 @@ impl TimeMarkKeeper {
 
     fn note_refusal(&self, shard: ShardId, why: &NodeError) {
         tracing::error!(%shard, error = %why, "shard cannot be led here: transferring leadership");
-        if let NodeError::Store(damage) = why
-            && (damage.is_corruption() || damage.is_unreadable())
+        if let NodeError::Store(corruption) = why
+            && (corruption.is_corruption() || corruption.is_unreadable())
         {
-            self.corruption.want_replacement(damage);
+            self.corruption.want_replacement(corruption);
         }
     }
 

@@ -25,10 +25,10 @@ use crate::node::NodeContext;
 use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
-const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
+const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
 /// The same while this node has its lease: the writes are only slow, and a transfer would leave
 /// their outcome unknown.
-const SETTLE_TIMEOUT_WITH_LEASE: Timeout = Timeout::from_secs(4);
+const IN_FLIGHT_TIMEOUT_WITH_LEASE: Timeout = Timeout::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a node that stops may take to transfer all its leaderships.
 const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
@@ -126,7 +126,7 @@ impl Transfers {
         self.fitness.check(&group, to).await.map_err(unfit)?;
         let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
         let (begun, local) = (Instant::now(), self.context.shards.of(shard));
-        let timeout = || local.lease().map_or(SETTLE_TIMEOUT, |_| SETTLE_TIMEOUT_WITH_LEASE);
+        let timeout = || local.lease().map_or(IN_FLIGHT_TIMEOUT, |_| IN_FLIGHT_TIMEOUT_WITH_LEASE);
         while !self.context.host.is_quiet(shard)
             && begun.elapsed() < self.context.options.timing.of(timeout())
         {

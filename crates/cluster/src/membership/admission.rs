@@ -302,8 +302,8 @@ mod tests {
         let can_do_without =
             |topology: &Topology, node| known.can_do_without(topology, NodeId(node));
         can_do_without(&topology, 1).unwrap();
-        let mut note = |node, damage| {
-            topology.apply(&Change::note_corruption(NodeId(node), damage)).unwrap();
+        let mut note = |node, corruption| {
+            topology.apply(&Change::note_corruption(NodeId(node), corruption)).unwrap();
             topology.clone()
         };
         let with_3_let_go = note(3, Some(Corruption::Goes));

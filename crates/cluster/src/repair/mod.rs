@@ -197,7 +197,7 @@ impl Repairer {
     /// intact.
     async fn repair(&self, key: &[u8]) -> Result<RepairOutcome, NodeError> {
         let shard = reserved::group_of(self.context.shards.slots(), key);
-        let damage = match self.context.store.condition(key)? {
+        let corruption = match self.context.store.condition(key)? {
             Condition::Intact => return Ok(RepairOutcome::Yes),
             Condition::Replaceable(error) => error,
             Condition::Unreadable(error) => {
@@ -227,18 +227,19 @@ impl Repairer {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.put_right(&damage, key)?;
+        self.put_right(&corruption, key)?;
         Ok(RepairOutcome::Yes)
     }
 
     /// Restores the corrupt bytes in place, so that the next start can read them.
-    fn put_right(&self, damage: &aryavarth::Error, key: &[u8]) -> Result<(), NodeError> {
+    fn put_right(&self, corruption: &aryavarth::Error, key: &[u8]) -> Result<(), NodeError> {
         let store = &self.context.store;
         let value = store.get(key)?;
-        let restored = value.map(|value| store.repair_record(damage, key, &value)).transpose()?;
+        let restored =
+            value.map(|value| store.repair_record(corruption, key, &value)).transpose()?;
         if restored != Some(Repaired::Yes) {
             // The key was overwritten meanwhile: the old value is gone.
-            self.corruption.quarantine_later(damage);
+            self.corruption.quarantine_later(corruption);
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ impl Quarantiner {
 
     pub(crate) async fn run(mut self) {
         while !self.lifetime.is_stopping() {
-            let Some(damage) = self.repairs.to_quarantine.lock().first().cloned() else {
+            let Some(corruption) = self.repairs.to_quarantine.lock().first().cloned() else {
                 tokio::select! {
                     biased;
                     () = self.repairs.quarantine_wanted.notified() => {}
@@ -71,27 +71,27 @@ impl Quarantiner {
                 }
                 continue;
             };
-            let quarantined = self.quarantine(&damage).await;
+            let quarantined = self.quarantine(&corruption).await;
             // If it is tried again, it comes last.
-            self.repairs.to_quarantine.lock().retain(|known| known.place() != damage.place());
+            self.repairs.to_quarantine.lock().retain(|known| known.place() != corruption.place());
             self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
                 Ok(Quarantined::Yes) => {
                     tracing::warn!(
-                        place = damage.place(),
+                        place = corruption.place(),
                         "corrupt place quarantined: the next start does not read it"
                     );
                     continue;
                 }
                 Ok(Quarantined::Never) => {
-                    self.corruption.ask_for_replacement(&damage);
+                    self.corruption.ask_for_replacement(&corruption);
                     continue;
                 }
                 Ok(Quarantined::Needed(_) | Quarantined::NotYet) => {}
                 // For example a group that has stopped and cannot be reopened, because its log is
                 // corrupt.
                 Err(_) if self.failures >= MAX_FAILURES && self.health.has_disk_space() => {
-                    self.corruption.ask_for_replacement(&damage);
+                    self.corruption.ask_for_replacement(&corruption);
                     self.failures = 0;
                     continue;
                 }
@@ -99,23 +99,23 @@ impl Quarantiner {
                     tracing::warn!(%error, "corrupt place not quarantined yet; retrying");
                 }
             }
-            self.repairs.to_quarantine.lock().push(damage);
+            self.repairs.to_quarantine.lock().push(corruption);
             self.lifetime.rest(RETRY_DELAY).await;
         }
     }
 
-    async fn quarantine(&self, damage: &Error) -> Result<Quarantined, NodeError> {
-        let quarantined = self.quarantine_once(damage).await?;
+    async fn quarantine(&self, corruption: &Error) -> Result<Quarantined, NodeError> {
+        let quarantined = self.quarantine_once(corruption).await?;
         let Quarantined::Needed(entries) = quarantined else { return Ok(quarantined) };
         for (shard, last) in entries {
             self.purge_up_to(shard, last).await?;
         }
-        self.quarantine_once(damage).await
+        self.quarantine_once(corruption).await
     }
 
-    async fn quarantine_once(&self, damage: &Error) -> Result<Quarantined, NodeError> {
-        let (store, damage) = (self.context.store.clone(), damage.clone());
-        Ok(blocking("have a checkpoint written", move || store.quarantine(&damage)).await??)
+    async fn quarantine_once(&self, corruption: &Error) -> Result<Quarantined, NodeError> {
+        let (store, corruption) = (self.context.store.clone(), corruption.clone());
+        Ok(blocking("have a checkpoint written", move || store.quarantine(&corruption)).await??)
     }
 
     /// Purges a log up to an entry, as far as it is applied.

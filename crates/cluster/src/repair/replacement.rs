@@ -69,10 +69,12 @@ pub async fn open_or_replace(
         opened => opened,
     };
     match opened {
-        Err(damage) if (damage.is_corruption() || damage.is_unreadable()) && replaces => {
-            if let Err(error) = replace(options, &store, start, &damage.place()).await {
+        Err(corruption)
+            if (corruption.is_corruption() || corruption.is_unreadable()) && replaces =>
+        {
+            if let Err(error) = replace(options, &store, start, &corruption.place()).await {
                 tracing::error!(%error, "corrupt store not replaced");
-                return Err(damage.into());
+                return Err(corruption.into());
             }
             Ok(KvStore::open_with(data_dir.directory(), store)?)
         }
@@ -144,7 +146,7 @@ async fn replace(
     options: &ClusterOptions,
     store: &Options,
     start: &Start,
-    damage: &str,
+    corruption: &str,
 ) -> Result<(), NodeError> {
     let data_dir = &options.data_dir;
     // Another process could still act as the old node.
@@ -161,7 +163,7 @@ async fn replace(
     };
     tracing::error!(
         %node,
-        damage,
+        corruption,
         "store not usable: asking the other nodes to replace this one"
     );
     let former =

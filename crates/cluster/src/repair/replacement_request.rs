@@ -137,11 +137,11 @@ pub(crate) async fn allow_leave(
             may_go = knowledge.lock().can_do_without(topology, node);
         }
         // A node that was allowed before may be gone already: this request may be late.
-        let damage = match (topology.corruption(node), &may_go) {
+        let corruption = match (topology.corruption(node), &may_go) {
             (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
             _ => Corruption::Waits,
         };
-        Ok(Change::note_corruption(node, Some(damage)))
+        Ok(Change::note_corruption(node, Some(corruption)))
     };
     meta.change(decide).await?;
     may_go

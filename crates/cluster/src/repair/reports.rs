@@ -60,13 +60,13 @@ impl CorruptionReports {
     }
 
     /// Adds a corrupt place. Returns whether it is new.
-    pub(crate) fn quarantine_later(&self, damage: &Error) -> bool {
+    pub(crate) fn quarantine_later(&self, corruption: &Error) -> bool {
         let mut places = self.repairs.to_quarantine.lock();
         let is_new = places.len() < MAX_PLACES
-            && places.iter().all(|known| known.place() != damage.place())
-            && !self.context.store.is_quarantined(damage).unwrap_or(true);
+            && places.iter().all(|known| known.place() != corruption.place())
+            && !self.context.store.is_quarantined(corruption).unwrap_or(true);
         if is_new {
-            places.push(damage.clone());
+            places.push(corruption.clone());
             self.repairs.quarantine_wanted.notify_one();
         }
         is_new
@@ -74,29 +74,29 @@ impl CorruptionReports {
 
     /// Asks for a replacement because corruption hides unknown keys. Until then the store can be
     /// reopened: the index has the key, and a start need not read the record.
-    pub(crate) fn want_replacement(&self, damage: &Error) {
-        self.quarantine_later(damage);
-        self.ask_for_replacement(damage);
+    pub(crate) fn want_replacement(&self, corruption: &Error) {
+        self.quarantine_later(corruption);
+        self.ask_for_replacement(corruption);
     }
 
     /// Asks for a replacement because corruption cannot be repaired in place.
-    pub(crate) fn ask_for_replacement(&self, damage: &Error) {
-        let damage = damage.place();
-        match self.note_damaged() {
+    pub(crate) fn ask_for_replacement(&self, corruption: &Error) {
+        let corruption = corruption.place();
+        match self.note_corrupt() {
             Ok(Noted::Anew) => {
                 tracing::error!(
-                    damage,
+                    corruption,
                     "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
                  intact until it can be replaced"
                 );
                 self.repairs.hidden.notify_one();
             }
             Ok(Noted::Before) => {}
-            Err(error) => tracing::error!(damage, %error, "corruption not repaired"),
+            Err(error) => tracing::error!(corruption, %error, "corruption not repaired"),
         }
     }
 
-    fn note_damaged(&self) -> Result<Noted, NodeError> {
+    fn note_corrupt(&self) -> Result<Noted, NodeError> {
         if self.context.host.policy().on_damage == OnCorruption::Stop {
             return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
         }

@@ -101,8 +101,8 @@ impl Scrubber {
         let mut scrub = self.context.store.begin_scrub()?;
         while scrub.left() > 0 && !self.lifetime.is_stopping() {
             // Reported without waiting for the end of the scrub.
-            if let Some(damage) = self.repairs.take_blocking() {
-                self.corruption.ask_for_replacement(&damage);
+            if let Some(corruption) = self.repairs.take_blocking() {
+                self.corruption.ask_for_replacement(&corruption);
             }
             scrub = self.scrub_step(scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;

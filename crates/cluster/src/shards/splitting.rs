@@ -37,7 +37,7 @@ use crate::tasks::spawn;
 use crate::{LocalShard, reserved};
 
 /// How long to wait for writes in flight.
-const SETTLE_TIMEOUT: Timeout = Timeout::from_secs(1);
+const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often this node tries to lead the new shard, before it leaves that to the others.
 const TRIES: u32 = 5;
@@ -168,10 +168,10 @@ pub(crate) async fn split_group(
     let mut bars = None;
     if !planted::split_is_not_barred() {
         let closed = ClosedShard::new(Arc::clone(&shards), shard);
-        settle(member, shard).await?;
+        await_commits(member, shard).await?;
         let bar = Bar::begin(member, shard);
         // Writes that came before the bar.
-        settle(member, shard).await?;
+        await_commits(member, shard).await?;
         bars = Some((bar, closed));
     }
     let voters = voters(group);
@@ -207,8 +207,8 @@ pub(crate) async fn split_group(
 }
 
 /// Waits until a shard has no writes in flight.
-async fn settle(member: &Member, shard: ShardId) -> Result<(), NodeError> {
-    let deadline = Instant::now() + member.timing().of(SETTLE_TIMEOUT);
+async fn await_commits(member: &Member, shard: ShardId) -> Result<(), NodeError> {
+    let deadline = Instant::now() + member.timing().of(IN_FLIGHT_TIMEOUT);
     while !member.context.host.is_quiet(shard) {
         if Instant::now() >= deadline {
             return Err(NodeError::Later("writes in flight take too long".to_owned()));

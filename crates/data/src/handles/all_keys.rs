@@ -75,7 +75,7 @@ fn each_entry(
     asker: &Asker,
     mut show: impl FnMut(EntryRef<'_>) -> ControlFlow<()>,
 ) -> CommandResult {
-    let (mut position, mut damage) = (Some(ScanPosition::START), None);
+    let (mut position, mut corruption) = (Some(ScanPosition::START), None);
     let mut step = FIRST_STEP;
     while let Some(at) = position {
         asker.check(data)?;
@@ -88,11 +88,11 @@ fn each_entry(
         if flow.is_break() {
             return Ok(());
         }
-        damage = damage.or(scanned.corruption);
+        corruption = corruption.or(scanned.corruption);
         position = scanned.next;
         step = (step * 2).min(LONGEST_STEP);
     }
-    damage.map_or(Ok(()), |damage| Err(damage.into()))
+    corruption.map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
 /// Calls `show` for every key of a snapshot of the asker's database. Returns `false` if the snapshot has

@@ -136,11 +136,11 @@ impl Subject {
         (&last.path, last.bytes.start)
     }
 
-    /// Corrupted as `damage` says, the store is opened, verified and salvaged, and must do all three
+    /// Corrupted as `corruption` says, the store is opened, verified and salvaged, and must do all three
     /// well. `touched` is what was corrupted; nothing else is.
-    pub fn judge(&self, damage: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
+    pub fn judge(&self, corruption: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
         let corrupt = self.copy();
-        damage(&corrupt);
+        corruption(&corrupt);
         if self.same_files(&corrupt) {
             return;
         }

@@ -94,13 +94,13 @@ fn conversion_of_a_store_left_to_the_system() {
 /// What is no command at its very beginning is not taken for somebody else's file, and not for ours.
 #[test]
 fn a_log_with_a_corrupt_beginning_is_neither_removed_nor_left_out() {
-    for damage in [&b"\0\0\0\0\0\0\0\0"[..], b"z"] {
+    for corruption in [&b"\0\0\0\0\0\0\0\0"[..], b"z"] {
         for corrupt in [&LOGS[..1], &LOGS[..]] {
             let disk = SimDisk::with_seed(1);
             for (name, text) in corrupt {
                 disk.put_file(&logs().join(name), text.as_bytes());
             }
-            disk.overwrite(&logs().join("1.log"), 0, damage);
+            disk.overwrite(&logs().join("1.log"), 0, corruption);
             let before = disk.contents(&logs().join("1.log"));
             for _ in 0..2 {
                 let error = KvStore::open_with(STORE, options(&disk, Durability::Os)).unwrap_err();

@@ -45,9 +45,9 @@ fn a_sync_that_fails_during_a_repair_is_not_forgotten() {
     let log = Path::new(STORE).join("segments/0000000001.seg");
     let place = disk.contents(&log).windows(9).position(|part| part == b"the value").unwrap();
     disk.flip_bit(&log, place as u64, 0);
-    let damage = store.get("a").unwrap_err();
+    let corruption = store.get("a").unwrap_err();
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
-    assert!(store.repair_record(&damage, b"a", b"the value").is_err());
+    assert!(store.repair_record(&corruption, b"a", b"the value").is_err());
     assert!(matches!(store.sync(), Err(Error::Fenced { .. } | Error::OutcomeUnknown { .. })));
 }
 

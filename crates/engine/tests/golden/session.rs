@@ -86,7 +86,7 @@ impl Session {
                 Ok(store
                     .skipped_corruption()
                     .iter()
-                    .map(|damage| format!("skipped: {damage}\n"))
+                    .map(|corruption| format!("skipped: {corruption}\n"))
                     .collect())
             }
             ["wait", millis] => {
@@ -391,6 +391,7 @@ fn entry_line(entry: &Entry) -> String {
 }
 
 fn verified(report: VerifyReport) -> String {
-    let damage = report.corruption.iter().map(|damage| format!("\n{damage}")).collect::<String>();
-    format!("{} records in {} segments{damage}", report.records, report.segments)
+    let corruption =
+        report.corruption.iter().map(|corruption| format!("\n{corruption}")).collect::<String>();
+    format!("{} records in {} segments{corruption}", report.records, report.segments)
 }

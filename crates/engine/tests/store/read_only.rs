@@ -182,8 +182,8 @@ fn a_reader_waits_for_a_writer() {
         std::thread::sleep(Duration::from_millis(50));
         writer.close().unwrap();
     });
-    let patient = Options::tiny().lock_timeout(Duration::from_secs(30));
-    let reader = KvStore::open_with(directory.path(), patient.access(StoreAccess::ReadOnly));
+    let waiting = Options::tiny().lock_timeout(Duration::from_secs(30));
+    let reader = KvStore::open_with(directory.path(), waiting.access(StoreAccess::ReadOnly));
     assert_eq!(reader.unwrap().len(), 1);
     closing.join().unwrap();
 }

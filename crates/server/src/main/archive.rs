@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use aryavarth_backup::{Archive, Directory, Error, History, Moment, Plan, Result, Until, serve};
+use aryavarth_backup::{Archive, Directory, Error, History, Plan, Result, Timestamp, Until, serve};
 use aryavarth_exit::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_server::end_process_on_panic;
@@ -50,7 +50,7 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
         open(source)?.select(Some(&*history).filter(|id| !id.is_empty()))?;
     let plan = Plan::new(&catalog, until)?;
     let keys = restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes())?;
-    Ok(json!({ "keys": keys, "time": Moment(plan.end.time).to_string(), "history": id }))
+    Ok(json!({ "keys": keys, "time": Timestamp(plan.end.time).to_string(), "history": id }))
 }
 
 fn open(source: &OsStr) -> Result<Archive> {

@@ -90,7 +90,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         fs::rename(&unfinished, &path)?;
         sync_directory(&path)?;
         server.checkpoints.set_saved(dump.sequence, unlogged);
-        tracing::info!(file = %path.display(), keys, "dump file written");
+        tracing::info!(file = %path.display(), keys, "RDB file written");
         Ok(())
     };
     replace().map_err(|source| {
@@ -116,10 +116,7 @@ fn write_file(data: &Data, dump: &Dump, path: &Path, at_shutdown: AtShutdown) ->
     file.to.get_ref().sync_all()?;
     if written.lost_field_deadlines > 0 {
         let fields = written.lost_field_deadlines;
-        tracing::warn!(
-            fields,
-            "the dump file lacks deadlines of hash fields: `rdb-format redis-7`"
-        );
+        tracing::warn!(fields, "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`");
     }
     Ok(written.keys)
 }

@@ -39,7 +39,7 @@ pub(crate) fn inherit_save_points(config: &mut Config) {
         None => config.save = SavePoints::default_of_redis(),
         Some(points) if points.is_empty() => tracing::warn!(
             file = %path.display(),
-            "the dump file lacks later writes until the next SAVE, as `save` is empty"
+            "the RDB file lacks later writes until the next SAVE, as `save` is empty"
         ),
         Some(_) => {}
     }

@@ -15,9 +15,9 @@ use crate::load::Load;
 const KEYS: usize = 60;
 /// The exit codes of a node that may not run, and of a store that is corrupt.
 const REFUSED: Option<i32> = Some(14);
-const DAMAGED: Option<i32> = Some(3);
+const CORRUPT: Option<i32> = Some(3);
 /// What a node logs once its next start does not read a corrupt place.
-const SPARED: &str = "corrupt place quarantined";
+const QUARANTINED: &str = "corrupt place quarantined";
 
 fn key(number: usize) -> String {
     format!("key <{number}>")
@@ -147,9 +147,9 @@ fn corrupt_records_that_are_not_needed_do_not_stop_the_next_start() {
     for node in 0..3 {
         rot(&cluster, node, &value(node));
         rot(&cluster, node, &value(3 + node));
-        eventually(&format!("node {node} is not spared: {}", cluster.said(node)), || {
-            // They are in one segment: what spares the next start one of them spares it both.
-            cluster.has_said(node, SPARED) > 0
+        eventually(&format!("node {node} has quarantined nothing: {}", cluster.said(node)), || {
+            // They are in one segment: one quarantine covers both.
+            cluster.has_said(node, QUARANTINED) > 0
         });
     }
     for (node, id) in ids.into_iter().enumerate() {
@@ -261,7 +261,7 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
         // It ends if it ended before the corrupt place was moved out of the way of its next start.
-        opens || stopped.try_wait().unwrap().is_some_and(|status| status.code() == DAMAGED)
+        opens || stopped.try_wait().unwrap().is_some_and(|status| status.code() == CORRUPT)
     });
     let _ = stopped.kill();
     stopped.wait().unwrap();
@@ -339,7 +339,7 @@ fn a_node_whose_corruption_hides_a_key_serves_until_the_others_can_do_without_it
     }
     assert!(!cluster.has_ended(1), "{}", cluster.said(1));
     // Killed, it is the same again: its store opens, as nothing there has to be read.
-    eventually("it is not spared", || cluster.has_said(1, SPARED) > 0);
+    eventually("nothing is quarantined", || cluster.has_said(1, QUARANTINED) > 0);
     cluster.kill(1);
     cluster.run(1);
     load.await_all_written(TIMEOUT);
@@ -376,7 +376,7 @@ fn the_only_replica_is_not_removed() {
         let mut command = cluster.serve(&cluster.store(0), &client, &peer);
         let output = command.stderr(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), DAMAGED, "{said}");
+        assert_eq!(output.status.code(), CORRUPT, "{said}");
         assert!(said.contains("corruption in "), "{said}");
         assert_eq!(said.contains("has the only replica"), settings[1] == "replace", "{said}");
         assert_eq!(std::fs::read(cluster.store(0).join("cluster.toml")).unwrap(), card);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aryavarth_backup::Moment;
+use aryavarth_backup::Timestamp;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, TestCluster, eventually};
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ impl Bucket {
     /// A time after all writes so far. Returns once it can be restored.
     fn moment(&self) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let moment = Moment(now.as_millis() as u64 + 50).to_string();
+        let moment = Timestamp(now.as_millis() as u64 + 50).to_string();
         eventually("the backup does not reach the moment", || {
             std::thread::sleep(Duration::from_millis(100));
             self.end().is_some_and(|end| end >= moment)
@@ -216,7 +216,8 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
     assert!(
         set.arg("--dir").arg(site.store(0)).args(["set", "a", "1"]).status().unwrap().success()
     );
-    let within = Moment(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64);
+    let within =
+        Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64);
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let (code, said) =
@@ -251,7 +252,7 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
     bucket.moment();
     assert_eq!(bucket.histories()[0]["restorable"].as_array().unwrap().len(), 2, "no gap");
     for time in times {
-        let (new, until) = (TestCluster::plan(1, None), Moment(time).to_string());
+        let (new, until) = (TestCluster::plan(1, None), Timestamp(time).to_string());
         let (code, said) = bucket.restore(&new.store(0), &["--until", &until]);
         if code != Some(18) {
             assert_eq!(code, Some(0), "{said}");

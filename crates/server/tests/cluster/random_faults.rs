@@ -76,7 +76,7 @@ const OF_LINES: [Fault; 11] = [
 ];
 
 /// A cluster that things happen to.
-struct Patient {
+struct Victim {
     cluster: TestCluster,
     /// The disk of the last node, which can be filled.
     disk: SmallDisk,
@@ -84,12 +84,12 @@ struct Patient {
     nodes: usize,
 }
 
-impl Patient {
-    fn new(nodes: usize) -> Patient {
+impl Victim {
+    fn new(nodes: usize) -> Victim {
         let network = Network::with_lines(nodes);
         let cluster = TestCluster::plan(nodes, 4).on(network);
         let disk = SmallDisk::mount(&cluster.store(nodes - 1), 192);
-        Patient { cluster: cluster.begun(), disk, slow: None, nodes }
+        Victim { cluster: cluster.begun(), disk, slow: None, nodes }
     }
 
     fn others(&self, node: usize) -> impl Iterator<Item = usize> {
@@ -162,22 +162,22 @@ fn faults_at_random() {
     let (begun, mut random) = (Instant::now(), Rng::with_seed(seed));
     let mut nodes = [3, 5][random.usize(..2)];
     while begun.elapsed() < time {
-        let mut patient = Patient::new(nodes);
-        let load = Load::start(&patient.cluster);
+        let mut victim = Victim::new(nodes);
+        let load = Load::start(&victim.cluster);
         for _ in 0..ROUNDS {
             load.await_all_written(BOUND);
             let faults = faults(&mut random, nodes);
             let lasts = Duration::from_millis(300 + 100 * random.u64(..30));
             report(&format!("{:?}, {nodes} nodes, for {lasts:?}: {faults:?}", begun.elapsed()));
-            faults.iter().for_each(|(fault, node)| patient.begin(*fault, *node));
+            faults.iter().for_each(|(fault, node)| victim.begin(*fault, *node));
             std::thread::sleep(lasts);
-            faults.iter().rev().for_each(|(fault, node)| patient.end(*fault, *node));
+            faults.iter().rev().for_each(|(fault, node)| victim.end(*fault, *node));
             if begun.elapsed() > time {
                 break;
             }
         }
         load.await_all_written(BOUND);
-        load.judge(&patient.cluster);
+        load.judge(&victim.cluster);
         nodes = 8 - nodes;
     }
 }

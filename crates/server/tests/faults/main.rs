@@ -4,8 +4,8 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod changes;
+mod corruption;
 mod crash;
-mod damage;
 #[path = "../support/embedded.rs"]
 mod embedded;
 mod full_disk;

@@ -181,5 +181,5 @@ fn a_sharded_cluster_refuses_save_and_the_files_of_a_redis() {
     assert!(error.to_string().contains("has the data of a Redis"), "{error}");
     let options = vec![["save", "60", "1"].map(String::from).to_vec()];
     sources.redis = Some(RedisArguments { options, ..RedisArguments::default() });
-    assert!(Config::load(&sources).err().unwrap().to_string().contains("writes no dump file"));
+    assert!(Config::load(&sources).err().unwrap().to_string().contains("writes no RDB file"));
 }

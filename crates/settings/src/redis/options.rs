@@ -53,7 +53,7 @@ pub static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the dump file has one form, and a failed save loses no write",
+        why: "the RDB file has one form, and a failed save loses no write",
         options: &[
             live("rdb-del-sync-files", Switch, "no"),
             live("rdb-save-incremental-fsync", Switch, "yes"),

@@ -170,7 +170,7 @@ impl Line {
     }
 
     /// Turns a bit.
-    fn damage(&self, piece: &mut [u8]) {
+    fn corrupt(&self, piece: &mut [u8]) {
         let number = self.turned.fetch_add(1, Ordering::SeqCst);
         let bit = usize::try_from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33).unwrap();
         piece[bit / 8 % piece.len()] ^= 1 << (bit % 8);
@@ -210,7 +210,7 @@ fn read(
             Weather::Lossy(of) if line.is_struck(of) => Duration::from_millis(200),
             Weather::Breaking(of) if line.is_struck(of) => break,
             Weather::Noisy(of) if line.is_struck(of) => {
-                line.damage(&mut piece);
+                line.corrupt(&mut piece);
                 Duration::ZERO
             }
             _ => Duration::ZERO,

@@ -111,10 +111,10 @@ proptest! {
     #[test]
     fn nearly_right_bytes(
         topology in any_topology(),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         let mut bytes = topology.encode();
-        for (place, byte) in damage {
+        for (place, byte) in corruption {
             let place = place.index(bytes.len());
             bytes[place] = byte;
         }

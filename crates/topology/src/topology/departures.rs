@@ -65,8 +65,8 @@ impl Change {
     }
 
     /// `None`: the store is intact.
-    pub fn note_corruption(node: NodeId, damage: Option<Corruption>) -> Change {
-        let value = damage.map(|damage| damage.text().to_owned());
+    pub fn note_corruption(node: NodeId, corruption: Option<Corruption>) -> Change {
+        let value = corruption.map(|corruption| corruption.text().to_owned());
         Change::SetSetting { name: corruption_setting(node), value }
     }
 }
@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn corruption_is_stored_for_one_node() {
         let mut topology = active(1, 3, &[None; 3]);
-        for damage in [Some(Corruption::Waits), Some(Corruption::Goes), None] {
-            topology.apply(&Change::note_corruption(NodeId(2), damage)).unwrap();
-            assert_eq!(topology.corruption(NodeId(2)), damage);
+        for corruption in [Some(Corruption::Waits), Some(Corruption::Goes), None] {
+            topology.apply(&Change::note_corruption(NodeId(2), corruption)).unwrap();
+            assert_eq!(topology.corruption(NodeId(2)), corruption);
             assert_eq!(topology.corruption(NodeId(1)), None);
         }
     }

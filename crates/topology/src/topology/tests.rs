@@ -275,9 +275,9 @@ fn broken_invariants_are_named() {
             t.nodes.get_mut(&NodeId(2)).unwrap().peer = peer;
         }),
     ];
-    for (named, damage) in broken {
+    for (named, corruption) in broken {
         let mut topology = good.clone();
-        damage(&mut topology);
+        corruption(&mut topology);
         let Err(Error::Invalid { rule }) = topology.validate() else { panic!("{named}") };
         assert!(rule.contains(named), "{rule}");
     }

@@ -1,6 +1,6 @@
 //! `backups`: lists the histories of a place, and checks their objects.
 
-use aryavarth_backup::{Catalog, Error, History, Moment, Plan, Until};
+use aryavarth_backup::{Catalog, Error, History, Plan, Timestamp, Until};
 use serde::Serialize;
 
 use super::place::Place;
@@ -76,7 +76,7 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
 }
 
 fn listing(id: &str, catalog: &Catalog, corrupt: &[Error]) -> Listing {
-    let text = |time: u64| Moment(time).to_string();
+    let text = |time: u64| Timestamp(time).to_string();
     let mut fulls = Vec::new();
     for (all, state) in
         [(&catalog.fulls, "complete"), (&catalog.broken, "incomplete: a piece is missing")]

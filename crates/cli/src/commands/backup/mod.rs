@@ -16,7 +16,7 @@ mod store;
 use std::path::Path;
 
 use aryavarth::BackupReport;
-use aryavarth_backup::{Archive, Copied, Directory, Moment, OneOff, Slots};
+use aryavarth_backup::{Archive, Copied, Directory, OneOff, Slots, Timestamp};
 use aryavarth_topology::Position;
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -66,7 +66,7 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
             write(&backup, context, style).inspect_err(|_| _ = backup.discard())?
         }
     };
-    let (Size { keys, bytes }, time) = (size, Moment(time).to_string());
+    let (Size { keys, bytes }, time) = (size, Timestamp(time).to_string());
     let text = format!("backed up {}, {}, as of {time}", counted(keys, "key"), HumanBytes(bytes));
     output.result(&json!({ "keys": keys, "bytes": bytes, "time": time }), &text)
 }

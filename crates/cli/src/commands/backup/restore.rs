@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use aryavarth::{KvStore, SEGMENTS, StoreAccess};
-use aryavarth_backup::{History, Moment, Plan, Until};
+use aryavarth_backup::{History, Plan, Timestamp, Until};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -101,7 +101,7 @@ fn send_backup(
     if catalog.is_one_off() && arguments.prefix.is_none() {
         let mut replacement = Replacement::begin(endpoint, old)?;
         plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
-        return Ok((replacement.commit()?, Moment(plan.end.time).to_string()));
+        return Ok((replacement.commit()?, Timestamp(plan.end.time).to_string()));
     }
     // A log has commands that no single shard can run, such as `SWAPDB`.
     let scratch = Scratch::create(&std::env::temp_dir(), "restore", false)?;

@@ -325,7 +325,7 @@ fn await_whole(
             Ok(status) => {
                 let active = status.nodes.iter().filter(|node| node.state == "active").count();
                 // The user may have added more nodes.
-                if active >= running && status.is_settled() {
+                if active >= running && status.is_stable() {
                     return true;
                 }
                 let voters = status.shards.iter().map(|shard| shard.voters.len()).sum::<usize>();

@@ -36,7 +36,7 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
     let stopped = statuses.iter().filter(|status| status.leadership.role == Role::Stopped).count();
     let help = "Replicas here that have stopped, as with a full disk";
     page.gauge("aryavarth_cluster_stopped", help, None, stopped as u64)?;
-    of_damage(page, cluster)?;
+    of_corruption(page, cluster)?;
     of_clock(page, cluster)?;
     let view = cluster.views.newest();
     let (Some(topology), Some(node)) = (&view.topology, view.myself) else { return Ok(()) };
@@ -63,7 +63,7 @@ fn of_clock(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
     family.encode_gauge(&(error as f64 / 1000.0))
 }
 
-fn of_damage(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
+fn of_corruption(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
     let Some(counts) = cluster.member().map(|member| member.repair_counts()) else {
         return Ok(());
     };

@@ -59,7 +59,7 @@ const FIRST_WITH_CHECKSUM: u16 = 5;
 /// Why the rest of an RDB file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
-    #[error("not a dump file of Redis")]
+    #[error("not an RDB file of Redis")]
     Foreign,
     #[error("truncated at offset {offset}")]
     Truncated { offset: u64 },

@@ -8,7 +8,7 @@ use redis::Value;
 use crate::machine::{Machine, code, run};
 
 /// Turns over a bit of `value` wherever it stands in the log.
-fn damage(disk: &SimDisk, value: &[u8]) {
+fn corrupt(disk: &SimDisk, value: &[u8]) {
     let mut found = 0;
     for (path, _) in disk.files() {
         let contents = disk.contents(&path);
@@ -29,7 +29,7 @@ fn a_transaction_on_a_corrupt_key_is_refused_whole() {
     let mut client = machine.client();
     run(&mut client, "SET from 100").unwrap();
     run(&mut client, "SET to 7300412").unwrap();
-    damage(&disk, b"7300412");
+    corrupt(&disk, b"7300412");
     assert_eq!(code(&run(&mut client, "GET to").unwrap_err()), "IOERR");
 
     let mut pay = || {
@@ -55,7 +55,7 @@ fn several_keys_are_removed_or_none() {
     let mut client = machine.client();
     run(&mut client, "SET whole 100").unwrap();
     run(&mut client, "SET corrupt 7300412").unwrap();
-    damage(&disk, b"7300412");
+    corrupt(&disk, b"7300412");
     assert_eq!(code(&run(&mut client, "DEL whole corrupt").unwrap_err()), "IOERR");
     assert_eq!(run(&mut client, "GET whole").unwrap(), Value::BulkString(b"100".to_vec()));
     assert_eq!(run(&mut client, "DEL whole whole").unwrap(), Value::Int(1));
@@ -70,7 +70,7 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     let long = "x".repeat(9000);
     run(&mut client, &format!("HSETEX h PXAT {early} FIELDS 2 a 1 long {long}")).unwrap();
     run(&mut client, &format!("HSETEX h PXAT {late} FIELDS 1 last 2")).unwrap();
-    damage(&disk, &[&late.to_be_bytes()[..], b"last"].concat());
+    corrupt(&disk, &[&late.to_be_bytes()[..], b"last"].concat());
     assert_eq!(code(&run(&mut client, "HDEL h a").unwrap_err()), "IOERR");
     assert_eq!(run(&mut client, "HGET h a").unwrap(), Value::BulkString(b"1".to_vec()));
 }
