@@ -1,4 +1,4 @@
-//! What the nodes of a cluster say of each other: `CLUSTER SLOTS`, and redirections.
+//! Finds the node for a key in a cluster: `CLUSTER SLOTS`, and redirections.
 //!
 //! ```text
 //!  key ─▶ slot ─▶ CLUSTER SLOTS ─▶ node ─▶ reply
@@ -27,7 +27,7 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
-    /// The entries of a reply. Skips those of another form.
+    /// The entries of a reply. Skips malformed ones.
     pub fn all(reply: &Value) -> impl Iterator<Item = SlotRange> {
         reply.elements().iter().filter_map(|entry| match entry.elements() {
             [Value::Integer(first), Value::Integer(last), leader, replicas @ ..] => {

@@ -44,7 +44,7 @@ impl<S: Read + Write> Connection<S> {
         Connection { input, decoder: ReplyDecoder::default(), max_reply: u64::MAX, received: 0 }
     }
 
-    /// Refuses a reply that has more bytes, together with the push messages skipped before it.
+    /// Limits the length of a reply, in bytes. Push messages that are skipped before it count too.
     pub fn with_max_reply(self, max_reply: u64) -> Connection<S> {
         Connection { max_reply, ..self }
     }

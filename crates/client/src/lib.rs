@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - No command is sent twice. The caller decides on retries, and words the failures.
+//! - No command is sent twice. The caller decides on retries, and writes the error messages.
 //! - Memory use depends on the bytes that a server sends, never on the lengths that it announces.
 //! - No error and no `Debug` output contains a password.
 

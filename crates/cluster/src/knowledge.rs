@@ -36,7 +36,7 @@ pub(crate) struct Knowledge {
     known: Mutex<Known>,
     /// The epoch of the known topology.
     pub epoch: watch::Sender<u64>,
-    /// When the node started. It has no earlier heartbeats.
+    /// When this node started. It has received no heartbeats before then.
     pub since: Instant,
 }
 

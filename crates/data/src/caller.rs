@@ -17,7 +17,7 @@ pub struct Caller<'c> {
     pub flags: &'c Arc<ClientFlags>,
     /// The client, if it caches keys and wants no invalidations for its own writes.
     pub author: Option<&'c ClientId>,
-    /// What `HIMPORT PREPARE` has prepared.
+    /// The lists of field names from `HIMPORT PREPARE`.
     pub fieldsets: &'c mut Fieldsets,
 }
 

@@ -143,7 +143,7 @@ impl Data {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
-    /// Begins to charge a command with memory besides its reply, which all clients share.
+    /// Begins to count the memory that a command uses besides its reply. All clients share the limit.
     #[inline]
     pub fn charge(&self, sender: Sender) -> Charge<'_> {
         self.memory.charge(self.clients_memory(sender))
@@ -154,7 +154,7 @@ impl Data {
         self.memory.budget(self.config.hot().clients_memory()).limit / 4
     }
 
-    /// Maximum length of a reply. Those to other nodes must be complete.
+    /// Maximum length of a reply. Replies to other nodes must be complete.
     #[inline]
     pub fn longest_reply(&self, sender: Sender) -> usize {
         match self.config.hot().output_limit().hard {

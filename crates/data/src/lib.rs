@@ -6,8 +6,8 @@
 //!  eviction, sweep ─ in the background ──────▶ write queue
 //! ```
 //!
-//! The server owns the [`Data`], and serves it as its [`Host`]. A command gets only a [`Context`], which
-//! leads to neither.
+//! The server owns the [`Data`], and implements [`Host`] for it. A command gets only a [`Context`],
+//! which gives access to neither.
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 #![allow(clippy::len_without_is_empty, reason = "a key never has an empty collection")]

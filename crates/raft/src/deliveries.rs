@@ -24,7 +24,7 @@ const WINDOW: usize = 16;
 /// What a follower needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// ReadIndex some entries from the start of this range, which may be empty, and call
+    /// Read some entries from the start of this range, which may be empty, and call
     /// [`Raft::send_entries`].
     Entries { to: NodeId, term: Term, indexes: Range<EntryIndex> },
     /// Call [`Raft::send_snapshot`].

@@ -49,7 +49,7 @@ impl TestServer {
         settings.iter().fold(self, |server, (name, value)| server.set(name, value))
     }
 
-    /// Leaves a setting to the server, or to its file of settings.
+    /// Removes a flag, so that the default or the file of settings applies.
     pub fn unset(mut self, name: &str) -> TestServer {
         self.flags.retain(|(known, _)| known != name);
         self

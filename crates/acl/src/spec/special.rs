@@ -1,4 +1,4 @@
-//! The commands that the server treats in a way of their own.
+//! The commands that the server handles as special cases.
 
 use super::flags::same;
 

@@ -9,7 +9,7 @@ use super::link::{Effect, Link};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Whose conventions a connection and its output follow.
+/// The program whose conventions a connection and its output follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// Failures have hints and their own exit codes.

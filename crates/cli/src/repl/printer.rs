@@ -12,11 +12,11 @@ use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
 use crate::remote::Dialect;
 
-/// What becomes of an error reply.
+/// How the printer handles an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
     Print,
-    /// It is the failure of its command.
+    /// The command fails with this error.
     Fail,
 }
 

@@ -14,10 +14,10 @@ use crate::node::NodeContext;
 use crate::repair::replacement_request::is_corrupt;
 use crate::repair::{Repairs, replacement};
 
-/// Most places that wait. The next scrub finds the others.
+/// Maximum number of corrupt places that wait for quarantine. The next scrub finds the others.
 const MAX_PLACES: usize = 256;
 
-/// Notes corruption. The identity file keeps it if the node needs a replacement.
+/// Records corruption. If the node needs a replacement, its identity file says so.
 pub(crate) struct CorruptionReports {
     context: NodeContext,
     knowledge: Arc<Knowledge>,

@@ -26,7 +26,7 @@ use crate::{clock, planted};
 /// The request takes one round trip to the leader, and up to two from there to a majority.
 const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 
-/// Prepares the replicas here for reads.
+/// Prepares the replicas of this node for reads.
 pub(crate) struct FollowerReads {
     context: NodeContext,
     node: Arc<Node>,

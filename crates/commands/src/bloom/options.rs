@@ -1,7 +1,7 @@
 //! The options of `BF.RESERVE` and `BF.INSERT`.
 //!
-//! Redis passes these commands to its replicas unchanged. So all that it accepts is accepted here:
-//! unknown words in the first, and abbreviations in the second.
+//! Redis passes these commands to its replicas unchanged. So this parser accepts all that
+//! Redis accepts: unknown words in `BF.RESERVE`, and abbreviations in `BF.INSERT`.
 
 use aryavarth_data::error::CommandError;
 use aryavarth_resp::Args;

@@ -53,7 +53,7 @@ pub type ReplicationId = [u8; 40];
 pub struct Cursor {
     pub id: ReplicationId,
     pub offset: u64,
-    /// When spans end, unless another signal is sent to replicas.
+    /// When batches stop getting spans. Each message to replicas postpones it.
     pub(super) deadline: UnixMillis,
 }
 
@@ -66,7 +66,7 @@ pub struct Span<'s> {
     pub(super) last: Position,
     /// Flag 1: `MULTI` and `EXEC` enclose the records.
     pub(super) is_transaction: bool,
-    /// Flag 2: it has more than messages.
+    /// Flag 2: the span has changes of data, not only messages.
     pub has_changes: bool,
     /// Flag 4.
     pub has_field_deadlines: bool,
@@ -77,7 +77,7 @@ pub struct Span<'s> {
 pub(super) struct Record<'r> {
     /// The position of the head before it.
     pub previous: Position,
-    /// The number of its first change. All have the time of the last one.
+    /// The number of its first change. All its changes have the time of the last one.
     pub first: u64,
     pub last: Position,
     /// The number of the last change of its batch.

@@ -129,8 +129,8 @@ impl ChangeStream {
     /// Writes the bytes at `offsets` for a replica that knows the stream by `id`. A span must end with them.
     ///
     /// # Errors
-    /// If a byte is missing, or the replica has other bytes before them. That may only show at the end, so the
-    /// caller must try it before it sends anything.
+    /// If a byte is missing, or the replica has another history. The error may come after some bytes
+    /// were written, so the caller must do a dry run before it sends anything.
     pub fn replay(
         &self,
         id: &[u8],

@@ -63,7 +63,7 @@ pub struct DataAccess<'s> {
     /// Whether the current command has written something. Until then, it may write elements of a new
     /// collection in batches before the one with its other effects.
     pub has_written: bool,
-    /// Whether the current command has looked up a key. Only known while uses of keys are.
+    /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
     pub(crate) has_looked_up: bool,
     /// The elements of large collections that the current command reads.
     pub element_reads: ElementReads,
@@ -157,7 +157,7 @@ impl<'s> DataAccess<'s> {
         (self.database, self.keyspace) = (database, keyspace);
     }
 
-    /// Locks a queue until this is dropped, or until another one is asked for.
+    /// Locks a queue until this is dropped, or until the caller asks for another queue.
     #[inline]
     pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
         self.guard.lock(queue_id)

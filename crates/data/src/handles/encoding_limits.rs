@@ -36,12 +36,12 @@ impl Listpack {
     }
 }
 
-/// Whether the limits are those that a value was stored with.
+/// Whether all limits have their defaults, which the stored encoding of a value assumes.
 pub(super) fn are_default(config: &Config) -> bool {
     Limits::of(config) == Limits::of(&Config::default())
 }
 
-/// The encoding of a collection that is `stored` by default.
+/// The encoding of a collection with the current limits. `stored` is its encoding with the defaults.
 pub(super) fn encoding(config: &Config, stored: &'static str, object: &Object) -> &'static str {
     let limits = Limits::of(config);
     match object {

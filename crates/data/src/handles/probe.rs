@@ -1,4 +1,4 @@
-//! What a `Context` hides from commands, for their tests.
+//! Gives the tests of commands access to the private parts of a `Context`.
 
 use std::ops::Range;
 

@@ -32,7 +32,8 @@ use crate::random::random;
 
 /// Number of reads and writes of a body after which a command runs on another thread.
 const ACCESSES_ON_WORKER: u32 = 100_000;
-/// Their maximum for one command. The state decides how many each argument needs, and a client chooses both.
+/// Maximum reads and writes of a body in one command. A client chooses the state and the arguments,
+/// and so the number of accesses.
 const MAX_ACCESSES: u32 = 100_000_000;
 
 const TOO_MANY_ACCESSES: CommandError = CommandError::text(
@@ -110,7 +111,8 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         event: &'static str,
         describe: impl FnOnce() -> Vec<Command>,
     ) -> CommandResult {
-        // By the dot, the server keeps commands from a replica that may lack the type and ignore them.
+        // The dot marks the commands of module types. A replica without the module would ignore
+        // them, so the server must recognize them.
         if !self.cx.spec.name.contains('.') {
             return self.save(state, event);
         }

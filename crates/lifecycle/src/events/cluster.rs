@@ -51,7 +51,7 @@ pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
     await_rest(world)
 }
 
-/// With two nodes, both have all earlier writes afterwards.
+/// If a shard has two replicas, both have all earlier writes when this returns.
 fn write_to_each_shard(world: &World<'_>) -> Result {
     retry("a write to each shard", || {
         let mut client = world.site.endpoint().connect()?;
@@ -63,7 +63,7 @@ fn write_to_each_shard(world: &World<'_>) -> Result {
     })
 }
 
-/// Lowers `shard-split-size` until a shard is split. The second pipeline meets further splits.
+/// Lowers `shard-split-size` until a shard is split. More splits may run during the second pipeline.
 pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
     let (before, after) = halves(lines);
     world.write(before)?;

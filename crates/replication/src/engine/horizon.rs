@@ -26,7 +26,7 @@ pub(super) fn decode(mut record: &[u8]) -> Option<EntryId> {
 }
 
 impl EngineStore {
-    /// The entry that the log of a replica lacks to make its records consistent, if any.
+    /// The entry that the log of a replica must reach before its records are consistent, if any.
     ///
     /// # Errors
     /// If there is no such replica.

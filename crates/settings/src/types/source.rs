@@ -6,7 +6,7 @@ use super::super::kind::Kind;
 use super::super::refusal::Refusal;
 use super::super::setting::Bounds;
 
-/// The address of a Redis. That of a Sentinel may name one of its masters: `name@host`.
+/// The address of a Redis, or of a Sentinel. `name@host` selects one master of a Sentinel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     pub host: String,

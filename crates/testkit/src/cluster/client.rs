@@ -1,4 +1,4 @@
-//! A client of a cluster that knows, of each request, whether it was done, was not, or may have been.
+//! A client of a cluster. It reports whether each request was executed, was not, or may have been.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -6,29 +6,29 @@ use std::time::{Duration, Instant};
 use crate::connection::Connection;
 use crate::reply::Reply;
 
-/// How long somebody is looked for who answers.
+/// Timeout for finding a node that answers.
 const SEARCH: Duration = Duration::from_secs(15);
 
-/// Where a client looks for an answer.
+/// Which nodes a client asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Habit {
-    /// It follows redirects, and tries other nodes until one answers.
+    /// The client follows redirects, and tries other nodes until one answers.
     Follows,
-    /// It asks one node only, so that it sees what that one says of itself, however wrong.
+    /// The client asks only one node, so a test sees that node's answers even if they are stale.
     Stays,
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     Answered(Reply),
-    /// It was certainly not done.
+    /// The request was certainly not executed.
     NotDone,
-    /// It may have been done.
+    /// The request may have been executed.
     Unknown,
 }
 
-/// A client that finds who answers.
+/// A client that searches for a node that answers.
 pub struct Client {
     habit: Habit,
     addresses: Vec<String>,
@@ -53,7 +53,7 @@ impl Client {
         Ok(&mut self.connection.as_mut().unwrap().1)
     }
 
-    /// Asks until a node does it, or until it is certain that it is not done, or unknown.
+    /// Sends a request, and retries while that is safe.
     pub fn ask(&mut self, words: &[&str]) -> Outcome {
         let since = Instant::now();
         let mut address = match &self.connection {
@@ -62,7 +62,7 @@ impl Client {
         };
         while since.elapsed() < SEARCH {
             match self.connect(&address).map(|connection| connection.ask(words)) {
-                // It was not even sent.
+                // The request was not sent.
                 Err(_) => {
                     self.connection = None;
                     address = self.another();

@@ -1,4 +1,4 @@
-//! What the nodes report of their cluster, and waits for a state.
+//! Reads the status of a cluster from its nodes, and waits until it meets a condition.
 
 use super::TestCluster;
 use crate::connection::Connection;
@@ -22,13 +22,13 @@ impl TestCluster {
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
 
-    /// Waits until a node's status is as it should be.
+    /// Waits until a node's status meets a condition.
     pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
         let found = poll(TIMEOUT, || self.status(node).filter(&is));
         assert!(found.is_some(), "{what}: {:?}\n{}", self.status(node), self.said(node));
     }
 
-    /// Waits until every node that runs is in and every shard has all its replicas.
+    /// Waits until every running node is active, and every shard has all its replicas.
     pub fn await_whole(&self) {
         let running: Vec<usize> = self.live().collect();
         for node in &running {
@@ -41,8 +41,8 @@ impl TestCluster {
         }
     }
 
-    /// Waits until all shards are led, and of two nodes none leads two more than the other. Clients that know the leaders need not learn
-    /// of new ones then.
+    /// Waits until each shard has a leader, and the numbers of shards that the nodes lead differ by
+    /// at most one. After that, the balancer moves no leaders.
     pub fn await_spread(&self) {
         self.await_status(0, "the leaders are not spread", |status| {
             let shards = status["shards"].as_array().unwrap().iter();
@@ -58,7 +58,7 @@ impl TestCluster {
         });
     }
 
-    /// Which node leads most shards.
+    /// The node that leads the most shards.
     pub fn chief(&self) -> usize {
         let status = self.live().find_map(|node| self.status(node)).unwrap();
         let nodes = status["nodes"].as_array().unwrap();

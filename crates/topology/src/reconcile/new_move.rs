@@ -1,4 +1,4 @@
-//! Which move towards the wanted placement begins next.
+//! Chooses the next move towards the wanted placement.
 //!
 //! The wanted placement is computed again after each move, and a part of it may have to wait: for a
 //! split, or for a node. Moves that only complement that part would be undone and repeated without

@@ -64,7 +64,7 @@ impl DataType for Bloom {
                 capacity: number(44)?,
             })?;
         }
-        // The other fields follow from these.
+        // The remaining fields are derived, so they must match a new encoding.
         (!layers.is_empty() && filter.encode() == state).then_some(filter)
     }
 

@@ -10,7 +10,7 @@ const SEED: u64 = 0xc6a4_a793_5bd1_e995;
 #[expect(clippy::approx_constant, reason = "sizes are those of Redis only with its 15 digits")]
 const LN_2: f64 = 0.693_147_180_559_945;
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
-/// More than a layer within the limits can have. The sum of all layers cannot overflow.
+/// Upper bound for the capacity of a layer, so that the sum over all layers cannot overflow.
 const MAX_CAPACITY: u64 = 1 << 50;
 
 /// The two hashes of an item.
@@ -40,7 +40,7 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// The smallest layer with this error rate, in words of 64 bits. It may not be valid.
+    /// The smallest layer with this error rate, in words of 64 bits. It may exceed the limits.
     pub fn new(capacity: u64, error_rate: f64) -> Layer {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let length = ((capacity as f64 * bits_per_item) as usize).max(1).div_ceil(64) * 8;

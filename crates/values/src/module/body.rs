@@ -78,8 +78,8 @@ impl OpenBody {
     }
 }
 
-/// For each chunk with some of `length` bytes from `at` on: its position, and where the common bytes are
-/// in the chunk and among those bytes.
+/// Divides the `length` bytes from `at` on by chunk. Yields the position of each chunk, and the place
+/// of the overlap both in the chunk and in those bytes.
 fn parts(at: usize, length: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (at - at % CHUNK..at + length).step_by(CHUNK).map(move |start| {
         let (from, to) = (start.max(at), (start + CHUNK).min(at + length));

@@ -137,7 +137,7 @@ pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     (start.is_multiple_of(CHUNK) && start < MAX_BODY && chunk.value.len() == CHUNK).then_some(start)
 }
 
-/// Copies what a chunk has of `part`, which begins at byte `at` of the body. `None` if the chunk is
+/// Copies the overlap of a chunk into `part`, which begins at byte `at` of the body. `None` if the chunk is
 /// malformed, or outside of the part.
 pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
     let start = chunk_start(chunk)?;

@@ -12,7 +12,7 @@ use crate::footprint::{self, Measured};
 use crate::rdb::{self, Object};
 use crate::types::{self, ModuleType, ValueType};
 
-/// So many bytes.
+/// A value whose state is the length of its body.
 pub(crate) struct Canvas(u32);
 
 impl DataType for Canvas {

@@ -27,7 +27,7 @@ const VERSION_BITS: usize = 10;
 /// A part of a value in the RDB format.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ModuleField {
-    /// Redis also writes signed integers so.
+    /// Redis also uses this kind for signed integers.
     Unsigned(u64),
     Double(f64),
     String(Vec<u8>),

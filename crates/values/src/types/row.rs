@@ -69,7 +69,7 @@ pub(super) enum Functions {
     Module(ModuleFunctions),
 }
 
-/// Those of [`Exchange`], on packed bytes.
+/// The functions of [`Exchange`], on packed bytes.
 pub(super) struct CollectionFunctions {
     pub encoding: fn(&[u8]) -> Option<&'static str>,
     pub is_valid: fn(&[u8]) -> bool,
@@ -80,7 +80,7 @@ pub(super) struct CollectionFunctions {
     pub gather: fn(&mut dyn Iterator<Item = Element>) -> Option<Vec<u8>>,
 }
 
-/// Those of [`DataType`], on an encoded state.
+/// The functions of [`DataType`], on an encoded state.
 pub(crate) struct ModuleFunctions {
     /// The name and the version in RDB files.
     pub rdb_id: u64,

@@ -16,7 +16,7 @@ use crate::module::DataType;
 
 /// The bit in the tag of a root.
 const ROOT: u8 = 8;
-/// In a tag, it stands for the number in the first byte of the value.
+/// The tag number which means that the first byte of the value has the number of the type.
 const ESCAPE: u8 = 7;
 
 /// The place in the table for each number.
