@@ -16,9 +16,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from processes import wait_for
+
 from . import applications, replicated
 from .protocol import ask
-from .servers import wait_for
 
 # All times are seconds.
 CLIENT_TIMEOUT = 0.5
@@ -86,11 +87,12 @@ def run(commands, options, target):
     """Prints a line for each writer. Returns the outcome for each name."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aryavarth-applications-")))
-        output = stack.enter_context((target / "logs" / "sentinel.server.log").open("wb"))
+        server_log = target / "logs" / "sentinel.server.log"
+        server_log.write_text("")
         if options.sentinel_of_redis:
-            servers = replicated.Redis(directory, output)
+            servers = replicated.Redis(directory, server_log)
         else:
-            servers = replicated.Aryavarth(directory, output, options.program)
+            servers = replicated.Aryavarth(directory, server_log, options.program)
         for machine in servers.machines:
             stack.callback(machine.kill)
             machine.start()

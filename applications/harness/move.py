@@ -23,9 +23,10 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
+from processes import Failed, Process, free_port, wait_for
+
 from . import applications
 from .protocol import ask
-from .servers import free_port, wait_for
 
 LAST_STAGE = 2
 # More than fit into a small list or sorted set.
@@ -54,9 +55,8 @@ def run(application, command, options, target):
     with (
         tempfile.TemporaryDirectory(prefix="aryavarth-applications-") as directory,
         log.open("wb") as output,
-        log.with_suffix(".server.log").open("wb") as server_output,
     ):
-        volume = Volume(Path(directory) / "volume", server_output)
+        volume = Volume(Path(directory) / "volume", log.with_suffix(".server.log"))
         variables = applications.variables(application, volume.url, target)
         queue = Queue(command, variables, Path(directory) / "runs", output, options.timeout)
         # By this name, as in the image and the package, the server accepts the options of Redis.
@@ -64,7 +64,7 @@ def run(application, command, options, target):
         ours.symlink_to(options.program)
         try:
             outcome, detail = "passed", move(queue, volume, [options.move, ours, options.move])
-        except (Failure, RuntimeError, OSError, subprocess.SubprocessError) as error:
+        except (Failure, Failed, OSError, subprocess.SubprocessError) as error:
             outcome, detail = "failed", f"stage {queue.stage}: {error}; see {os.path.relpath(log)}"
     return applications.Result(outcome, f"{time.monotonic() - start:6.1f} s  {detail}")
 
@@ -99,24 +99,28 @@ def compare(before, after):
 class Volume:
     """A directory and a port, which one server after the other uses."""
 
-    def __init__(self, directory, output):
+    def __init__(self, directory, log):
         directory.mkdir()
+        log.write_text("")
         port = str(free_port())
         self.url = f"redis://127.0.0.1:{port}"
         self.options = ["--dir", directory, "--port", port, "--bind", "127.0.0.1", "--appendonly", "yes"]
-        self.output = output
+        self.log = log
         self.process = None
 
     @contextmanager
     def served_by(self, program):
         """Starts a server, and stops it as a service manager does."""
         environment = os.environ | {"ARYAVARTH_ADMIN_ADDRESS": ""}
-        with applications.process([program, *self.options], environment, self.output) as self.process:
+        self.process = Process([program, *self.options], self.log, env=environment)
+        try:
             wait_for("the server to load its data", lambda: ask(self.url, "DBSIZE") >= 0, self.process)
             yield
             self.process.terminate()
             if code := self.process.wait(STOP_TIMEOUT):
                 raise Failure(f"the server ended with code {code}")
+        finally:
+            self.process.stop()
 
     def rewrite_aof(self):
         """Afterwards, some jobs are in the base file of the AOF, and later ones in its commands."""

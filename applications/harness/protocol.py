@@ -1,11 +1,8 @@
 """Sends a command to the server of a URL."""
 
-import sys
-from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "crates/testkit/python"))
-from resp import Connection  # noqa: E402
+from resp import Connection
 
 
 def ask(url, *words, timeout=10):

@@ -2,18 +2,18 @@
 
 import json
 import signal
-import subprocess
+
+from processes import Process, free_port, wait_for
 
 from .protocol import ask
-from .servers import free_port, wait_for
 
 
 class Machine:
     """The processes that fail together: a server and its Sentinel."""
 
-    def __init__(self, directory, output):
+    def __init__(self, directory, log):
         self.directory = directory
-        self.output = output
+        self.log = log
         self.port = free_port()
         self.sentinel_port = free_port()
         self.url = f"redis://127.0.0.1:{self.port}"
@@ -22,8 +22,7 @@ class Machine:
         self.processes = []
 
     def start(self):
-        streams = {"stdin": subprocess.DEVNULL, "stdout": self.output, "stderr": self.output}
-        self.processes = [subprocess.Popen(list(map(str, command)), **streams) for command in self.commands]
+        self.processes = [Process(command, self.log) for command in self.commands]
         wait_for(f"{self.sentinel_url} to answer", lambda: ask(self.sentinel_url, "PING"), self.processes[0])
 
     def signal(self, number):
@@ -47,8 +46,8 @@ class Machine:
 class Replicated:
     """What the two kinds have in common."""
 
-    def __init__(self, directory, output):
-        self.machines = [Machine(directory / str(number), output) for number in range(3)]
+    def __init__(self, directory, log):
+        self.machines = [Machine(directory / str(number), log) for number in range(3)]
 
     def await_whole(self):
         """Waits until all machines work and name the same leader. Returns that machine."""
@@ -64,8 +63,8 @@ class Replicated:
 
 
 class Aryavarth(Replicated):
-    def __init__(self, directory, output, program):
-        super().__init__(directory, output)
+    def __init__(self, directory, log, program):
+        super().__init__(directory, log)
         peers = [f"127.0.0.1:{free_port()}" for _ in self.machines]
         for machine, peer in zip(self.machines, peers):
             command = [program, "--replicated", "--dir", machine.directory, "--addr", f"127.0.0.1:{machine.port}"]
@@ -88,8 +87,8 @@ class Aryavarth(Replicated):
 class Redis(Replicated):
     """With a sync for every write, and a Sentinel that suspects a master as early as Raft does."""
 
-    def __init__(self, directory, output):
-        super().__init__(directory, output)
+    def __init__(self, directory, log):
+        super().__init__(directory, log)
         first = self.machines[0]
         for machine in self.machines:
             machine.directory.mkdir()

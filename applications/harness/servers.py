@@ -1,22 +1,15 @@
 """The servers that applications use: started here for each application, or one that runs already."""
 
-import itertools
 import json
-import random
 import shutil
-import socket
-import subprocess
 import sys
 import tempfile
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from .protocol import ask
+from processes import Process, free_port, wait_for
 
-START_TIMEOUT = 60
-# In a random order, so that no port is chosen again before its server listens.
-PORTS = itertools.cycle(random.sample(range(20000, 32000), 12000))
+from .protocol import ask
 
 
 def find_program(repository, named):
@@ -47,9 +40,10 @@ def running(options, log):
         yield Servers(options.url, [])
         ask(options.url, "FLUSHALL")
         return
-    with tempfile.TemporaryDirectory(prefix="aryavarth-applications-") as directory, log.open("wb") as output:
+    log.write_text("")
+    with tempfile.TemporaryDirectory(prefix="aryavarth-applications-") as directory:
         count = 3 if options.cluster else 1
-        nodes = [Node(options.program, Path(directory) / str(number), output) for number in range(count)]
+        nodes = [Node(options.program, Path(directory) / str(number), log) for number in range(count)]
         if count > 1:
             nodes[0].arguments += ["--init", "--shards", str(count)]
             for node in nodes:
@@ -78,25 +72,22 @@ class Servers:
 class Node:
     """A server as a process of its own."""
 
-    def __init__(self, program, directory, output):
+    def __init__(self, program, directory, log):
         address = f"127.0.0.1:{free_port()}"
         self.url = f"redis://{address}"
         self.peer = f"127.0.0.1:{free_port()}"
         self.arguments = [program, "--dir", directory, "--addr", address, "--admin-address", ""]
-        self.output = output
+        self.log = log
         self.process = None
 
     def start(self):
         """Returns when the node answers."""
-        self.process = subprocess.Popen(
-            self.arguments, stdin=subprocess.DEVNULL, stdout=self.output, stderr=self.output
-        )
+        self.process = Process(self.arguments, self.log)
         wait_for(f"{self.url} to answer", lambda: ask(self.url, "PING") == "PONG", self.process)
 
     def kill(self):
         if self.process:
-            self.process.kill()
-            self.process.wait()
+            self.process.stop()
 
 
 def await_leaders(nodes):
@@ -108,27 +99,3 @@ def await_leaders(nodes):
         return status["state"] == "ok" and len(leaders - {None}) == len(nodes)
 
     wait_for("the cluster to be whole", is_whole, nodes[0].process)
-
-
-def wait_for(what, condition, process):
-    end = time.monotonic() + START_TIMEOUT
-    while time.monotonic() < end and process.poll() is None:
-        try:
-            if condition():
-                return
-        except OSError:
-            pass
-        time.sleep(0.05)
-    raise RuntimeError(f"waited in vain for {what}")
-
-
-def free_port():
-    """A port below those that the system gives to clients, so that it is still free after a restart."""
-    while True:
-        port = next(PORTS)
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                pass

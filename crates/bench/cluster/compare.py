@@ -6,13 +6,11 @@ both. README.md, beside this file, says what each row is. Needs Linux, Python 3.
 """
 
 import argparse
-import contextlib
 import importlib.util
 import json
 import os
 import shutil
 import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -38,7 +36,7 @@ def neighbour():
 
 server = neighbour()
 Failed, fail, verdict = server.Failed, server.fail, server.verdict
-PROCESSES = server.PROCESSES
+PROCESSES, free_port, wait_for = server.PROCESSES, server.free_port, server.wait_for
 
 OURS, ETCD, REDIS = "aryavarth", "etcd", "redis"
 NODES, FACTOR = 3, 3
@@ -92,29 +90,10 @@ NAMES = [row.name for row in RATIOS] + [DISK] + [f"{IDLE}-{n}" for n in IDLE_SHA
 # --- waiting ---------------------------------------------------------------------------------
 
 
-def free_ports(count):
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
-
-def await_true(what, condition, timeout, nodes=()):
-    """Waits until it holds; says how long that took."""
-    begun = time.monotonic()
-    while True:
-        for node in nodes:
-            if node.process.poll() is not None:
-                fail(f"{node.name} ended while waiting until {what}: {node.tail()}")
-        with contextlib.suppress(OSError, Failed, ValueError, KeyError):
-            if condition():
-                return time.monotonic() - begun
-        if time.monotonic() - begun > timeout:
-            fail(f"waited {timeout} s in vain until {what}" + "".join(f"\n{node.name}: {node.tail()}" for node in nodes))
-        time.sleep(0.05)
+def await_true(what, condition, timeout, nodes):
+    """Replies may be errors or incomplete while nodes start."""
+    running = [node.process for node in nodes]
+    wait_for(what, condition, *running, timeout=timeout, ignore=(OSError, Failed, ValueError, KeyError))
 
 
 # --- clusters --------------------------------------------------------------------------------
@@ -123,24 +102,17 @@ def await_true(what, condition, timeout, nodes=()):
 class Node:
     """A process, its directory and its ports."""
 
-    def __init__(self, name, directory):
-        self.name, self.directory = name, directory
-        self.client, self.peer = free_ports(2)
+    def __init__(self, directory):
+        self.directory = directory
+        self.client, self.peer = free_port(), free_port()
         self.process = None
         directory.mkdir(exist_ok=True)
 
     def start(self, arguments):
-        self.output = open(f"{self.directory}.output", "ab")
-        streams = {"stdout": self.output, "stderr": self.output, "stdin": subprocess.DEVNULL}
-        self.process = PROCESSES.start([str(argument) for argument in arguments], **streams)
-
-    def tail(self):
-        text = Path(f"{self.directory}.output").read_bytes()[-600:]
-        return text.decode(errors="replace").strip()
+        self.process = PROCESSES.start(arguments, log=f"{self.directory}.output")
 
     def kill(self):
-        self.process.kill()
-        self.process.wait()
+        self.process.stop()
         PROCESSES.stop(self.process)
 
     def stop(self):
@@ -169,7 +141,7 @@ class Cluster:
 
     def new_node(self):
         number = len(self.nodes) + 1
-        node = Node(f"{self.kind} {number}", self.directory / str(number))
+        node = Node(self.directory / str(number))
         self.nodes.append(node)
         return node
 
@@ -231,10 +203,10 @@ class Ours(Cluster):
     def begin(self):
         fixed = ("--shards", self.shards) if self.shards else ()
         self.start(self.new_node(), "--init", *fixed)
-        await_true("the first node serves", self.is_settled, 30, self.nodes)
+        await_true("the first node serves", self.is_stable, 30, self.nodes)
         for _ in range(NODES - 1):
             self.join()
-        await_true("all replicas are in place", self.is_settled, 120, self.nodes)
+        await_true("all replicas are in place", self.is_stable, 120, self.nodes)
 
     def peer_address(self, node):
         host = 1 + self.nodes.index(node) if self.apart else 1
@@ -256,7 +228,7 @@ class Ours(Cluster):
         with server.Connection((node or self.nodes[0]).client, timeout=5) as client:
             return json.loads(client.call("CLUSTER", "STATUS"))
 
-    def is_settled(self):
+    def is_stable(self):
         """Nothing moves, everybody is there, and every shard has its leader and all its replicas."""
         status = self.status()
         count = len(self.nodes)
@@ -412,7 +384,7 @@ class Table:
 
 
 def measure_ratios(run, rows):
-    """Each round starts both clusters anew, one after the other, and puts all loads on each."""
+    """Each round starts both clusters again, one after the other, and puts all loads on each."""
     kinds = [OURS] + sorted({row.peer for row in rows})
     rounds = {(row.name, kind): [] for row in rows for kind in (OURS, row.peer)}
     for number in range(run.rounds):
@@ -513,12 +485,12 @@ def compare_add(run, table, part=None):
         time.sleep(run.before)
         begun_unix, begun = time.time(), time.monotonic()
         cluster.join()
-        await_true("the new node has its replicas", cluster.is_settled, 1800, cluster.nodes)
+        await_true("the new node has its replicas", cluster.is_stable, 1800, cluster.nodes)
         took, ended_unix = time.monotonic() - begun, time.time()
         time.sleep(run.before / 3)
         report = work.end()
     name = ADD_HALF if part else ADD
-    note(run, {"row": name, "took": took, "joined_unix": begun_unix, "settled_unix": ended_unix, **report})
+    note(run, {"row": name, "took": took, "joined_unix": begun_unix, "stable_unix": ended_unix, **report})
     seconds = report["timeline"]
     second = lambda unix: max(int(unix - report["began_unix_ms"] / 1000), 0)  # noqa: E731
     # The first second is the clients' own beginning, the last one is cut short.
@@ -544,7 +516,7 @@ def compare_roll(run, table):
         for node in cluster.nodes:
             node.stop()
             cluster.start(node)
-            await_true("the node is back", cluster.is_settled, 120, cluster.nodes)
+            await_true("the node is back", cluster.is_stable, 120, cluster.nodes)
             time.sleep(run.before / 4)
         report = work.end()
     note(run, {"row": ROLL, **report})

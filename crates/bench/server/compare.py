@@ -19,7 +19,6 @@ import os
 import platform
 import shutil
 import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -28,6 +27,7 @@ import time
 from pathlib import Path
 
 from connection import Connection, Failed, fail, request
+from processes import Process, free_port, wait_for  # `connection` adds its folder to the path
 from rows import MEMORY, ROWS, STRINGS
 
 HERE = Path(__file__).resolve().parent
@@ -59,19 +59,12 @@ class Processes:
     def start(self, arguments, **options):
         # The kernel ends the child even if this script is killed.
         prepare = lambda: self.libc.prctl(DEATH_SIGNAL, signal.SIGKILL)  # noqa: E731
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("ARYAVARTH_")}
-        process = subprocess.Popen(arguments, preexec_fn=prepare, env=environment, **options)
+        process = Process(arguments, preexec_fn=prepare, **options)
         self.running.append(process)
         return process
 
     def stop(self, process, timeout=20):
-        if process.poll() is None:
-            process.terminate()
-            try:
-                process.wait(timeout)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+        process.stop(signal.SIGTERM, timeout)
         if process in self.running:
             self.running.remove(process)
 
@@ -89,41 +82,29 @@ class Server:
     def __init__(self, run, kind, durability):
         self.kind = kind
         self.directory = run.fresh_directory(kind)
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self.port = free.getsockname()[1]
+        self.port = free_port()
         common = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(self.directory)]
         if kind == OURS:
             level = {"everysec": "interval:1s", "always": "always"}[durability]
             arguments = [run.aryavarth, "serve", "--durability", level, "--admin-address", "", *run.settings]
         else:
             arguments = [run.redis, "--save", "", "--appendonly", "yes", "--appendfsync", durability]
-        self.output = open(self.directory / "output", "w+b")
-        streams = {"stdout": self.output, "stderr": self.output, "stdin": subprocess.DEVNULL}
-        self.process = PROCESSES.start(arguments + common, **streams)
-        self.await_pong()
+        self.process = PROCESSES.start(arguments + common, log=self.directory / "output")
+        wait_for(f"{kind} answers", self.answers, self.process, ignore=(OSError, Failed))
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
         PROCESSES.stop(self.process)
-        self.output.close()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def connect(self):
         return Connection(self.port)
 
-    def await_pong(self):
-        for _ in range(400):
-            if self.process.poll() is not None:
-                self.output.seek(0)
-                fail(f"{self.kind} ended at once: {self.output.read()[-500:].decode(errors='replace')}")
-            with contextlib.suppress(OSError, Failed), self.connect() as client:
-                if client.call("PING") == "PONG":
-                    return
-            time.sleep(0.05)
-        fail(f"{self.kind} does not answer")
+    def answers(self):
+        with self.connect() as client:
+            return client.call("PING") == "PONG"
 
     def cpu_seconds(self):
         """User and system time of all threads, and of children that have ended."""

@@ -5,11 +5,8 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "crates/testkit/python"))
 import resp  # noqa: E402
+from processes import Failed  # noqa: E402
 from resp import request  # noqa: E402
-
-
-class Failed(Exception):
-    """Why nothing can be measured."""
 
 
 def fail(text):

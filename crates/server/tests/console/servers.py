@@ -2,45 +2,17 @@
 
 import contextlib
 import json
-import random
-import socket
-import subprocess
 import sys
-import time
 import urllib.request
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
+from processes import Process, free_port, wait_for  # noqa: E402
 from resp import Connection, value  # noqa: E402
 
 PASSWORD = "open-sesame"
 # How long the test waits for anything, in seconds. A loaded machine is slow.
 TIMEOUT = 90
-# Below the ports that the operating system gives to outgoing connections.
-PORTS = iter(random.sample(range(12_000, 30_000), 1000))
-
-
-def free_port():
-    for port in PORTS:
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                continue
-    raise OSError("no port is free")
-
-
-def eventually(what, holds):
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            if holds():
-                return
-        except OSError:
-            pass
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.1)
 
 
 class Server:
@@ -50,20 +22,18 @@ class Server:
         command = [program, "--dir", directory, "--addr", f"127.0.0.1:{self.port}", "--log-format", "json"]
         command += ["--admin-address", f"127.0.0.1:{admin}", *(["--requirepass", password] if password else [])]
         command += [option.format(peer=f"127.0.0.1:{self.peer}") for option in options]
-        with open(self.log, "w") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = Process(command, self.log)
 
     def stop(self):
-        self.process.kill()
-        self.process.wait()
+        self.process.stop()
 
     def get(self, path):
-        assert self.process.poll() is None, self.log.read_text()
+        assert self.process.poll() is None, self.process.report()
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(self.url + path, timeout=TIMEOUT) as reply:
             return reply.read()
 
     def await_ready(self):
-        eventually("the server is ready", lambda: self.get("readyz"))
+        wait_for("the server is ready", lambda: self.get("readyz"))
 
     def cluster(self):
         return json.loads(self.get("api/cluster"))
@@ -99,6 +69,6 @@ def await_cluster(nodes):
         has_copies = all(len(shard["copies"]["live"]) == 3 for shard in status["shards"])
         return status["state"] == "ok" and status["moves"] == 0 and has_copies
 
-    eventually("each shard has three copies", is_complete)
+    wait_for("each shard has three copies", is_complete)
     for node in nodes:
         node.await_ready()

@@ -23,14 +23,13 @@ import random
 import re
 import shutil
 import signal
-import socket
-import subprocess
 import sys
 import tempfile
 import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[4] / "crates/testkit/python"))
+from processes import Failed, Process, free_port, wait_for  # noqa: E402
 from resp import Connection  # noqa: E402
 
 HERE = Path(__file__).resolve().parent
@@ -464,16 +463,6 @@ def first_difference(commands, ours, theirs):
 # --- servers ---------------------------------------------------------------------------------
 
 
-class Failed(Exception):
-    """A server does not start."""
-
-
-def free_port():
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
-
-
 class Server:
     """A server in an empty directory, and a connection to it."""
 
@@ -487,29 +476,18 @@ class Server:
         self.start()
 
     def start(self):
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ARYAVARTH_")}
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(self.arguments, stdout=log, stderr=log, env=environment)
+        self.process = Process(self.arguments, self.log)
         self.connect()
 
     def connect(self):
-        for _ in range(600):
-            if self.process.poll() is not None:
-                raise Failed(f"{self.arguments[0]} ended:\n{self.log.read_text(errors='replace')[-2000:]}")
-            with contextlib.suppress(OSError):
-                self.connection = Connection(("127.0.0.1", self.port), REPLY_TIMEOUT)
-                if self.call([b"PING"]) == ("+", b"PONG"):
-                    return
-            time.sleep(0.05)
-        raise Failed(f"{self.arguments[0]} does not answer")
+        def answers():
+            self.connection = Connection(("127.0.0.1", self.port), REPLY_TIMEOUT)
+            return self.call([b"PING"]) == ("+", b"PONG")
+
+        wait_for("the server answers", answers, self.process)
 
     def stop(self, how=signal.SIGTERM):
-        self.process.send_signal(how)
-        try:
-            self.process.wait(30)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
+        self.process.stop(how)
 
     def call(self, *commands):
         """The replies, or that of a single command."""
