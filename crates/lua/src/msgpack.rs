@@ -25,11 +25,11 @@ pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
         let unpack = native::function(lua, move |lua, it| unpack(lua, it, name, &limits))?;
         library.raw_set(name, unpack)?;
     }
-    // Scripts can read these constants of the library whose interface this is.
+    // The name and the version are those of the interface, because scripts may check them.
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    library.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
-    library.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
+    library.raw_set("_COPYRIGHT", "Copyright (c) The Aryavarth authors")?;
+    library.raw_set("_DESCRIPTION", "Converts values of Lua to and from MessagePack")?;
     Ok(library)
 }
 

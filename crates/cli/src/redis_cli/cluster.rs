@@ -19,14 +19,14 @@ use crate::repl::Form;
 const SLOTS: usize = 16_384;
 
 const HELP: &str = "\
-Cluster Manager Commands:
-  create         host1:port1 ... hostN:portN
-  check          <host:port> or <host> <port>
-  info           <host:port> or <host> <port>
-  call           host:port command arg arg .. arg
-                 --cluster-only-masters
-                 --cluster-only-replicas
-  help           
+Subcommands of --cluster:
+  create HOST:PORT...        Make a cluster of these nodes.
+  check HOST:PORT            List the nodes, and check that each slot has a leader.
+  info HOST:PORT             Count the keys, slots and replicas of each leader.
+  call HOST:PORT COMMAND...  Send a command to each node.
+    --cluster-only-masters   Skip the replicas.
+    --cluster-only-replicas  Skip the leaders.
+  help                       Show this text.
 
 Nodes of Aryavarth place slots and replicas by themselves: see `aryavarth cluster --help`.
 ";
@@ -86,7 +86,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
         let addresses = words.iter().filter(|word| word.contains(':')).map(|word| {
             let address = Address::parse(word);
             let address =
-                address.map_err(|_| failure(format!("Invalid address format: {word}")))?;
+                address.map_err(|_| failure(format!("[ERR] {word} is not HOST:PORT")))?;
             Ok(Endpoint { address, ..options.endpoint.clone() })
         });
         let endpoints = addresses.collect::<Result<Vec<Endpoint>>>()?;
@@ -100,11 +100,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
         )));
     }
     let plain: Vec<&String> = words[1..].iter().filter(|word| !is_option(word)).collect();
-    let invalid = || {
-        failure(
-            "[ERR] Invalid arguments: you need to pass either a valid address (ie. 120.0.0.1:7000) or space separated IP and port (ie. 120.0.0.1 7000)",
-        )
-    };
+    let invalid = || failure("[ERR] Name a node as HOST:PORT, or as HOST PORT");
     let (address, rest) = match &plain[..] {
         [host, port, rest @ ..] if !host.contains(':') && port.parse::<u16>().is_ok() => {
             (Address::parse(&format!("{host}:{port}")), rest)
@@ -154,7 +150,7 @@ fn call<'a>(
     output: &mut Output,
 ) -> Result<()> {
     if command.is_empty() {
-        return Err(failure("[ERR] Wrong number of arguments for specified --cluster sub command"));
+        return Err(failure("[ERR] --cluster call needs a command after the address"));
     }
     let shown: Vec<_> = command.iter().map(|word| String::from_utf8_lossy(word)).collect();
     output.line(&format!(">>> Calling {}", shown.join(" ")))?;
@@ -192,10 +188,11 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
     output.line(&format!("{:.2} keys per slot on average.", keys as f64 / SLOTS as f64))
 }
 
-/// Prints the nodes, and fails if a slot has no leader or nodes disagree about the leaders.
+/// Prints the nodes, and fails if a slot has no leader or nodes disagree about the leaders. Scripts
+/// search for the verdicts, so those are the lines of `redis-cli`.
 fn check(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
     info(endpoint, nodes, output)?;
-    output.line(&format!(">>> Performing Cluster Check (using node {})", endpoint.address))?;
+    output.line(&format!(">>> The nodes that {} knows", endpoint.address))?;
     for node in nodes {
         let (letter, kind) = if node.is_replica { ('S', "slave") } else { ('M', "master") };
         let ranges = node.ranges.iter().map(|(first, last)| format!("[{first}-{last}]"));
@@ -224,7 +221,6 @@ fn check(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()>
         }
     }
     output.line("[OK] All nodes agree about slots configuration.")?;
-    output.line(">>> Check for open slots...\n>>> Check slots coverage...")?;
     if here.len() == SLOTS {
         return output.line("[OK] All 16384 slots covered.");
     }

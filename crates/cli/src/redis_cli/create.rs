@@ -20,7 +20,7 @@ const STABLE_CHECKS: usize = 5;
 /// Creates a cluster of `nodes`, and waits until they have their replicas.
 pub(super) fn create(nodes: &[Endpoint], output: &mut Output) -> Result<()> {
     let Some((first, others)) = nodes.split_first() else {
-        return Err(failure("[ERR] Wrong number of arguments for specified --cluster sub command"));
+        return Err(failure("[ERR] --cluster create needs at least one HOST:PORT"));
     };
     nodes.iter().try_for_each(refuse_member)?;
     output.line(">>> Nodes of Aryavarth place slots and replicas by themselves")?;
@@ -30,11 +30,11 @@ pub(super) fn create(nodes: &[Endpoint], output: &mut Output) -> Result<()> {
     };
     let (host, port) = peer.rsplit_once(':').ok_or_else(|| no_node(first))?;
     ask(first, cmd("CLUSTER").arg("INIT").arg("ALONE"))?;
-    output.line(">>> Sending CLUSTER MEET messages to join the cluster")?;
+    output.line(">>> The first node has founded the cluster; adding the others")?;
     for node in others {
         ask(node, cmd("CLUSTER").arg("MEET").arg(host.trim_matches(['[', ']'])).arg(port))?;
     }
-    output.line("Waiting for the cluster to join")?;
+    output.line(">>> Waiting until each shard has its replicas")?;
     await_replicas(first, nodes.len())
 }
 
@@ -86,5 +86,5 @@ fn text(reply: &Value) -> String {
 
 /// The error for a server without cluster support.
 pub(super) fn no_node(server: &Endpoint) -> crate::failure::Failure {
-    failure(format!("[ERR] Node {} is not configured as a cluster node.", server.address))
+    failure(format!("[ERR] Node {} runs without cluster support.", server.address))
 }

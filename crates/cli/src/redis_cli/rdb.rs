@@ -29,13 +29,11 @@ pub fn save(options: &Options, path: &Path, is_functions_only: bool) -> Result<(
     let end = begin(&mut link)?;
     match &end {
         RdbLength::Bytes(length) => {
-            complain(&format!("SYNC sent to master, writing {length} bytes to '{name}'"));
+            complain(&format!("Saving an RDB file of {length} bytes as '{name}'"));
         }
-        RdbLength::Until(_) => complain(&format!(
-            "SYNC sent to master, writing bytes of bulk transfer until EOF marker to '{name}'"
-        )),
+        RdbLength::Until(_) => complain(&format!("Saving an RDB file as '{name}'")),
     }
-    let wrong = |error: io::Error| failure(format!("Error writing data to file '{name}': {error}"));
+    let wrong = |error: io::Error| failure(format!("Cannot write '{name}': {error}"));
     let written = if path == Path::new("-") {
         copy(&mut link, end, &mut io::stdout().lock())?
     } else {
@@ -55,7 +53,7 @@ pub fn follow(options: &Options, output: &mut Output) -> Result<()> {
     announce(&mut link, "rdb-filter-only", "")?;
     let end = begin(&mut link)?;
     let dropped = copy(&mut link, end, &mut io::sink())?;
-    complain(&format!("SYNC done after {dropped} bytes. Logging commands from master."));
+    complain(&format!("Skipped an RDB file of {dropped} bytes. The commands follow."));
     loop {
         let value = link.receive().map_err(|broken| link.lost(&broken, Effect::Reads))?;
         output.bytes(&Form::Csv.show(&value, &[], Dialect::RedisCli))?;
@@ -79,7 +77,7 @@ fn begin(link: &mut Link) -> Result<RdbLength> {
         Ok(line) => line,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => String::new(),
         Err(error) => {
-            return Err(failure(format!("Error reading bulk length while SYNCing: {error}")));
+            return Err(failure(format!("Cannot read the reply to SYNC: {error}")));
         }
     };
     let has_end =
