@@ -302,10 +302,12 @@ impl Target {
         let why = info.get("aryavarth_source_error").unwrap_or("it has no whole snapshot yet");
         let text = format!("{} cannot follow the old server: {why}", self.link.name());
         let end = self.link.endpoint().command_line().words("cli REPLICAOF NO ONE");
-        Failure::new(Exit::Unreachable, text).hinted(
-            Exit::Unreachable,
-            format!("it tries again, so remove the cause; or give up with {end}"),
-        )
+        let mut advice = format!("it tries again, so remove the cause; or give up with {end}");
+        // Managed services often hide or forbid the command.
+        if why.to_ascii_lowercase().contains("psync") {
+            advice += ", and copy the keys with `aryavarth import --from`, which needs no PSYNC";
+        }
+        Failure::new(Exit::Unreachable, text).hinted(Exit::Unreachable, advice)
     }
 }
 
