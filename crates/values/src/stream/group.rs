@@ -213,7 +213,7 @@ pub fn encode_alone(group: &Group) -> Vec<u8> {
     pack
 }
 
-/// Reads what [`encode_alone`] has returned. Earlier releases also wrote the consumers, and behind
+/// Reads what [`encode_alone`] has returned. Earlier builds also wrote the consumers, and behind
 /// the generation the number of pending entries for each one. `None` if the bytes are malformed.
 pub fn decode_alone(pack: &[u8]) -> Option<Group> {
     let mut items = Items::of(pack);
